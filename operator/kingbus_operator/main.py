@@ -14,7 +14,7 @@ from pathlib import Path
 import click
 
 from kingbus_operator.api.crd import text
-from kingbus_operator.build.common import EVERYWHERE
+from kingbus_operator.build.common import ANY_ADDRESS
 from kingbus_operator.kube.client import LoginError, login
 from kingbus_operator.shell.run import Options, run
 
@@ -98,8 +98,8 @@ def run_command(
         port=port,
         cluster_domain=cluster_domain,
         operator_class=operator_class,
-        updates_at_once=updates_at_once,
-        everywhere="[::]" if ":" in os.environ.get("KUBERNETES_SERVICE_HOST", "") else EVERYWHERE,
+        max_updates=updates_at_once,
+        listen_host="[::]" if ":" in os.environ.get("KUBERNETES_SERVICE_HOST", "") else ANY_ADDRESS,
     )
 
     async def work() -> None:
@@ -115,7 +115,7 @@ def _own_namespace() -> str:
     return _OWN_NAMESPACE.read_text().strip() if _OWN_NAMESPACE.is_file() else "default"
 
 
-class _Json(logging.Formatter):
+class _JsonFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         fields = {
             "time": datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds"),
@@ -131,7 +131,7 @@ class _Json(logging.Formatter):
 def _set_up_logs(level: str, form: str) -> None:
     handler = logging.StreamHandler(sys.stderr)
     plain = logging.Formatter("%(asctime)s %(levelname)s %(name)s: %(message)s")
-    handler.setFormatter(_Json() if form == "json" else plain)
+    handler.setFormatter(_JsonFormatter() if form == "json" else plain)
     logging.basicConfig(level=level.upper(), handlers=[handler], force=True)
     if level != "debug":
         logging.getLogger("kopf").setLevel(logging.WARNING)  # kopf logs every event at INFO

@@ -337,8 +337,8 @@ class Stage:
         """Evict a pod as a drain does. Raises `Refused`."""
         metadata = {"name": pod, "namespace": self.where}
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata}
-        where = f"/api/v1/namespaces/{self.where}/pods/{pod}/eviction"
-        kubectl("create", "--raw", where, "-f", "-", text=json.dumps(body))
+        url = f"/api/v1/namespaces/{self.where}/pods/{pod}/eviction"
+        kubectl("create", "--raw", url, "-f", "-", text=json.dumps(body))
 
     def story(self) -> str:
         """Return the objects, events and logs for a failure report."""

@@ -35,7 +35,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Cluster
-from kingbus_operator.build.certificates import LEAF_LIFE, host_names, renewed
+from kingbus_operator.build.certificates import LEAF_LIFE, host_names, renew
 from kingbus_operator.build.common import CONFIG_DIR, DATA_DIR, Certificates, Inputs, Names
 from kingbus_operator.build.objects import objects
 from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target
@@ -50,7 +50,7 @@ _T = TypeVar("_T")
 
 
 def certificates(present: Certificates | None, now: datetime) -> Certificates:
-    return renewed(present, "orders", host_names(NAMES, "cluster.local"), now)
+    return renew(present, "orders", host_names(NAMES, "cluster.local"), now)
 
 
 @dataclass(slots=True)

@@ -48,9 +48,9 @@ def installed(plane: ControlPlane) -> Namespace:
 
     async def install(api: Api) -> None:
         for item in objects():
-            where = f"{PATHS[str(item['kind'])].format(SYSTEM)}/{metadata(item)['name']}"
+            url = f"{PATHS[str(item['kind'])].format(SYSTEM)}/{metadata(item)['name']}"
             query = {"fieldManager": "kubectl", "fieldValidation": "Strict", "force": "true"}
-            await api._call("PATCH", where, query, item, "application/apply-patch+yaml")
+            await api._call("PATCH", url, query, item, "application/apply-patch+yaml")
 
     system.run(install)
     return system
@@ -61,9 +61,9 @@ def account(installed: Namespace) -> Configuration:
     """The credentials of the operator's ServiceAccount, with a token like the one that the kubelet mounts."""
 
     async def token(api: Api) -> str:
-        where = f"/api/v1/namespaces/{SYSTEM}/serviceaccounts/kingbus-operator/token"
+        url = f"/api/v1/namespaces/{SYSTEM}/serviceaccounts/kingbus-operator/token"
         request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
-        return str(dig(await api._call("POST", where, body=request), "status", "token"))
+        return str(dig(await api._call("POST", url, body=request), "status", "token"))
 
     credentials = installed.plane.as_token(installed.run(token))
     asyncio.run(until_operator(credentials))

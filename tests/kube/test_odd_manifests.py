@@ -11,7 +11,7 @@ from support.kube.api import Namespace, changed, plain
 
 from kingbus_node.config.loader import ConfigError, parse
 from kingbus_operator.api.types import Cluster, Json
-from kingbus_operator.build.certificates import host_names, renewed
+from kingbus_operator.build.certificates import host_names, renew
 from kingbus_operator.build.common import Inputs, Names
 from kingbus_operator.build.configmap import FILE
 from kingbus_operator.build.objects import objects
@@ -113,7 +113,7 @@ async def faults(api: Api, body: Json) -> list[str]:
     """What is wrong with a manifest that the API server has taken."""
     cluster = Cluster.parse(body)
     names = Names(cluster.name, cluster.namespace)
-    certificates = renewed(None, cluster.name, host_names(names, "cluster.local"), datetime.now(UTC))
+    certificates = renew(None, cluster.name, host_names(names, "cluster.local"), datetime.now(UTC))
     made = objects(Inputs(cluster, "kingbus:1", cluster.spec.replicas, certificates, "a-token"))
     found = []
     for manifest in map(stamped, made):
@@ -122,7 +122,7 @@ async def faults(api: Api, body: Json) -> list[str]:
             live = await api.apply(manifest)
         except ApiError as error:
             # The operator says so in the status, with the API server's own advice.
-            if not (error.refusal and any(word in error.message for word in ("spec", "metadata", "quantities must"))):
+            if not (error.rejected and any(word in error.message for word in ("spec", "metadata", "quantities must"))):
                 found.append(f"{kind} is refused, which helps nobody: {error}")
         else:
             found += [f"{kind} is never as it should be: {path}" for path in differences(manifest, live)]

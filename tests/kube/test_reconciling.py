@@ -21,7 +21,7 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.shell.observe import values
-from kingbus_operator.shell.reconcile import Fenced
+from kingbus_operator.shell.reconcile import LeaseLost
 
 WRONG: Json = {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}
 """Resources that only the API server's check of the StatefulSet finds to be wrong."""
@@ -445,7 +445,7 @@ def test_late_requests_of_an_operator_that_was_stopped_change_nothing(
             async def noted(
                 manifest: Json, *, manager: str = MANAGER, subresource: str | None = None, dry: bool = False
             ) -> Json:
-                order = partial(apply, manifest, manager=manager, subresource=subresource, dry=dry)
+                order = partial(apply, manifest, manager=manager, subresource=subresource, dry_run=dry)
                 sent.append((manifest, order))
                 return await order()
 
@@ -757,7 +757,7 @@ def test_an_operator_that_does_not_lead_writes_nothing(namespace: Namespace) -> 
     async def story() -> None:
         async with scene(namespace) as it:
             it.acting = False
-            with pytest.raises(Fenced):
+            with pytest.raises(LeaseLost):
                 await it.round()
             assert await it.admin.list("StatefulSet", namespace.name) == []
 

@@ -541,8 +541,8 @@ class Scenario:
                 identities = {
                     voter: rafts[voter].data_dir.identity for voter in wanted.voters if voter != self._name(lost)
                 }
-                whole = [v for v, i in identities.items() if i.admitted and wanted.has_incarnation(v, i.incarnation)]
-                if wanted.voters and len(whole) < wanted.quorum:
+                intact = [v for v, i in identities.items() if i.admitted and wanted.has_incarnation(v, i.incarnation)]
+                if wanted.voters and len(intact) < wanted.quorum:
                     return False
         return True
 

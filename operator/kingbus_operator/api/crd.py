@@ -37,7 +37,18 @@ _COLUMNS = (
     ("Image", "string", ".status.currentImage", "The image that the pods run", 1),
     ("Phase", "string", ".status.phase", "The cluster's phase", 1),
 )
-_KEPT = ("type", "format", "pattern", "enum", "minimum", "maximum", "minLength", "maxLength", "minItems", "maxItems")
+_SCHEMA_KEYWORDS = (
+    "type",
+    "format",
+    "pattern",
+    "enum",
+    "minimum",
+    "maximum",
+    "minLength",
+    "maxLength",
+    "minItems",
+    "maxItems",
+)
 
 
 def definition() -> Json:
@@ -133,21 +144,21 @@ def _field(field: FieldInfo, schema: Json, definitions: Mapping[str, Json]) -> J
     return result
 
 
-class Flow(dict[str, object]):
+class FlowMapping(dict[str, object]):
     """A mapping that is written in YAML's compact flow style."""
 
 
 @cache
-def _pods() -> dict[str, Json]:
+def _pod_schemas() -> dict[str, Json]:
     found: dict[str, Json] = json.loads(files(__package__).joinpath("pods.json").read_text())
     return found
 
 
 def _value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel] | None) -> Json:
     if "x-pods" in schema:
-        given = _pods()[str(schema["x-pods"])]
+        given = _pod_schemas()[str(schema["x-pods"])]
         assert isinstance(given["properties"], dict)
-        return {**given, "properties": Flow(given["properties"])}
+        return {**given, "properties": FlowMapping(given["properties"])}
     if "anyOf" in schema:  # an optional field: null is treated as absent
         options = schema["anyOf"]
         assert isinstance(options, list)
@@ -161,7 +172,7 @@ def _value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel
             assert nested is not None
             return _object(nested, target, definitions)
         return _value({**target, **{k: v for k, v in schema.items() if k != "$ref"}}, definitions, None)
-    result = {key: schema[key] for key in _KEPT if key in schema}
+    result = {key: schema[key] for key in _SCHEMA_KEYWORDS if key in schema}
     result |= {key: value for key, value in schema.items() if key.startswith("x-kubernetes-")}
     if schema["type"] == "string" and "const" in schema:
         result["enum"] = [schema["const"]]
@@ -191,15 +202,17 @@ def _rule(rule: Rule) -> Json:
 
 def text() -> str:
     head = "# Made by `make crds` from operator/kingbus_operator/api/types.py; do not edit.\n"
-    return head + yaml.dump(definition(), Dumper=_Plain, sort_keys=False, width=120, allow_unicode=True)
+    return head + yaml.dump(definition(), Dumper=_NoAliasDumper, sort_keys=False, width=120, allow_unicode=True)
 
 
-class _Plain(yaml.SafeDumper):
+class _NoAliasDumper(yaml.SafeDumper):
     def ignore_aliases(self, data: object) -> bool:  # noqa: ARG002
         return True
 
 
-_Plain.add_representer(Flow, lambda dumper, data: dumper.represent_mapping("tag:yaml.org,2002:map", data, True))
+_NoAliasDumper.add_representer(
+    FlowMapping, lambda dumper, data: dumper.represent_mapping("tag:yaml.org,2002:map", data, True)
+)
 
 
 if __name__ == "__main__":

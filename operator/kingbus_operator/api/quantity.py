@@ -29,11 +29,11 @@ def quantity(text: str | int | float) -> Decimal:
     raise ValueError(f"{text!r} is not a quantity: expected a number with a suffix such as Gi, M or m")
 
 
-def same_quantity(a: object, other: object) -> bool:
+def same_quantity(a: object, b: object) -> bool:
     """Return whether both values are the same quantity, given that the API server rounds up to thousandths."""
-    if not isinstance(a, str | int | float) or not isinstance(other, str | int | float):
+    if not isinstance(a, str | int | float) or not isinstance(b, str | int | float):
         return False
     try:
-        return abs(quantity(a) - quantity(other)) < _SUFFIXES["m"]
+        return abs(quantity(a) - quantity(b)) < _SUFFIXES["m"]
     except ValueError:
         return False

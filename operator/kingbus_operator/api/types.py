@@ -59,7 +59,7 @@ class Rule:
     field: str | None = None
 
 
-_NOT_OURS = "{}.all(k, !k.startsWith('kingbus.io/'))"
+_NO_RESERVED_KEYS = "{}.all(k, !k.startsWith('kingbus.io/'))"
 _DAY = "(Mon|Tue|Wed|Thu|Fri|Sat|Sun)"
 _TIME = "([01][0-9]|2[0-3]):[0-5][0-9]"
 WINDOW_PATTERN = f"^({_DAY}(,{_DAY})* )?{_TIME}-{_TIME}$"
@@ -328,7 +328,7 @@ class Source(Model):
     )
 
     @property
-    def fails_over(self) -> bool:
+    def has_failover(self) -> bool:
         """Return whether failover is enabled, so that the cluster decides which server is the source."""
         return self.failover.mode is not FailoverMode.OFF
 
@@ -668,7 +668,7 @@ class ServiceTemplate(Model):
 
     RULES = (
         Rule(
-            f"!has(self.annotations) || {_NOT_OURS.format('self.annotations')}",
+            f"!has(self.annotations) || {_NO_RESERVED_KEYS.format('self.annotations')}",
             "annotations must not use the reserved prefix kingbus.io/: use names of your own",
             "annotations",
         ),
@@ -817,12 +817,12 @@ class Spec(Model):
             "podLabels",
         ),
         Rule(
-            f"!has(self.podAnnotations) || {_NOT_OURS.format('self.podAnnotations')}",
+            f"!has(self.podAnnotations) || {_NO_RESERVED_KEYS.format('self.podAnnotations')}",
             "podAnnotations must not use the reserved prefix kingbus.io/: use names of your own",
             "podAnnotations",
         ),
         Rule(
-            f"!has(self.serviceAccountAnnotations) || {_NOT_OURS.format('self.serviceAccountAnnotations')}",
+            f"!has(self.serviceAccountAnnotations) || {_NO_RESERVED_KEYS.format('self.serviceAccountAnnotations')}",
             "serviceAccountAnnotations must not use the reserved prefix kingbus.io/: use names of your own",
             "serviceAccountAnnotations",
         ),
@@ -929,8 +929,8 @@ class Cluster:
     @property
     def server_ids(self) -> tuple[int, int]:
         """Return the server ids that the source and the replicas see. They must be unique per source."""
-        made = 10**9 + int(hashlib.sha256(self.uid.encode()).hexdigest()[:8], 16) % 10**9 * 2
-        return self.spec.source.server_id or made, self.spec.access.server_id or made + 1
+        derived = 10**9 + int(hashlib.sha256(self.uid.encode()).hexdigest()[:8], 16) % 10**9 * 2
+        return self.spec.source.server_id or derived, self.spec.access.server_id or derived + 1
 
     @classmethod
     def parse(cls, body: Json) -> Cluster:

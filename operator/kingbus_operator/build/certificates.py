@@ -1,6 +1,6 @@
 """The operator's CA: one per cluster, with one certificate that all its pods share.
 
-``renewed`` maps the Secrets' contents and the current time to their next contents. Rotation never breaks a connection,
+``renew`` maps the Secrets' contents and the current time to their next contents. Rotation never breaks a connection,
 because a CA is trusted before it signs, and until its certificates are out of use:
 
 1. When a third of the CA's lifetime is left, a *next* CA is created and added to ``ca.crt``. It signs nothing yet.
@@ -42,7 +42,7 @@ class _Authority:
     key: ec.EllipticCurvePrivateKey
 
     @property
-    def ends(self) -> datetime:
+    def expiry(self) -> datetime:
         return self.certificate.not_valid_after_utc
 
 
@@ -53,38 +53,38 @@ class _Leaf:
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _CertState:
     authority: _Authority
     upcoming: _Authority | None
     previous: tuple[x509.Certificate, ...]
     leaf: _Leaf | None
 
 
-def host_names(names: Names, cluster_domain: str, further: Sequence[str] = ()) -> tuple[str, ...]:
+def host_names(names: Names, cluster_domain: str, extra_names: Sequence[str] = ()) -> tuple[str, ...]:
     """Return the certificate's DNS names: those of the pods, of the Services, and the spec's additional ones."""
-    result = ["localhost", *further]
+    result = ["localhost", *extra_names]
     for service in (names.cluster, names.replicas, f"*.{names.nodes}"):
         short = f"{service}.{names.namespace}"
         result += [service, short, f"{short}.svc", f"{short}.svc.{cluster_domain}"]
     return tuple(name for name in result if name != f"*.{names.nodes}")  # a wildcard needs two labels after it
 
 
-def renewed(existing: Certificates | None, common_name: str, names: Sequence[str], now: datetime) -> Certificates:
+def renew(existing: Certificates | None, common_name: str, names: Sequence[str], now: datetime) -> Certificates:
     """Return the Secrets' next contents, or ``existing`` if nothing is due. Missing or invalid ones are regenerated."""
-    held = _load(existing, now) if existing is not None else None
-    step = _rotate(held, common_name, now) if held is not None else _new_authority(existing, common_name, now)
-    if step.leaf is None or not _good(step.leaf, step, names, now):
-        step = _with_leaf(step, names, now)
-    elif _issued(step.leaf, step.authority.certificate) and _known(step.leaf.certificate, now):
-        step = replace(step, previous=())  # their certificates are no longer in use
-    result = _dump(step)
+    state = _load(existing, now) if existing is not None else None
+    updated = _rotate(state, common_name, now) if state is not None else _new_authority(existing, common_name, now)
+    if updated.leaf is None or not _is_current(updated.leaf, updated, names, now):
+        updated = _with_leaf(updated, names, now)
+    elif _is_issued_by(updated.leaf, updated.authority.certificate) and _has_propagated(updated.leaf.certificate, now):
+        updated = replace(updated, previous=())  # their certificates are no longer in use
+    result = _dump(updated)
     return existing if existing is not None and result == existing else result
 
 
-def _new_authority(existing: Certificates | None, common_name: str, now: datetime) -> _Held:
+def _new_authority(existing: Certificates | None, common_name: str, now: datetime) -> _CertState:
     """Create a new CA, and keep trusting those that the pods already trust."""
     tls = existing.tls_secret if existing is not None else {}
-    return _Held(_make_authority(common_name, now), None, _trusted(tls), _leaf(tls))
+    return _CertState(_make_authority(common_name, now), None, _trusted(tls), _leaf(tls))
 
 
 def _trusted(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
@@ -94,11 +94,11 @@ def _trusted(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
         return ()
 
 
-def _known(certificate: x509.Certificate, now: datetime) -> bool:
+def _has_propagated(certificate: x509.Certificate, now: datetime) -> bool:
     return now >= certificate.not_valid_before_utc + _EARLY + OVERLAP
 
 
-def _issued(leaf: _Leaf, issuer: x509.Certificate) -> bool:
+def _is_issued_by(leaf: _Leaf, issuer: x509.Certificate) -> bool:
     try:
         leaf.certificate.verify_directly_issued_by(issuer)
     except (InvalidSignature, ValueError, TypeError):
@@ -106,31 +106,33 @@ def _issued(leaf: _Leaf, issuer: x509.Certificate) -> bool:
     return True
 
 
-def _rotate(held: _Held, common_name: str, now: datetime) -> _Held:
-    previous = tuple(certificate for certificate in held.previous if certificate.not_valid_after_utc > now)
-    held = replace(held, previous=previous) if previous != held.previous else held
-    early = now < held.authority.certificate.not_valid_before_utc  # created while a clock was ahead
-    if early or now >= held.authority.ends:  # the CA is invalid, so there is no need for an overlap
-        previous = (*previous, held.authority.certificate) if early else previous
-        authority = held.upcoming or _make_authority(common_name, now)
-        return _Held(authority, None, previous, None)
-    if held.upcoming is None:
-        if held.authority.ends - now < CA_LIFE / 3:
-            return replace(held, upcoming=_make_authority(common_name, now))
-        return held
-    if _known(held.upcoming.certificate, now):
-        return _Held(held.upcoming, None, (*previous, held.authority.certificate), None)
-    return held
+def _rotate(state: _CertState, common_name: str, now: datetime) -> _CertState:
+    previous = tuple(certificate for certificate in state.previous if certificate.not_valid_after_utc > now)
+    state = replace(state, previous=previous) if previous != state.previous else state
+    not_yet_valid = now < state.authority.certificate.not_valid_before_utc  # created while a clock was ahead
+    if not_yet_valid or now >= state.authority.expiry:  # the CA is invalid, so there is no need for an overlap
+        previous = (*previous, state.authority.certificate) if not_yet_valid else previous
+        authority = state.upcoming or _make_authority(common_name, now)
+        return _CertState(authority, None, previous, None)
+    if state.upcoming is None:
+        if state.authority.expiry - now < CA_LIFE / 3:
+            return replace(state, upcoming=_make_authority(common_name, now))
+        return state
+    if _has_propagated(state.upcoming.certificate, now):
+        return _CertState(state.upcoming, None, (*previous, state.authority.certificate), None)
+    return state
 
 
-def _good(leaf: _Leaf, held: _Held, names: Sequence[str], now: datetime) -> bool:
-    certificate, authority = leaf.certificate, held.authority.certificate
+def _is_current(leaf: _Leaf, state: _CertState, names: Sequence[str], now: datetime) -> bool:
+    certificate, authority = leaf.certificate, state.authority.certificate
     life = certificate.not_valid_after_utc - certificate.not_valid_before_utc
     if not certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc:
         return False
-    if not _known(authority, now) and any(_issued(leaf, ca) for ca in held.previous if ca.not_valid_before_utc <= now):
+    if not _has_propagated(authority, now) and any(
+        _is_issued_by(leaf, ca) for ca in state.previous if ca.not_valid_before_utc <= now
+    ):
         return True  # postpone any renewal: the new CA is not trusted everywhere yet
-    if now >= certificate.not_valid_after_utc - life / 3 or not _issued(leaf, authority):
+    if now >= certificate.not_valid_after_utc - life / 3 or not _is_issued_by(leaf, authority):
         return False
     try:
         alternatives = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -160,9 +162,9 @@ def _make_authority(common_name: str, now: datetime) -> _Authority:
     return _Authority(certificate, key)
 
 
-def _with_leaf(held: _Held, names: Sequence[str], now: datetime) -> _Held:
+def _with_leaf(state: _CertState, names: Sequence[str], now: datetime) -> _CertState:
     key = ec.generate_private_key(ec.SECP256R1())
-    authority = held.authority
+    authority = state.authority
     certificate = (
         x509.CertificateBuilder()
         .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[-1][-64:])]))
@@ -170,7 +172,7 @@ def _with_leaf(held: _Held, names: Sequence[str], now: datetime) -> _Held:
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - _EARLY)
-        .not_valid_after(min(now + LEAF_LIFE, authority.ends))
+        .not_valid_after(min(now + LEAF_LIFE, authority.expiry))
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(sign_certificates=False), critical=True)
@@ -181,7 +183,7 @@ def _with_leaf(held: _Held, names: Sequence[str], now: datetime) -> _Held:
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key()), critical=False)
         .sign(authority.key, hashes.SHA256())
     )
-    return replace(held, leaf=_Leaf(certificate, key))
+    return replace(state, leaf=_Leaf(certificate, key))
 
 
 def _key_usage(*, sign_certificates: bool) -> x509.KeyUsage:
@@ -198,7 +200,7 @@ def _key_usage(*, sign_certificates: bool) -> x509.KeyUsage:
     )
 
 
-def _load(secrets: Certificates, now: datetime) -> _Held | None:
+def _load(secrets: Certificates, now: datetime) -> _CertState | None:
     """Parse the Secrets. Return None if they have no CA that the pods trust or are about to trust."""
     try:
         authority = _authority(secrets.ca_secret, "tls")
@@ -208,11 +210,11 @@ def _load(secrets: Certificates, now: datetime) -> _Held | None:
     except (KeyError, ValueError, TypeError):
         return None
     leaf, trusted = _leaf(secrets.tls_secret), _trusted(secrets.tls_secret)
-    ours = (authority.certificate, *previous, *((upcoming.certificate,) if upcoming is not None else ()))
-    shown = leaf is not None and _issued(leaf, authority.certificate)
-    if trusted and authority.certificate not in trusted and _known(authority.certificate, now) and not shown:
+    known = (authority.certificate, *previous, *((upcoming.certificate,) if upcoming is not None else ()))
+    in_use = leaf is not None and _is_issued_by(leaf, authority.certificate)
+    if trusted and authority.certificate not in trusted and _has_propagated(authority.certificate, now) and not in_use:
         return None  # the CA's Secret was restored from a backup
-    return _Held(authority, upcoming, (*previous, *(ca for ca in trusted if ca not in ours)), leaf)
+    return _CertState(authority, upcoming, (*previous, *(ca for ca in trusted if ca not in known)), leaf)
 
 
 def _authority(values: Mapping[str, str], prefix: str) -> _Authority:
@@ -235,20 +237,20 @@ def _private_key(text: str, certificate: x509.Certificate) -> ec.EllipticCurvePr
     return key
 
 
-def _dump(held: _Held) -> Certificates:
-    assert held.leaf is not None
-    authority = {"tls.crt": _pem(held.authority.certificate), "tls.key": _key_pem(held.authority.key)}
-    if held.upcoming is not None:
-        authority |= {"next.crt": _pem(held.upcoming.certificate), "next.key": _key_pem(held.upcoming.key)}
-    if held.previous:
-        authority["previous.crt"] = "".join(map(_pem, held.previous))
-    leaf = {"ca.crt": _bundle(held), "tls.crt": _pem(held.leaf.certificate), "tls.key": _key_pem(held.leaf.key)}
+def _dump(state: _CertState) -> Certificates:
+    assert state.leaf is not None
+    authority = {"tls.crt": _pem(state.authority.certificate), "tls.key": _key_pem(state.authority.key)}
+    if state.upcoming is not None:
+        authority |= {"next.crt": _pem(state.upcoming.certificate), "next.key": _key_pem(state.upcoming.key)}
+    if state.previous:
+        authority["previous.crt"] = "".join(map(_pem, state.previous))
+    leaf = {"ca.crt": _bundle(state), "tls.crt": _pem(state.leaf.certificate), "tls.key": _key_pem(state.leaf.key)}
     return Certificates(authority, leaf)
 
 
-def _bundle(held: _Held) -> str:
-    upcoming = (held.upcoming.certificate,) if held.upcoming is not None else ()
-    return "".join(map(_pem, (held.authority.certificate, *upcoming, *held.previous)))
+def _bundle(state: _CertState) -> str:
+    upcoming = (state.upcoming.certificate,) if state.upcoming is not None else ()
+    return "".join(map(_pem, (state.authority.certificate, *upcoming, *state.previous)))
 
 
 def _pem(certificate: x509.Certificate) -> str:

@@ -40,7 +40,7 @@ REPLACE_ANNOTATION = "kingbus.io/replace"
 CONFIG_ANNOTATION = "kingbus.io/config"
 """On pods: a digest of the configuration that they were started with."""
 
-EVERYWHERE = "0.0.0.0"
+ANY_ADDRESS = "0.0.0.0"
 """The wildcard listen address. Clusters whose primary IP family is IPv6 use ``[::]`` instead."""
 MYSQL_PORT = 3306
 RAFT_PORT = 7401
@@ -76,7 +76,7 @@ class Inputs:
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` is left out of the users file, because nodes would reject it."""
     cluster_domain: str = "cluster.local"
-    everywhere: str = EVERYWHERE
+    listen_host: str = ANY_ADDRESS
     cluster_id: str = ""  # id of the pods' cluster; empty before bootstrap
 
     @property

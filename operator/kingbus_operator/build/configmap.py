@@ -35,15 +35,15 @@ _TLS_MODES = {
     TlsMode.VERIFY_IDENTITY: "verify-identity",
 }
 _FLAVORS = {Flavor.AUTO: "auto", Flavor.MYSQL: "mysql", Flavor.MARIADB: "mariadb"}
-_LEAST_FREE = Decimal(64 * 1024**2)
-_LEAST_CACHE, _MOST_CACHE = Decimal(128 * 1024**2), Decimal(1024**3)
+_MIN_FREE = Decimal(64 * 1024**2)
+_MIN_CACHE, _MAX_CACHE = Decimal(128 * 1024**2), Decimal(1024**3)
 
 
 def configmap(inputs: Inputs) -> Json:
     return manifest(inputs, "v1", "ConfigMap", inputs.names.config, data={FILE: _yaml(node_config(inputs))})
 
 
-def users_list(inputs: Inputs) -> str:
+def users_file(inputs: Inputs) -> str:
     return _yaml(_users(inputs))
 
 
@@ -109,7 +109,7 @@ def node_config(inputs: Inputs) -> Json:
     tls = f"{CONFIG_DIR}/tls"
     access = f"{CONFIG_DIR}/access-tls" if uses_access_certificate(inputs) else tls
     serve: Json = {
-        "listen": f"{inputs.everywhere}:{MYSQL_PORT}",
+        "listen": f"{inputs.listen_host}:{MYSQL_PORT}",
         "server_id": inputs.cluster.server_ids[1],
         "users_file": f"{CONFIG_DIR}/users",
         "tls": {"cert": f"{access}/tls.crt", "key": f"{access}/tls.key", "require": spec.access.tls.require},
@@ -119,7 +119,7 @@ def node_config(inputs: Inputs) -> Json:
     return {
         "node": {"data_dir": DATA_DIR},
         "raft": {
-            "listen": f"{inputs.everywhere}:{RAFT_PORT}",
+            "listen": f"{inputs.listen_host}:{RAFT_PORT}",
             # For a spec.image of release 0.1.0: without peers, each of its nodes would bootstrap its own cluster.
             "peers": [names.address(names.pod(ordinal)) for ordinal in range(inputs.replicas)],
             "join": True,
@@ -132,14 +132,14 @@ def node_config(inputs: Inputs) -> Json:
                 "max_age": retention.max_age,
                 "max_bytes": int(quantity(retention.max_bytes) if retention.max_bytes else size * 4 / 5),
                 "keep_for_replicas": retention.keep_for_replicas,
-                **({"keep_for_replicas_for": waited} if (waited := retention.keep_for_replicas_for) else {}),
+                **({"keep_for_replicas_for": keep_for} if (keep_for := retention.keep_for_replicas_for) else {}),
             },
             # 5% of the volume: a fixed amount would be too little on a large one and too much on a small one.
-            "min_free_bytes": int(max(_LEAST_FREE, size / 20)),
+            "min_free_bytes": int(max(_MIN_FREE, size / 20)),
         },
         **_archive(inputs),
         "admin": {
-            "listen": f"{inputs.everywhere}:{ADMIN_PORT}",
+            "listen": f"{inputs.listen_host}:{ADMIN_PORT}",
             "token_file": f"{CONFIG_DIR}/admin/token",
             "tls": {"ca": f"{tls}/ca.crt", "cert": f"{tls}/tls.crt", "key": f"{tls}/tls.key"},
         },
@@ -153,7 +153,7 @@ def _archive(inputs: Inputs) -> Json:
     if archive is None:
         return {}
     # The cache must fit next to the retained log and the minimum free space.
-    cache = min(_MOST_CACHE, max(_LEAST_CACHE, quantity(inputs.cluster.spec.storage.size) / 10))
+    cache = min(_MAX_CACHE, max(_MIN_CACHE, quantity(inputs.cluster.spec.storage.size) / 10))
     result: Json = {"url": archive.url, "interval": archive.interval, "cache": int(cache)}
     if archive.endpoint is not None:
         result["endpoint"] = archive.endpoint
@@ -179,7 +179,7 @@ def _source(inputs: Inputs) -> Json:
             tls |= {"cert": f"{directory}/tls.crt", "key": f"{directory}/tls.key"}
     start = source.start
     failover: Json = {}
-    if source.fails_over:  # older nodes reject the key
+    if source.has_failover:  # older nodes reject the key
         failover = {
             "mode": source.failover.mode.lower(),
             "candidates": [address(endpoint) for endpoint in source.failover.candidates],

@@ -38,8 +38,8 @@ def pod_monitor(inputs: Inputs) -> Json:
 def prometheus_rule(inputs: Inputs) -> Json:
     """Build the PrometheusRule ``<name>``, with the alerts restricted to this cluster."""
     names = inputs.names
-    ours = f'namespace="{names.namespace}",job="{names.cluster}"'
-    document = yaml.safe_load(_alerts().replace(_ANY_JOB, ours))
+    matcher = f'namespace="{names.namespace}",job="{names.cluster}"'
+    document = yaml.safe_load(_alerts().replace(_ANY_JOB, matcher))
     groups: list[Json] = document["groups"]
     for group in groups:
         group["name"] = f"{names.namespace}-{names.cluster}-{group['name']}"

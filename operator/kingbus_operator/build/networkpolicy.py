@@ -11,10 +11,10 @@ from kingbus_operator.build.common import Inputs, manifest, selector
 
 def network_policy(inputs: Inputs) -> Json:
     own: Json = {"podSelector": {"matchLabels": selector(inputs.cluster.name)}}
-    anybody: list[Json] = [{"protocol": "TCP", "port": "mysql"}, {"protocol": "TCP", "port": "admin"}]
+    open_ports: list[Json] = [{"protocol": "TCP", "port": "mysql"}, {"protocol": "TCP", "port": "admin"}]
     spec: Json = {
         "podSelector": {"matchLabels": selector(inputs.cluster.name)},
         "policyTypes": ["Ingress"],
-        "ingress": [{"from": [own], "ports": [{"protocol": "TCP", "port": "raft"}]}, {"ports": anybody}],
+        "ingress": [{"from": [own], "ports": [{"protocol": "TCP", "port": "raft"}]}, {"ports": open_ports}],
     }
     return manifest(inputs, "networking.k8s.io/v1", "NetworkPolicy", inputs.cluster.name, spec=spec)

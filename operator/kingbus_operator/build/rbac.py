@@ -22,13 +22,13 @@ def role(inputs: Inputs) -> Json:
         "verbs": ["get", "patch"],
     }
     rules = [rule]
-    if inputs.cluster.spec.source.fails_over:
+    if inputs.cluster.spec.source.has_failover:
         names = [inputs.names.source]
-        what: Json = {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "resourceNames": names}
-        rules.append(what | {"verbs": ["get", "patch"]})
+        slice_rule: Json = {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "resourceNames": names}
+        rules.append(slice_rule | {"verbs": ["get", "patch"]})
         # OpenShift's RestrictedEndpointsAdmission asks for this before it lets a pod's address into a slice. It asks
         # for `create` on updates too, and with the slice's name.
-        rules.append(what | {"resources": ["endpointslices/restricted"], "verbs": ["create"]})
+        rules.append(slice_rule | {"resources": ["endpointslices/restricted"], "verbs": ["create"]})
     return manifest(inputs, f"{_GROUP}/v1", "Role", inputs.cluster.name, rules=rules)
 
 

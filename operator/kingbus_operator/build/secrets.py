@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import Inputs, manifest
-from kingbus_operator.build.configmap import USERS, users_list
+from kingbus_operator.build.configmap import USERS, users_file
 
 
 def ca_secret(inputs: Inputs) -> Json:
@@ -24,7 +24,7 @@ def admin_secret(inputs: Inputs) -> Json:
     """Build ``<name>-admin``, with the admin API's bearer token and the users file."""
     # Include the users file even if it is empty: pods from an earlier template may need it to start.
     return _secret(
-        inputs, inputs.names.admin_secret, "Opaque", {"token": inputs.admin_token, USERS: users_list(inputs)}
+        inputs, inputs.names.admin_secret, "Opaque", {"token": inputs.admin_token, USERS: users_file(inputs)}
     )
 
 

@@ -16,7 +16,7 @@ from kingbus_operator.build.common import (
 )
 
 _MYSQL: Json = {"name": "mysql", "port": MYSQL_PORT, "targetPort": "mysql", "protocol": "TCP"}
-_AS_GIVEN = ("externalTrafficPolicy", "loadBalancerClass", "loadBalancerSourceRanges", "ipFamilyPolicy")
+_COPIED_FIELDS = ("externalTrafficPolicy", "loadBalancerClass", "loadBalancerSourceRanges", "ipFamilyPolicy")
 
 
 def leader_service(inputs: Inputs) -> Json:
@@ -26,24 +26,24 @@ def leader_service(inputs: Inputs) -> Json:
     addresses are set to empty values here. That removes any that were added.
     """
     template = inputs.cluster.spec.services.leader
-    return _published(inputs, inputs.cluster.name, template, {"externalIPs": [], "loadBalancerIP": ""})
+    return _service(inputs, inputs.cluster.name, template, {"externalIPs": [], "loadBalancerIP": ""})
 
 
 def replicas_service(inputs: Inputs) -> Json:
     """Build the Service ``<name>-replicas``, which selects every ready pod of this cluster."""
     template = inputs.cluster.spec.services.replicas
-    ours = {**selector(inputs.cluster.name), CLUSTER_LABEL: OWN}
-    return _published(inputs, inputs.names.replicas, template, {"selector": ours})
+    labels = {**selector(inputs.cluster.name), CLUSTER_LABEL: OWN}
+    return _service(inputs, inputs.names.replicas, template, {"selector": labels})
 
 
 def source_service(inputs: Inputs) -> list[Json]:
     """Build the Service and EndpointSlice ``<name>-source``. The leader fills in the current source's address."""
-    if not inputs.cluster.spec.source.fails_over:
+    if not inputs.cluster.spec.source.has_failover:
         return []
     name = inputs.names.source
     port: Json = {"name": "mysql", "port": MYSQL_PORT, "protocol": "TCP"}
     service = manifest(inputs, "v1", "Service", name, spec={"type": "ClusterIP", "ports": [port]})
-    family = "IPv6" if inputs.everywhere.startswith("[") else "IPv4"
+    family = "IPv6" if inputs.listen_host.startswith("[") else "IPv4"
     endpoint_slice = manifest(inputs, "discovery.k8s.io/v1", "EndpointSlice", name, addressType=family)
     metadata = endpoint_slice["metadata"]
     assert isinstance(metadata, dict)
@@ -68,11 +68,11 @@ def nodes_service(inputs: Inputs) -> Json:
     return manifest(inputs, "v1", "Service", inputs.names.nodes, spec=spec)
 
 
-def _published(inputs: Inputs, name: str, template: ServiceTemplate, extra: Json) -> Json:
+def _service(inputs: Inputs, name: str, template: ServiceTemplate, extra: Json) -> Json:
     given = template.model_dump(by_alias=True, exclude_none=True)
     port: Json = {**_MYSQL, "port": template.port, **{key: given[key] for key in ("nodePort",) if key in given}}
     spec: Json = {"type": template.type.value, "ports": [port], **extra}
     if template.type is not ServiceType.CLUSTER_IP:
         spec["externalTrafficPolicy"] = "Cluster"
-    spec |= {key: given[key] for key in _AS_GIVEN if key in given}
+    spec |= {key: given[key] for key in _COPIED_FIELDS if key in given}
     return manifest(inputs, "v1", "Service", name, annotations=template.annotations, spec=spec)

@@ -40,7 +40,7 @@ _REQUESTS: Json = {"requests": {"cpu": "100m", "memory": "256Mi"}}
 _ANNOTATIONS = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
 """Without this, an emptyDir keeps the autoscaler from ever removing the host. The disruption budget still applies."""
 _SECRET_MODE = 0o440
-_RESTARTS_NOBODY: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]]] = {
+_NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]]] = {
     "replicas": True,
     "services": True,
     "monitoring": True,
@@ -105,7 +105,7 @@ def pod_template(inputs: Inputs) -> Json:
         "labels": {**given, CLUSTER_LABEL: OWN},
         "annotations": {**annotations, TEMPLATE_ANNOTATION: version, RELEASE_ANNOTATION: inputs.image},
     }
-    result = beside({"metadata": metadata, "spec": _pod(inputs)}, extra)
+    result = merge_additions({"metadata": metadata, "spec": _pod(inputs)}, extra)
     assert isinstance(result, dict)
     return result
 
@@ -113,26 +113,31 @@ def pod_template(inputs: Inputs) -> Json:
 def _spec_digest(inputs: Inputs) -> str:
     """Return a digest of the spec fields that restart pods. Defaults are excluded: a release may change them."""
     spec = inputs.cluster.spec
-    fields = spec.model_dump(mode="json", exclude_defaults=True, exclude=_RESTARTS_NOBODY)
-    by_name = spec.source.tls.mode is TlsMode.VERIFY_IDENTITY  # see `config_digest`
-    hosts = [(endpoint.host, endpoint.port) for endpoint in spec.source.endpoints] if by_name else []
+    fields = spec.model_dump(mode="json", exclude_defaults=True, exclude=_NO_RESTART_FIELDS)
+    verifies_host = spec.source.tls.mode is TlsMode.VERIFY_IDENTITY  # see `config_digest`
+    hosts = [(endpoint.host, endpoint.port) for endpoint in spec.source.endpoints] if verifies_host else []
     users = bool(spec.access.users)
     return digest([fields, hosts, users, inputs.source_key, inputs.source_certificate, *_query_passwords(inputs)])
 
 
-def beside(ours: object, theirs: object, key: str = "") -> object:
+def merge_additions(base: object, additions: object, key: str = "") -> object:
     """Merge the user's additions into part of a manifest, keeping all of the operator's values.
 
     List items are matched by their Kubernetes merge key. Only containers are merged; our other items stay as they are.
     """
-    if isinstance(ours, dict) and isinstance(theirs, dict):
-        return {**theirs, **{name: beside(value, theirs.get(name), name) for name, value in ours.items()}}
-    if not isinstance(ours, list) or not isinstance(theirs, list):
-        return ours
+    if isinstance(base, dict) and isinstance(additions, dict):
+        return {
+            **additions,
+            **{name: merge_additions(value, additions.get(name), name) for name, value in base.items()},
+        }
+    if not isinstance(base, list) or not isinstance(additions, list):
+        return base
     field = _MERGE_KEYS.get(key, "name")
-    added = {str(item.get(field)) if isinstance(item, dict) else str(item): item for item in theirs}
-    extra = [added.pop(str(item.get(field)), None) for item in ours]
-    joined = [beside(item, more) for item, more in zip(ours, extra, strict=True)] if key == "containers" else ours
+    added = {str(item.get(field)) if isinstance(item, dict) else str(item): item for item in additions}
+    extra = [added.pop(str(item.get(field)), None) for item in base]
+    joined = (
+        [merge_additions(item, other) for item, other in zip(base, extra, strict=True)] if key == "containers" else base
+    )
     return [*joined, *added.values()]
 
 
@@ -227,9 +232,9 @@ def _environment(inputs: Inputs) -> list[Json]:
     def field(path: str) -> Json:
         return {"valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": path}}}
 
-    fails_over = inputs.cluster.spec.source.fails_over
-    leads: list[Json] = [{"name": "KINGBUS_SOURCE_SERVICE", "value": names.source}] if fails_over else []
-    known: list[Json] = [{"name": CLUSTER_VARIABLE, "value": inputs.cluster_id}] if inputs.cluster_id else []
+    has_failover = inputs.cluster.spec.source.has_failover
+    source_env: list[Json] = [{"name": "KINGBUS_SOURCE_SERVICE", "value": names.source}] if has_failover else []
+    cluster_env: list[Json] = [{"name": CLUSTER_VARIABLE, "value": inputs.cluster_id}] if inputs.cluster_id else []
     return [
         {"name": "POD_NAME", **field("metadata.name")},
         {"name": "POD_NAMESPACE", **field("metadata.namespace")},
@@ -240,8 +245,8 @@ def _environment(inputs: Inputs) -> list[Json]:
         {"name": "KINGBUS_ADMIN", "value": f"https://localhost:{ADMIN_PORT}"},
         {"name": "KINGBUS_ADMIN_CA_FILE", "value": f"{CONFIG_DIR}/tls/ca.crt"},
         {"name": "KINGBUS_ADMIN_TOKEN_FILE", "value": f"{CONFIG_DIR}/admin/token"},
-        *leads,
-        *known,
+        *source_env,
+        *cluster_env,
     ]
 
 
@@ -264,7 +269,7 @@ def _volumes(inputs: Inputs) -> list[Json]:
     ]
     if spec.source.tls.secret_ref is not None:
         volumes.append(_secret("source-tls", spec.source.tls.secret_ref.name))
-    if spec.source.fails_over and spec.source.failover.admin_secret_ref is not None:
+    if spec.source.has_failover and spec.source.failover.admin_secret_ref is not None:
         volumes.append(_secret("source-admin", spec.source.failover.admin_secret_ref.name))
     if spec.archive is not None:
         # Optional, because replicas can be served without the archive. Nothing is purged in the meantime.
@@ -323,9 +328,9 @@ def _spread_over_nodes(inputs: Inputs) -> Json:
 
 def _topology_spread(inputs: Inputs) -> list[Json] | None:
     """Return the spec's constraints, by default a spread over zones, with the cluster's label selector."""
-    ours: Json = {"labelSelector": {"matchLabels": selector(inputs.cluster.name)}}
+    pods: Json = {"labelSelector": {"matchLabels": selector(inputs.cluster.name)}}
     given = inputs.cluster.spec.topology_spread_constraints
     if given is None:
         zone: Json = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
-        return [zone | ours]
-    return [ours | constraint for constraint in given]
+        return [zone | pods]
+    return [pods | constraint for constraint in given]

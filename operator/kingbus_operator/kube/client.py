@@ -24,9 +24,9 @@ from kingbus_operator.planning.observed import dig
 
 _TIMEOUT = aiohttp.ClientTimeout(total=15, sock_connect=5)
 """Uses `sock_connect`, because `connect` includes the wait for a pooled connection, which is long under load."""
-_MOST = 64 << 20  # maximum size of a response, in bytes
-_PAGE = "50"  # objects per page of a list
-_LONGEST = 4096  # maximum length of an error message, which may quote user input
+_MAX_RESPONSE_BYTES = 64 << 20  # maximum size of a response, in bytes
+_PAGE_SIZE = "50"  # objects per page of a list
+_MAX_MESSAGE_LENGTH = 4096  # maximum length of an error message, which may quote user input
 
 
 class LoginError(Exception):
@@ -49,14 +49,14 @@ class ApiError(Exception):
         return self.status == 409 or (self.status == 422 and "the server rejected our request" in self.message)
 
     @property
-    def refusal(self) -> bool:
+    def rejected(self) -> bool:
         """Return whether the request is invalid or forbidden, so that a retry may never succeed. This includes 500,
         which the server returns for an invalid quantity and for an unreachable webhook.
         """
-        return self.status in (400, 403, 413, 422, 500) and not self.namespace_ends
+        return self.status in (400, 403, 413, 422, 500) and not self.namespace_terminating
 
     @property
-    def namespace_ends(self) -> bool:
+    def namespace_terminating(self) -> bool:
         """Return whether the namespace is being deleted, so that nothing can be created in it."""
         return self.status == 403 and "because it is being terminated" in self.message
 
@@ -86,11 +86,11 @@ class Api:
 
     def __init__(self, configuration: Configuration) -> None:
         self._client = ApiClient(configuration)
-        self._ahead = timedelta()
+        self._clock_offset = timedelta()
 
     def now(self) -> datetime:
         """Return the API server's time. Timestamps on objects come from its clock, and the local one may be wrong."""
-        return datetime.now(UTC) + self._ahead
+        return datetime.now(UTC) + self._clock_offset
 
     async def __aenter__(self) -> Self:
         return self
@@ -105,7 +105,7 @@ class Api:
         self, kind: str, namespace: str | None, selector: Mapping[str, str] | None = None, prefix: str = ""
     ) -> list[Json]:
         """List the objects with these labels and this name prefix. At most one page of others is held in memory."""
-        query = {"limit": _PAGE, "labelSelector": ",".join(f"{k}={v}" for k, v in (selector or {}).items())}
+        query = {"limit": _PAGE_SIZE, "labelSelector": ",".join(f"{k}={v}" for k, v in (selector or {}).items())}
         found: list[Json] = []
         while True:
             page = await self._call("GET", path(kind, namespace), query)
@@ -119,11 +119,13 @@ class Api:
                 return found
 
     async def apply(
-        self, manifest: Json, *, manager: str = MANAGER, subresource: str | None = None, dry: bool = False
+        self, manifest: Json, *, manager: str = MANAGER, subresource: str | None = None, dry_run: bool = False
     ) -> Json:
-        """Apply server-side, taking over fields from other managers. With `dry`, only validate."""
-        query = {"fieldManager": manager, "force": "true", **({"dryRun": "All"} if dry else {})}
-        return await self._call("PATCH", _place(manifest, subresource), query, manifest, "application/apply-patch+yaml")
+        """Apply server-side, taking over fields from other managers. With `dry_run`, only validate."""
+        query = {"fieldManager": manager, "force": "true", **({"dryRun": "All"} if dry_run else {})}
+        return await self._call(
+            "PATCH", _path_of(manifest, subresource), query, manifest, "application/apply-patch+yaml"
+        )
 
     async def json_patch(
         self, kind: str, namespace: str, name: str, patch: Sequence[Json], *, manager: str = MANAGER
@@ -145,20 +147,20 @@ class Api:
     async def create(self, manifest: Json, subresource: str | None = None, name: str | None = None) -> Json:
         """Create an object, or POST to a subresource of the object `name`."""
         kind = "Pod" if subresource == "eviction" else str(manifest["kind"])
-        where = path(kind, dig(manifest, "metadata", "namespace"), name, subresource)
-        return await self._call("POST", where, {"fieldManager": MANAGER}, manifest)
+        url = path(kind, dig(manifest, "metadata", "namespace"), name, subresource)
+        return await self._call("POST", url, {"fieldManager": MANAGER}, manifest)
 
     async def replace(self, manifest: Json) -> Json:
         """Replace an object. An outdated ``metadata.resourceVersion`` raises a conflict."""
-        return await self._call("PUT", _place(manifest), {"fieldManager": MANAGER}, manifest)
+        return await self._call("PUT", _path_of(manifest), {"fieldManager": MANAGER}, manifest)
 
     async def delete(
-        self, kind: str, namespace: str, name: str, uid: str, version: str | None = None, *, at_once: bool = False
+        self, kind: str, namespace: str, name: str, uid: str, version: str | None = None, *, force: bool = False
     ) -> None:
-        """Delete the object with this uid, unless gone or changed since `version`. `at_once` skips the grace period."""
+        """Delete the object with this uid, unless gone or changed since `version`. `force` skips the grace period."""
         preconditions: Json = {"uid": uid} if version is None else {"uid": uid, "resourceVersion": version}
         body: Json = {"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": preconditions}
-        if at_once:
+        if force:
             body["gracePeriodSeconds"] = 0
         try:
             await self._call("DELETE", path(kind, namespace, name), {}, body)
@@ -174,9 +176,9 @@ class Api:
             found += [str(resource["kind"]) for resource in served] if isinstance(served, list) else []
         return frozenset(found).intersection(OPTIONAL)
 
-    async def _find(self, where: str) -> Json | None:
+    async def _find(self, url: str) -> Json | None:
         try:
-            return await self._call("GET", where)
+            return await self._call("GET", url)
         except ApiError as error:
             if error.status == 404:
                 return None
@@ -185,7 +187,7 @@ class Api:
     async def _call(
         self,
         method: str,
-        where: str,
+        url: str,
         query: Mapping[str, str] | None = None,
         body: Json | Sequence[Json] | None = None,
         content: str = "application/json",
@@ -193,23 +195,23 @@ class Api:
         headers = {"Accept": "application/json", "Content-Type": content}
         try:
             request = await self._client.param_serialize(
-                method, where, None, [*(query or {}).items()], headers, body, auth_settings=["BearerToken"]
+                method, url, None, [*(query or {}).items()], headers, body, auth_settings=["BearerToken"]
             )
             async with (await self._client.call_api(*request, _request_timeout=_TIMEOUT)).response as response:
-                text = await read(response, _MOST)
+                text = await read(response, _MAX_RESPONSE_BYTES)
             with suppress(TypeError, ValueError):  # the header is missing or invalid
-                self._ahead = parsedate_to_datetime(str(response.headers.get("Date"))) - datetime.now(UTC)
+                self._clock_offset = parsedate_to_datetime(str(response.headers.get("Date"))) - datetime.now(UTC)
             if response.status >= 300:
-                raise _refused(response.status, text, response.headers.get("Retry-After"))
+                raise _parse_error(response.status, text, response.headers.get("Retry-After"))
             parsed: object = json.loads(text)
             if not isinstance(parsed, dict):
                 raise ValueError("expected an object")
             return parsed
         except (TimeoutError, aiohttp.ClientError, ConfigException, OSError, ValueError, RecursionError) as error:
-            raise ApiError(0, "Unreachable", f"{method} {where}: {str(error) or type(error).__name__}") from error
+            raise ApiError(0, "Unreachable", f"{method} {url}: {str(error) or type(error).__name__}") from error
 
 
-def _place(manifest: Json, subresource: str | None = None) -> str:
+def _path_of(manifest: Json, subresource: str | None = None) -> str:
     namespace, name = dig(manifest, "metadata", "namespace"), dig(manifest, "metadata", "name")
     return path(str(manifest["kind"]), namespace, name, subresource)
 
@@ -224,7 +226,7 @@ async def read(response: aiohttp.ClientResponse, max_bytes: int) -> str:
     return data.decode()
 
 
-def _refused(status: int, text: str, retry_after: str | None) -> ApiError:
+def _parse_error(status: int, text: str, retry_after: str | None) -> ApiError:
     reason, message = "", text[:500]
     try:
         response = json.loads(text)
@@ -232,4 +234,4 @@ def _refused(status: int, text: str, retry_after: str | None) -> ApiError:
     except (ValueError, AttributeError, RecursionError):
         reason = "NotJson"
     wait = float(retry_after) if retry_after is not None and retry_after.isdecimal() else None
-    return ApiError(status, reason, message[:_LONGEST], wait)
+    return ApiError(status, reason, message[:_MAX_MESSAGE_LENGTH], wait)

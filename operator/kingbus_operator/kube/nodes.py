@@ -25,13 +25,13 @@ _NODES = "-nodes."
 
 _POLL_TIMEOUT = aiohttp.ClientTimeout(total=3)
 _COMMAND_TIMEOUT = aiohttp.ClientTimeout(total=60)
-_MOST = 2 << 20
+_MAX_RESPONSE_BYTES = 2 << 20
 """Maximum response size in bytes, enough for thousands of replicas. A tenant's image could send anything."""
-_PARTS = 60_000
+_MAX_VALUES = 60_000
 """Maximum number of JSON values in a response. A parsed ``[]`` takes thirty times the memory of its text."""
-_LONGEST = 8192  # maximum length of any text that is passed on
-_WARNINGS = 3
-_LAST_SECOND = 253402300799  # last second of the year 9999
+_MAX_TEXT_LENGTH = 8192  # maximum length of any text that is passed on
+_MAX_WARNINGS = 3
+_MAX_TIMESTAMP = 253402300799  # last second of the year 9999
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,7 +117,7 @@ class HttpNodes:
         if dig(response, "fetching"):
             raise NodeError(f"{target.host} is still reading the archive")
         warnings = dig(response, "warnings")
-        return [*filter(None, map(_text, warnings[:_WARNINGS]))] if isinstance(warnings, list) else []
+        return [*filter(None, map(_text, warnings[:_MAX_WARNINGS]))] if isinstance(warnings, list) else []
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         await self._call(target, "POST", "/v1/members", {"name": name, "address": address})
@@ -163,12 +163,12 @@ class HttpNodes:
                 server_hostname=target.host,
                 allow_redirects=False,
             ) as response:
-                text = await read(response, _MOST)
-                if text.count(",") + text.count("[") + text.count("{") > _PARTS:
-                    raise ValueError(f"the response has more than {_PARTS} values")
+                text = await read(response, _MAX_RESPONSE_BYTES)
+                if text.count(",") + text.count("[") + text.count("{") > _MAX_VALUES:
+                    raise ValueError(f"the response has more than {_MAX_VALUES} values")
                 if response.status < 300:
                     return json.loads(text) if text else None
-                raise _refusal(response.status, text)
+                raise _parse_error(response.status, text)
         except (TimeoutError, aiohttp.ClientError, OSError, ValueError, RecursionError) as error:
             raise NodeError(f"{target.host} does not respond: {str(error) or type(error).__name__}") from error
 
@@ -195,13 +195,13 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
     source = SourceView(
         endpoint=_text(dig(status, "source", "endpoint")),
         state=_text(dig(status, "source", "state")) or "connecting",
-        error=_here(_text(dig(status, "source", "error")) or "") or None,
+        error=_for_kubernetes(_text(dig(status, "source", "error")) or "") or None,
         semi_sync=semi_sync if isinstance(semi_sync, bool) else None,
         lag_seconds=float(lag) if isinstance(lag, int | float) else None,
         configured=tuple(map(str, configured)) if isinstance(configured, list) else None,
         settings=stored if isinstance(stored, Mapping) else None,
         missing=_text(dig(settings, "missing")),
-        warnings=tuple(_here(str(item)) for item in warnings) if isinstance(warnings, list) else (),
+        warnings=tuple(_for_kubernetes(str(item)) for item in warnings) if isinstance(warnings, list) else (),
     )
     return NodeView(
         role=str(status.get("role")),
@@ -226,7 +226,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         last_term=number(status.get("last_term")),
         suspended=None if status.get("copying") else _text(status.get("suspended")),
         copied=number(dig(status, "copying", "done_bytes")),
-        members_change=status.get("members_change") is True,
+        changing_members=status.get("members_change") is True,
         awaited_voters=number(status.get("awaited_voters")),
     )
 
@@ -234,14 +234,14 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
 def _protected(status: object) -> tuple[str, str] | None:
     state, reasons = _text(dig(status, "state")), dig(status, "reasons")
     why = "; ".join(map(str, reasons[:20])) if isinstance(reasons, list) else ""
-    return None if state is None else (state, why[:_LONGEST])
+    return None if state is None else (state, why[:_MAX_TEXT_LENGTH])
 
 
 def _archive(status: object) -> ArchiveView | None:
     if not isinstance(status, Mapping):
         return None
     until, recoverable = status.get("recoverable"), None
-    if isinstance(until, int | float) and 0 < until < _LAST_SECOND:
+    if isinstance(until, int | float) and 0 < until < _MAX_TIMESTAMP:
         recoverable = datetime.fromtimestamp(int(until), UTC)
     return ArchiveView(_text(status.get("url")), recoverable, _text(status.get("trouble")) or _text(status.get("hole")))
 
@@ -254,9 +254,9 @@ def _member(member: Mapping[str, object], host: str) -> MemberView:
     index = member.get("match_index")
     address = str(member.get("address") or "")
     pod, _, service = address.rpartition(":")[0].partition(".")
-    ours = service == host.partition(".")[2]
+    is_own = service == host.partition(".")[2]
     return MemberView(
-        name=(pod if ours else address) if _NODES in address else str(member.get("name")),
+        name=(pod if is_own else address) if _NODES in address else str(member.get("name")),
         role=str(member.get("role")),
         connected=bool(member.get("connected")),
         index=index if isinstance(index, int) else None,
@@ -264,16 +264,16 @@ def _member(member: Mapping[str, object], host: str) -> MemberView:
     )
 
 
-def _here(text: str) -> str:
+def _for_kubernetes(text: str) -> str:
     """Adapt a node's advice to Kubernetes, where a Secret takes the place of editing the configuration file."""
     return text.replace("name the copy in source.public_key_file", "put it into the Secret of the account as publicKey")
 
 
 def _text(value: object) -> str | None:
-    return str(value)[:_LONGEST] if value else None
+    return str(value)[:_MAX_TEXT_LENGTH] if value else None
 
 
-def _refusal(status: int, text: str) -> NodeError:
+def _parse_error(status: int, text: str) -> NodeError:
     detail, missing = f"HTTP {status}", None
     try:
         problem = json.loads(text)

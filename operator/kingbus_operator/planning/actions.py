@@ -12,10 +12,10 @@ class Apply:
     """A server-side apply, or its dry run. The manifest may be a Secret, so it is kept out of logs."""
 
     manifest: Json = field(repr=False)
-    dry: bool = False
+    dry_run: bool = False
 
     @property
-    def stands_alone(self) -> bool:
+    def is_independent(self) -> bool:
         """Return whether the rest of a plan may run if this fails. A load balancer quota must not block the pods."""
         return self.kind in ("Service", "PodDisruptionBudget", "PodMonitor", "PrometheusRule")
 
@@ -124,25 +124,25 @@ class TransferLeadership:
 class RestartPod:
     """The deletion of a pod, which the StatefulSet then recreates.
 
-    This is an eviction, so that the PodDisruptionBudget keeps it from coinciding with a drain. A `useless` pod, whose
+    This is an eviction, so that the PodDisruptionBudget keeps it from coinciding with a drain. A `bypass_budget` pod, whose
     absence does no harm, is deleted regardless of the budget.
     """
 
     pod: str
     uid: str
     reason: str
-    useless: bool = False
+    bypass_budget: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ReplaceVolume:
-    """The deletion of a claim and its pod, which are recreated empty. `gone`: the pod's host is unreachable."""
+    """The deletion of a claim and its pod, which are recreated empty. `force`: the pod's host is unreachable."""
 
     pod: str
     pod_uid: str | None
     claim: str
     claim_uid: str
-    gone: bool = False
+    force: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -197,7 +197,7 @@ def subject(action: Action) -> str:
             return f"pod {action.pod}"
 
 
-ALONE = (LabelPod, PointLeaderService, OwnVolume, ExpandVolume, DeleteObject)
+INDEPENDENT = (LabelPod, PointLeaderService, OwnVolume, ExpandVolume, DeleteObject)
 """Actions that the rest of a plan does not depend on."""
 DISRUPTIVE = (RemoveMember, TransferLeadership, RestartPod, ReplaceVolume)
 """Actions that temporarily reduce availability. A plan has at most one of them."""

@@ -10,20 +10,20 @@ from kingbus_operator.planning.observed import Desired, Observed
 from kingbus_operator.planning.quorum import Quorum
 from kingbus_operator.planning.volume_ownership import (
     all_are_empty,
+    blocking_volumes,
+    bootstrap_claim,
     bootstrap_target,
-    chosen,
+    doomed_volumes,
     foreign_pods,
-    goes_on,
-    holding_up,
-    last_users,
+    is_successor,
     own_cluster,
-    remains,
+    surviving_members,
 )
 
 
 def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
     """Yield the next of the three bootstrap steps. Each is observed to be complete before the next starts."""
-    target, claim = bootstrap_target(observed), chosen(observed)
+    target, claim = bootstrap_target(observed), bootstrap_claim(observed)
     if target is not None:
         first, node = target
         mark = MarkVolume(first.name, first.uid, first.version, desired.new_cluster_id, node.incarnation)
@@ -39,28 +39,28 @@ def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
         # second cluster.
         spec = desired.cluster.spec
         archive = None if spec.bootstrap is None else spec.bootstrap.archive
-        action = BootstrapCluster(pod.name, claim.cluster, claim.chosen, spec.replicas, archive)
+        action = BootstrapCluster(pod.name, claim.cluster, claim.bootstrap_on, spec.replicas, archive)
         how = "" if archive is None else " from the archive"
         yield Step(f"bootstrapping cluster {claim.cluster} on pod {pod.name}{how}", action)
 
 
-def marks(observed: Observed) -> Iterator[Action]:
+def mark_volumes(observed: Observed) -> Iterator[Action]:
     own = own_cluster(observed)
     for claim in observed.claims:
         pod = observed.pod_of(claim)
         belongs = own and pod is not None and pod.node is not None and pod.node.cluster == own
-        if belongs and not claim.terminating and (claim.cluster != own or claim.chosen or claim.removed):
+        if belongs and not claim.terminating and (claim.cluster != own or claim.bootstrap_on or claim.removed):
             yield MarkVolume(claim.name, claim.uid, claim.version, own)
 
 
-def _last_days(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Problem]:
+def _doomed_volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Problem]:
     """Report volumes that will not outlive their pods. Advise deleting at most one such pod at a time."""
-    let_go = False
-    for claim, pod in last_users(observed):
+    advised = False
+    for claim, pod in doomed_volumes(observed):
         # The operator handles these two cases itself, once other members have the log.
         replaced = claim.lost and view is not None and len(observed.pods) > 1
-        leaves = view is not None and claim.ordinal >= desired.cluster.spec.replicas
-        if pod.terminating or replaced or leaves:
+        leaving = view is not None and claim.ordinal >= desired.cluster.spec.replicas
+        if pod.terminating or replaced or leaving:
             continue
         why = "was deleted" if claim.terminating else "has lost its PersistentVolume"
         text = (
@@ -73,18 +73,18 @@ def _last_days(desired: Desired, observed: Observed, view: Quorum | None) -> Ite
             text += "keep that pod until there is a leader"
         elif len(view.voters) == 1 and pod.name in view.voters:
             text += f"copy the log to other pods first, with `kubectl scale blc {desired.cluster.name} --replicas=3`"
-        elif let_go or not view.can_lose(pod.name):
+        elif advised or not view.can_lose(pod.name):
             text += "keep that pod until all others are connected voters"
         else:
             text += f"other pods have the log now, so run `kubectl delete pod {pod.name}` to give it a new volume"
-            let_go = True
+            advised = True
         yield Problem("VolumeBeingDeleted", text)
 
 
 def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Problem]:
-    led = view is not None
-    yield from _last_days(desired, observed, view)
-    for claim, why in holding_up(observed):
+    has_leader = view is not None
+    yield from _doomed_volume_problems(desired, observed, view)
+    for claim, why in blocking_volumes(observed):
         text = (
             f"bootstrap waits until every volume is known to be empty, and pod {claim.name.removeprefix('data-')} "
             f"does not respond ({why}): fix the pod, or, if the data on PersistentVolumeClaim {claim.name} is not "
@@ -95,7 +95,7 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
     listing = ", ".join(f"{pod}: {cluster}" for pod, cluster in others.items())
     if others and own:
         text = f"this is cluster {own}, but some pods have volumes of other clusters and are not used ({listing})"
-        if led or not any(goes_on(cluster, own) for cluster in others.values()):
+        if has_leader or not any(is_successor(cluster, own) for cluster in others.values()):
             text += ": if their data is not needed, delete their PersistentVolumeClaims and pods, and they rejoin empty"
         else:
             marked = [claim for claim in observed.claims if claim.cluster == own]
@@ -111,26 +111,26 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
             "and pods of the others"
         )
         yield Problem("SeveralClusters", text)
-    left = None if led else remains(observed)
-    if left is None:
+    survivors = None if has_leader else surviving_members(observed)
+    if survivors is None:
         return
-    if left.elsewhere:
+    if survivors.foreign_voters:
         text = (
-            f"the volumes are copies from another cluster, whose voters are {', '.join(left.elsewhere)}. To make them "
-            f"a separate cluster, run `kubectl exec {left.holders[0]} -- kingbus init --force-new-cluster`, then check "
+            f"the volumes are copies from another cluster, whose voters are {', '.join(survivors.foreign_voters)}. To make them "
+            f"a separate cluster, run `kubectl exec {survivors.holders[0]} -- kingbus init --force-new-cluster`, then check "
             "this condition again"
         )
         yield Problem("CopiesOfAnotherCluster", text)
-    elif left.holders:
+    elif survivors.holders:
         text = (
-            f"too few volumes of the {left.voters} voters are left to elect a leader ({', '.join(left.holders)}): "
+            f"too few volumes of the {survivors.voters} voters are left to elect a leader ({', '.join(survivors.holders)}): "
             "bring the other volumes back. If they are permanently lost, first delete their PersistentVolumeClaims "
             "and pods. Then bootstrap from the best remaining log, which gives up any transactions that only they "
-            f"had: `kubectl exec {left.holders[0]} -- kingbus init --force-new-cluster`"
+            f"had: `kubectl exec {survivors.holders[0]} -- kingbus init --force-new-cluster`"
         )
-        if left.misplaced:
+        if survivors.misplaced:
             text += (
-                f". The cluster expects other volumes in {', '.join(left.misplaced)}: if volumes were swapped, bind "
+                f". The cluster expects other volumes in {', '.join(survivors.misplaced)}: if volumes were swapped, bind "
                 "each PersistentVolume to its original claim, and nothing is lost"
             )
         yield Problem("MajorityLost", text)

@@ -28,24 +28,24 @@ def stamped(manifest: Json) -> Json:
 
 def differences(manifest: Json, live: Json) -> Differences:
     """Return the fields that applying a stamped manifest would change."""
-    return dict(_between(manifest, live, ""))
+    return dict(_compare(manifest, live, ""))
 
 
 _QUANTITIES = ("limits", "requests", "sizeLimit")
 """Keys below which the API server normalizes quantities. Elsewhere a digest may look like one: ``893e860894220588``."""
 
 
-def _between(wanted: object, found: object, path: str, *, quantities: bool = False) -> Iterator[tuple[str, object]]:
+def _compare(wanted: object, found: object, path: str, *, quantities: bool = False) -> Iterator[tuple[str, object]]:
     if wanted in (None, {}, [], ""):
         same = not found or found == wanted
     elif isinstance(wanted, Mapping) and isinstance(found, Mapping):
         for key, value in wanted.items():
             below = quantities or key in _QUANTITIES
-            yield from _between(value, found.get(key), f"{path}.{key}" if path else str(key), quantities=below)
+            yield from _compare(value, found.get(key), f"{path}.{key}" if path else str(key), quantities=below)
         return
     elif isinstance(wanted, list) and isinstance(found, list) and len(found) == len(wanted):
         for number, (item, other) in enumerate(zip(wanted, found, strict=True)):
-            yield from _between(item, other, f"{path}[{number}]")
+            yield from _compare(item, other, f"{path}[{number}]")
         return
     elif wanted is False or wanted == 0:
         same = not found  # the API server omits zero values

@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from kingbus_operator.api.types import Cluster, Json
-from kingbus_operator.build.common import EVERYWHERE, OWN, Certificates
+from kingbus_operator.build.common import ANY_ADDRESS, OWN, Certificates
 from kingbus_operator.build.statefulset import CONTAINER
 from kingbus_operator.planning.actions import Problem
 
 ObjectKey = tuple[str, str]  # kind and name, in the cluster's namespace
-MOST_PODS = 7  # maximum of ``spec.replicas``
-_ORDINALS = frozenset(map(str, range(MOST_PODS)))
+MAX_PODS = 7  # maximum of ``spec.replicas``
+_ORDINALS = frozenset(map(str, range(MAX_PODS)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +77,7 @@ class NodeView:
     last_term: int = 0  # term of that entry
     suspended: str | None = None  # why the node accepts no entries and cannot lead: its disk is full or hangs
     copied: int = 0  # bytes copied so far, while the node copies the log
-    members_change: bool = False  # whether `members` has an uncommitted change, which may still be rolled back
+    changing_members: bool = False  # whether `members` has an uncommitted change, which may still be rolled back
     awaited_voters: int = 0  # number of voters needed before replication starts; 0 once it has been reached
 
 
@@ -116,17 +116,17 @@ class ClaimView:
     bound: bool = True  # whether it is or was bound to a volume
     lost: bool = False
     terminating: bool = False
-    unwanted: bool = False  # whether an administrator has asked to replace it with an empty volume
+    replace_requested: bool = False  # whether an administrator has asked to replace it with an empty volume
     owned: bool = False  # whether it is deleted together with the BinlogCluster
     volume: str | None = None  # name of the PersistentVolume
     labelled: bool = True  # whether it has the labels that the StatefulSet gives its claims
     removed: bool = False  # whether its member was removed, so that it may be deleted
-    left: bool = False
+    owner_deleted: bool = False
     """Whether its owner was deleted, so that it will be garbage-collected (``storage.reclaim: Delete``)."""
-    young: bool = False
+    fresh: bool = False
     """Whether claim and volume were both made for this very BinlogCluster, so are empty until a pod runs."""
     cluster: str = ""  # cluster that the volume belonged to when its node was last polled
-    chosen: str = ""  # incarnation on which that cluster is to be bootstrapped
+    bootstrap_on: str = ""  # incarnation on which that cluster is to be bootstrapped
     expandable: bool | None = None  # whether its storage class allows expansion; None if unknown
 
 
@@ -148,7 +148,7 @@ class Observed:
     objects: Mapping[ObjectKey, Json] = field(default_factory=dict)
     pods: Sequence[PodView] = ()
     claims: Sequence[ClaimView] = ()
-    others_claims: Sequence[ClaimView] = ()  # claims of other owners, with names that the StatefulSet would use
+    foreign_claims: Sequence[ClaimView] = ()  # claims of other owners, with names that the StatefulSet would use
     problems: Sequence[Problem] = ()  # missing Secrets and keys, and objects that cannot be read
     optional_kinds: frozenset[str] = frozenset()
     source_certificate: bool | None = False
@@ -158,7 +158,7 @@ class Observed:
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` names a reserved account, lacks its password, or is not mounted by every pod yet."""
     cluster_id: str = ""  # value of ``status.clusterId``
-    rewritten: Mapping[ObjectKey, Mapping[str, object]] = field(default_factory=dict)
+    mutated: Mapping[ObjectKey, Mapping[str, object]] = field(default_factory=dict)
     """The fields that the API server changed when each object was applied; see `differences`."""
     source_services: Sequence[SourceServiceView] = ()
     """With failover: the Services of the servers, as far as the operator may read them."""
@@ -184,10 +184,10 @@ class Desired:
     admin_token: str = field(repr=False)
     new_cluster_id: str = ""  # an unused id, in case a cluster has to be bootstrapped
     cluster_domain: str = "cluster.local"
-    everywhere: str = EVERYWHERE
+    listen_host: str = ANY_ADDRESS
     now: datetime | None = None
-    certificate_ends: str | None = None  # RFC 3339
-    others_updated: bool = False  # whether the limit on concurrent updates is taken up by other clusters
+    certificate_expiry: str | None = None  # RFC 3339
+    update_limit_reached: bool = False  # whether the limit on concurrent updates is taken up by other clusters
 
 
 def dig(body: object, *path: str | int) -> object:
@@ -211,7 +211,7 @@ def key_of(manifest: Json) -> ObjectKey:
     return str(manifest["kind"]), str(dig(manifest, "metadata", "name"))
 
 
-def of_node(containers: object, key: str) -> object:
+def container_field(containers: object, key: str) -> object:
     """Return a field of the node's container from a pod's spec or status."""
     if not isinstance(containers, list):
         return None

@@ -61,10 +61,10 @@ from kingbus_operator.planning.actions import (
     SwitchSource,
     TransferLeadership,
 )
-from kingbus_operator.planning.bootstrap import bootstrap_steps, marks, volume_problems
+from kingbus_operator.planning.bootstrap import bootstrap_steps, mark_volumes, volume_problems
 from kingbus_operator.planning.difference import differences, stamped
 from kingbus_operator.planning.observed import (
-    MOST_PODS,
+    MAX_PODS,
     ClaimView,
     Desired,
     Observed,
@@ -75,21 +75,21 @@ from kingbus_operator.planning.observed import (
     ordinal_in,
 )
 from kingbus_operator.planning.quorum import Quorum, quorum
-from kingbus_operator.planning.updates import as_before, present_release, why_not_now
+from kingbus_operator.planning.updates import current_release, delay_reason, with_live_template
 from kingbus_operator.planning.volume_ownership import (
+    doomed_volumes,
     foreign_pods,
-    goes_on,
     is_new,
-    last_users,
+    is_successor,
     last_voters,
     no_pod_has_log,
     own_cluster,
     pods_with_volumes,
 )
 
-NOWHERE = "1"
+CREATE_ONLY = "1"
 """A resourceVersion that no object has. An apply with it creates the object, or fails with 409 if it exists."""
-HOPELESS_SECONDS = 60.0
+UNREADY_TIMEOUT = 60.0
 """Seconds after which an unready pod with an outdated template is restarted, even without a leader."""
 
 
@@ -100,10 +100,10 @@ class Plan:
     actions: tuple[Action, ...] = ()
     progress: str | None = None
     problems: tuple[Problem, ...] = ()
-    waiting_update: str | None = None  # reason why an operator update is deferred
+    update_delay: str | None = None  # reason why an operator update is deferred
     failures: tuple[str, ...] = ()
     """Errors of node commands that got no response. The next observation shows whether those nodes are gone."""
-    updates: bool = False  # whether an operator update is in progress
+    updating: bool = False  # whether an operator update is in progress
 
     @property
     def disruptive(self) -> Action | None:
@@ -112,65 +112,65 @@ class Plan:
 
 def plan(desired: Desired, observed: Observed) -> Plan:
     """Return the next actions: none once converged. A paused cluster only gets ``reclaim: Retain`` on its claims."""
-    keeps = desired.cluster.spec.storage.reclaim is Reclaim.RETAIN
+    retains = desired.cluster.spec.storage.reclaim is Reclaim.RETAIN
     if desired.cluster.spec.paused:
-        return Plan(tuple(_ownership(desired, observed)) if keeps else ())
+        return Plan(tuple(_ownership(desired, observed)) if retains else ())
     view = quorum(observed)
     pods = _pods_wanted(desired, observed, view)
     inputs = _inputs(desired, observed, pods)
-    present = present_release(observed)
-    waits = why_not_now(desired, observed)
-    if waits is not None and present is not None and _is_outdated(observed, inputs):
+    present = current_release(observed)
+    delay = delay_reason(desired, observed)
+    if delay is not None and present is not None and _is_outdated(observed, inputs):
         made = objects(replace(inputs, image=present))
-        made = [as_before(m, observed, inputs.cluster_id) if m["kind"] == "StatefulSet" else m for m in made]
+        made = [with_live_template(m, observed, inputs.cluster_id) if m["kind"] == "StatefulSet" else m for m in made]
     else:
-        made, waits = objects(inputs), None
+        made, delay = objects(inputs), None
     manifests = [stamped(manifest) for manifest in made]
-    others = [manifest for manifest in manifests if not is_ours(desired, _live(observed, manifest))]
-    claims = [claim.name for claim in observed.others_claims if claim.ordinal < pods]
+    others = [manifest for manifest in manifests if not may_write(desired, _live(observed, manifest))]
+    claims = [claim.name for claim in observed.foreign_claims if claim.ordinal < pods]
     if others or claims:
-        return _names_taken(desired, observed, others, claims)
+        return _name_conflicts(desired, observed, others, claims)
     if ("Service", desired.cluster.name) not in observed.objects:
         # The Role lets pods patch any Service of that name, so create it only once our own Service exists.
         manifests = [m for m in manifests if m["kind"] not in ("Role", "RoleBinding")]
-    if observed.statefulset is None and any(_goes(claim, observed) for claim in observed.claims):
+    if observed.statefulset is None and any(_is_being_deleted(claim, observed) for claim in observed.claims):
         return Plan((), f"waiting for the volumes of a previous {KIND} of this name to be deleted")
     changed = [manifest for manifest in manifests if _differs(manifest, observed)]
     applied = [Apply(with_precondition(manifest, _live(observed, manifest))) for manifest in changed]
     # Labels first: a Service selects by them.
-    actions: list[Action] = [*_labels(observed, view), *applied, *_unwanted(desired, observed, manifests)]
+    actions: list[Action] = [*_labels(observed, view), *applied, *_delete_unused(desired, observed, manifests)]
     actions += _leader_service(desired, observed, view)
-    actions += marks(observed)
+    actions += mark_volumes(observed)
     problems = list(volume_problems(desired, observed, view))
     actions += _volumes(desired, observed, problems)
-    actions += _left_over(desired, observed, view)
+    actions += _delete_removed_claims(desired, observed, view)
     statefulset = next(manifest for manifest in manifests if manifest["kind"] == "StatefulSet")
     actions += _source(desired, observed, view, inputs, statefulset)
-    step = next(_steps(desired, observed, view, statefulset, applied, held=waits is not None), None)
+    step = next(_steps(desired, observed, view, statefulset, applied, deferred=delay is not None), None)
     if step is not None and step.action is not None:
         actions.append(step.action)
     progress = step.progress if step is not None else None
-    updates = waits is None and any(pod.release not in (None, desired.image) for pod in observed.pods)
-    return Plan(tuple(actions), progress, tuple(problems), waits, updates=updates)
+    updating = delay is None and any(pod.release not in (None, desired.image) for pod in observed.pods)
+    return Plan(tuple(actions), progress, tuple(problems), delay, updating=updating)
 
 
 def _is_outdated(observed: Observed, inputs: Inputs) -> bool:
     """Return whether the pod template would change, or any pod needs a restart."""
-    live = _on_pods(observed.statefulset, TEMPLATE_ANNOTATION)
+    live = _pod_annotation(observed.statefulset, TEMPLATE_ANNOTATION)
     return {live, *(pod.template for pod in observed.pods)} != {template_version(pod_template(inputs))}
 
 
-def _on_pods(statefulset: Json | None, annotation: str) -> object:
+def _pod_annotation(statefulset: Json | None, annotation: str) -> object:
     return dig(statefulset, "spec", "template", "metadata", "annotations", annotation)
 
 
-def _goes(claim: ClaimView, observed: Observed) -> bool:
+def _is_being_deleted(claim: ClaimView, observed: Observed) -> bool:
     """Return whether a volume is about to be deleted, with no pod to keep it."""
     pod = observed.pod_of(claim)
-    return claim.left or (claim.terminating and (pod is None or pod.terminating))
+    return claim.owner_deleted or (claim.terminating and (pod is None or pod.terminating))
 
 
-def _size(desired: Desired, view: Quorum | None) -> int:
+def _target_size(desired: Desired, view: Quorum | None) -> int:
     """Return the members needed now: 3 or more to remove a sole voter, as a second is added only with a third."""
     wanted = desired.cluster.spec.replicas
     if view is not None and view.voters == {view.leader} and _ordinal(desired, view.leader) >= wanted:
@@ -184,8 +184,8 @@ def _pods_wanted(desired: Desired, observed: Observed, view: Quorum | None) -> i
     With a leader, scale down by one after each member's removal. Without one, run enough pods to elect one, since any
     volume may hold a member.
     """
-    wanted, volumes = _size(desired, view), pods_with_volumes(observed)
-    present = min(MOST_PODS, number(dig(observed.statefulset, "spec", "replicas"))) or volumes
+    wanted, volumes = _target_size(desired, view), pods_with_volumes(observed)
+    present = min(MAX_PODS, number(dig(observed.statefulset, "spec", "replicas"))) or volumes
     if view is None:
         if is_new(observed):
             return max(wanted, volumes)
@@ -193,7 +193,7 @@ def _pods_wanted(desired: Desired, observed: Observed, view: Quorum | None) -> i
         return max(present, *voters, volumes if no_pod_has_log(observed) else 1)
     if present <= wanted:
         return wanted
-    is_member = f"{desired.cluster.name}-{present - 1}" in view.names or view.node.members_change
+    is_member = f"{desired.cluster.name}-{present - 1}" in view.names or view.node.changing_members
     return present if is_member else present - 1
 
 
@@ -214,16 +214,16 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         admin_token=desired.admin_token,
         claim_size=str(size) if size is not None else None,
         optional_kinds=observed.optional_kinds,
-        source_certificate=_known(observed.source_certificate, "source-tls/tls.crt", live),
-        source_key=_known(observed.source_key, "public_key_file", live),
+        source_certificate=_secret_has_key(observed.source_certificate, "source-tls/tls.crt", live),
+        source_key=_secret_has_key(observed.source_key, "public_key_file", live),
         query_as_disabled=observed.query_as_disabled,
         cluster_domain=desired.cluster_domain,
-        everywhere=desired.everywhere,
+        listen_host=desired.listen_host,
         cluster_id=own_cluster(observed),
     )
 
 
-def _known(found: bool | None, mark: str, live: Json | None) -> bool:
+def _secret_has_key(found: bool | None, mark: str, live: Json | None) -> bool:
     """Return whether a Secret has a key. While the Secret is missing, go by the live configuration."""
     return mark in str(dig(live, "data", FILE)) if found is None else found
 
@@ -236,7 +236,7 @@ def _differs(manifest: Json, observed: Observed) -> bool:
     live = _live(observed, manifest)
     if live is None:
         return True
-    return differences(manifest, live) not in ({}, observed.rewritten.get(key_of(manifest)))
+    return differences(manifest, live) not in ({}, observed.mutated.get(key_of(manifest)))
 
 
 def with_precondition(manifest: Json, live: Json | None) -> Json:
@@ -245,13 +245,13 @@ def with_precondition(manifest: Json, live: Json | None) -> Json:
     A delayed request from a stopped operator could otherwise remove pods that its successor added, with their volumes,
     or the CA of their certificates.
     """
-    version = NOWHERE if live is None else dig(live, "metadata", "resourceVersion")
+    version = CREATE_ONLY if live is None else dig(live, "metadata", "resourceVersion")
     metadata = manifest["metadata"]
     assert isinstance(metadata, dict)
     return {**manifest, "metadata": {**metadata, "resourceVersion": version}}
 
 
-def is_ours(desired: Desired, live: Json | None) -> bool:
+def may_write(desired: Desired, live: Json | None) -> bool:
     """Return whether an object may be written: it is absent, owned by this cluster, or an orphan of the same name.
 
     An orphan (after ``kubectl delete --cascade=orphan`` or a restore) has our labels but no owner.
@@ -270,17 +270,17 @@ def _owner(live: Json | None) -> Json | None:
     return next((owner for owner in owners if owner.get("controller")), None) if isinstance(owners, list) else None
 
 
-def _names_taken(desired: Desired, observed: Observed, foreign: list[Json], claims: list[str]) -> Plan:
+def _name_conflicts(desired: Desired, observed: Observed, foreign: list[Json], claims: list[str]) -> Plan:
     """Report name conflicts, and create nothing. Objects of other owners must not be changed or deleted, and a partial
     cluster is unsafe: its pods would patch a foreign Service, and its StatefulSet would adopt foreign claims.
     """
     problems = []
     for claim in claims:
-        ours = " ".join(f"{key}={value}" for key, value in selector(desired.cluster.name).items())
+        label_args = " ".join(f"{key}={value}" for key, value in selector(desired.cluster.name).items())
         text = (
             f"PersistentVolumeClaim {claim} already exists and belongs to another application: choose another name "
             f"for this {KIND}, or delete the claim if it is not needed. To use it for this cluster, run `kubectl "
-            f"label --overwrite pvc {claim} {ours}`"
+            f"label --overwrite pvc {claim} {label_args}`"
         )
         problems.append(Problem("NameTaken", text))
     for manifest in foreign:
@@ -288,29 +288,31 @@ def _names_taken(desired: Desired, observed: Observed, foreign: list[Json], clai
         owner = _owner(_live(observed, manifest))
         if owner is not None and (owner.get("kind"), owner.get("name")) == (KIND, desired.cluster.name):
             return Plan((), f"waiting for {kind} {name} of a previous {KIND} of this name to be deleted")
-        whose = f"{owner.get('kind')} {owner.get('name')}" if owner is not None else "another application"
+        owner_name = f"{owner.get('kind')} {owner.get('name')}" if owner is not None else "another application"
         text = (
-            f"{kind} {name} already exists and belongs to {whose}: choose another name for this {KIND}, or delete "
+            f"{kind} {name} already exists and belongs to {owner_name}: choose another name for this {KIND}, or delete "
             f"that {kind} if it is not needed"
         )
         problems.append(Problem("NameTaken", text))
     return Plan(
-        tuple(_powerless(desired, observed, foreign)), "waiting for name conflicts to be resolved", tuple(problems)
+        tuple(_revoke_service_access(desired, observed, foreign)),
+        "waiting for name conflicts to be resolved",
+        tuple(problems),
     )
 
 
-def _powerless(desired: Desired, observed: Observed, foreign: list[Json]) -> Iterator[Action]:
+def _revoke_service_access(desired: Desired, observed: Observed, foreign: list[Json]) -> Iterator[Action]:
     """Revoke the pods' permission to patch the leader Service if it now has another owner."""
     name = desired.cluster.name
-    live, theirs = observed.objects.get(("Role", name)), set(map(key_of, foreign))
-    if live is None or ("Service", name) not in theirs or ("Role", name) in theirs:
+    live, foreign_keys = observed.objects.get(("Role", name)), set(map(key_of, foreign))
+    if live is None or ("Service", name) not in foreign_keys or ("Role", name) in foreign_keys:
         return
     manifest = stamped({**role(_inputs(desired, observed, 0)), "rules": []})
     if _differs(manifest, observed):
         yield Apply(with_precondition(manifest, live))
 
 
-def _unwanted(desired: Desired, observed: Observed, manifests: list[Json]) -> Iterator[Action]:
+def _delete_unused(desired: Desired, observed: Observed, manifests: list[Json]) -> Iterator[Action]:
     wanted = set(map(key_of, manifests))
     optional = {
         "PodMonitor": f"{monitoring.GROUP}/v1",
@@ -390,21 +392,21 @@ def _ownership(desired: Desired, observed: Observed) -> Iterator[Action]:
     for claim in observed.claims:
         pod, owned = observed.pod_of(claim), claim.owned
         if pod is not None:
-            new = claim.young and claim.labelled and not claim.cluster
+            new = claim.fresh and claim.labelled and not claim.cluster
             owned = pod.name not in others and (new or bool(own and claim.cluster == own))
         owned = owned and desired.cluster.spec.storage.reclaim is Reclaim.DELETE
         if claim.owned != owned and not claim.terminating:
             yield OwnVolume(claim.name, claim.version, owned)
 
 
-def _left_over(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Action]:
+def _delete_removed_claims(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Action]:
     """Delete the claims of members that the leader has removed, unless volumes are retained.
 
     A claim is first marked as removable. If its pod returns, the claim is marked again, so a delayed deletion fails.
     """
     own = own_cluster(observed)
-    wanted = max(_size(desired, view), number(dig(observed.statefulset, "spec", "replicas")))
-    if view is None or view.node.members_change or not own or desired.cluster.spec.storage.reclaim is Reclaim.RETAIN:
+    wanted = max(_target_size(desired, view), number(dig(observed.statefulset, "spec", "replicas")))
+    if view is None or view.node.changing_members or not own or desired.cluster.spec.storage.reclaim is Reclaim.RETAIN:
         return
     for claim in observed.claims:
         gone = observed.pod_of(claim) is None and claim.name.removeprefix("data-") not in view.names
@@ -424,14 +426,14 @@ def _source(
         return
     stored, settings = view.node.source.settings, source_settings(inputs)
     leader = observed.pod(view.leader)
-    if leader is None or leader.template != _on_pods(statefulset, TEMPLATE_ANNOTATION):
+    if leader is None or leader.template != _pod_annotation(statefulset, TEMPLATE_ANNOTATION):
         del settings["tls"]  # a node accepts no weaker mode than that in its own file, so restart it first
     changes = {key: value for key, value in settings.items() if stored is not None and stored.get(key) != value}
     if changes:
         yield SetSource(changes)
     wanted, present = endpoints(desired), view.node.source.configured
     source = desired.cluster.spec.source
-    if source.fails_over and set(present) <= {*wanted, *map(address, source.failover.candidates)}:
+    if source.has_failover and set(present) <= {*wanted, *map(address, source.failover.candidates)}:
         return  # with failover, the cluster decides which of them is the source
     if present != wanted:
         yield SwitchSource(wanted)
@@ -442,9 +444,15 @@ def endpoints(desired: Desired) -> tuple[str, ...]:
 
 
 def _steps(
-    desired: Desired, observed: Observed, view: Quorum | None, statefulset: Json, applied: list[Apply], *, held: bool
+    desired: Desired,
+    observed: Observed,
+    view: Quorum | None,
+    statefulset: Json,
+    applied: list[Apply],
+    *,
+    deferred: bool,
 ) -> Iterator[Step]:
-    """Yield the due steps for the desired `statefulset`, most urgent first. `held`: restart only for spec changes."""
+    """Yield the due steps for the desired `statefulset`, most urgent first. `deferred`: restart only for spec changes."""
     changing = [change for change in applied if change.kind == "StatefulSet"]
     if changing:
         yield Step("the StatefulSet is being updated")
@@ -455,32 +463,35 @@ def _steps(
         yield Step("waiting for the StatefulSet controller")
         return
     lost = list(_lost_volumes(desired, observed, view))
-    unsettled = view is not None and view.node.members_change
-    if not unsettled:
+    changing_members = view is not None and view.node.changing_members
+    if not changing_members:
         yield from (step for step in lost if step.action is not None)
-    template, spec_digest = _on_pods(statefulset, TEMPLATE_ANNOTATION), _on_pods(statefulset, SPEC_ANNOTATION)
-    last, release = {pod.name for _, pod in last_users(observed)}, present_release(observed)
+    template, spec_digest = (
+        _pod_annotation(statefulset, TEMPLATE_ANNOTATION),
+        _pod_annotation(statefulset, SPEC_ANNOTATION),
+    )
+    doomed, release = {pod.name for _, pod in doomed_volumes(observed)}, current_release(observed)
     outdated = [
         pod
         for pod in observed.pods
-        if pod.template != template and not (held and (pod.spec_digest, pod.release) == (spec_digest, release))
-        if not pod.terminating and pod.name not in last
+        if pod.template != template and not (deferred and (pod.spec_digest, pod.release) == (spec_digest, release))
+        if not pod.terminating and pod.name not in doomed
     ]
-    yield from _helpless(outdated, view)
-    yield from _restart_for_cluster_id(observed, view, last)
-    if unsettled:  # until then, the departing member may have one of only two full copies
+    yield from _restart_broken_pods(outdated, view)
+    yield from _restart_for_cluster_id(observed, view, doomed)
+    if changing_members:  # until then, the departing member may have one of only two full copies
         yield Step("waiting for a membership change to commit")
         return
     present = number(dig(live, "spec", "replicas"))
-    yield from bootstrap_steps(desired, observed) if view is None else _growing(desired, observed, view)
+    yield from bootstrap_steps(desired, observed) if view is None else _scale_up(desired, observed, view)
     yield from lost  # waiting steps come after those that may produce a leader
-    yield from _on_their_way(desired, observed, view, present, {pod.name for pod in outdated})
+    yield from _wait_for_pods(desired, observed, view, present, {pod.name for pod in outdated})
     if view is None:
         yield Step("waiting for a leader")
         return
-    yield from _catching_up(desired, view)
-    yield from _shrinking(desired, view, present)
-    yield from _rolling(observed, view, outdated)
+    yield from _wait_for_members(desired, view)
+    yield from _scale_down(desired, view, present)
+    yield from _rolling_restart(observed, view, outdated)
 
 
 def _lost_volumes(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Step]:
@@ -491,70 +502,72 @@ def _lost_volumes(desired: Desired, observed: Observed, view: Quorum | None) -> 
     alive = view.alive if view is not None else frozenset()
     for claim in sorted(observed.claims, key=lambda claim: claim.name.removeprefix("data-") in alive):
         name, pod = claim.name.removeprefix("data-"), observed.pod_of(claim)
-        if not (claim.lost or claim.unwanted) or claim.ordinal >= _size(desired, view):
+        if not (claim.lost or claim.replace_requested) or claim.ordinal >= _target_size(desired, view):
             continue
         what = f"volume {claim.name} is {'lost' if claim.lost else 'marked for replacement'}"
-        gone = pod is not None and pod.overdue and claim.unwanted  # the annotation confirms that the host is lost
-        if claim.terminating and (pod is None or pod.terminating) and not gone:
+        force = (
+            pod is not None and pod.overdue and claim.replace_requested
+        )  # the annotation confirms that the host is lost
+        if claim.terminating and (pod is None or pod.terminating) and not force:
             continue
-        if name in alive and len(alive) < _size(desired, view):
-            if claim.unwanted:
+        if name in alive and len(alive) < _target_size(desired, view):
+            if claim.replace_requested:
                 yield Step(f"{what}; waiting for all other pods to become voters")
             continue
-        if pod is not None and pod.terminating and not gone:
+        if pod is not None and pod.terminating and not force:
             yield Step(f"{what}; waiting for pod {pod.name} to terminate")
-        elif view is None and not (is_new(observed) and claim.young):  # a new, empty volume needs no leader
+        elif view is None and not (is_new(observed) and claim.fresh):  # a new, empty volume needs no leader
             yield Step(f"{what}; waiting for a leader to copy the log from")
         elif view is not None and view.voters == {name}:
-            if claim.unwanted:
+            if claim.replace_requested:
                 yield Step(f"{what}, but has the only copy of the log: set spec.replicas to 3 until it is replaced")
-        elif view is not None and (name == view.leader or claim.unwanted) and not view.can_remove(name):
+        elif view is not None and (name == view.leader or claim.replace_requested) and not view.can_remove(name):
             yield Step(f"{what}; waiting for a majority of the other members to be connected, with intact volumes")
         elif view is not None and name == view.leader:
-            yield from _hand_over(view, observed, what)
+            yield from _transfer_to_ready(view, observed, what)
         elif view is not None and name in view.names:
             yield Step(f"{what}: removing member {name}", RemoveMember(name))
-        elif pod is not None and claim.terminating and not gone:  # the pod blocks the claim's deletion
+        elif pod is not None and claim.terminating and not force:  # the pod blocks the claim's deletion
             reason = f"its claim {claim.name} was deleted"
-            yield Step(f"restarting pod {name}: {reason}", RestartPod(name, pod.uid, reason, useless=True))
+            yield Step(f"restarting pod {name}: {reason}", RestartPod(name, pod.uid, reason, bypass_budget=True))
         else:
-            replaced = ReplaceVolume(name, pod.uid if pod is not None else None, claim.name, claim.uid, gone=gone)
+            replaced = ReplaceVolume(name, pod.uid if pod is not None else None, claim.name, claim.uid, force=force)
             yield Step(f"{what}: replacing it with an empty one", replaced)
 
 
-def _helpless(outdated: list[PodView], view: Quorum | None) -> Iterator[Step]:
+def _restart_broken_pods(outdated: list[PodView], view: Quorum | None) -> Iterator[Step]:
     """Restart outdated pods that are not working, because the new template may fix them."""
     for pod in sorted(outdated, key=lambda pod: -pod.ordinal):
         can_stop = view.can_lose(pod.name) if view is not None else True
         if pod.ready or not can_stop or (view is not None and pod.name == view.leader):
             continue
-        hopeless = view is None and pod.unready_seconds >= HOPELESS_SECONDS
+        timed_out = view is None and pod.unready_seconds >= UNREADY_TIMEOUT
         outside = view is not None and pod.name not in view.alive and pod.node is None
-        if pod.stuck is not None or hopeless or (outside and pod.unready_seconds >= HOPELESS_SECONDS):
+        if pod.stuck is not None or timed_out or (outside and pod.unready_seconds >= UNREADY_TIMEOUT):
             why = pod.stuck or "it is not ready"
             reason = f"its template is outdated, and {why}"
-            restart = RestartPod(pod.name, pod.uid, reason, useless=True)
+            restart = RestartPod(pod.name, pod.uid, reason, bypass_budget=True)
             yield Step(f"restarting pod {pod.name}: {reason}", restart)
 
 
-def _restart_for_cluster_id(observed: Observed, view: Quorum | None, last: set[str]) -> Iterator[Step]:
+def _restart_for_cluster_id(observed: Observed, view: Quorum | None, doomed: set[str]) -> Iterator[Step]:
     """Restart pods whose environment lacks the recorded cluster id, if that matters: they take part in another cluster,
     or have the id of an abandoned bootstrap and would neither bootstrap nor lead this one.
     """
     own, others = own_cluster(observed), foreign_pods(observed)
     for pod in observed.pods:
-        if not own or pod.node is None or pod.terminating or pod.name in last or pod.env_cluster == own:
+        if not own or pod.node is None or pod.terminating or pod.name in doomed or pod.env_cluster == own:
             continue
         if pod.name in others and pod.node.leader is not None:
             reason = f"it takes part in another cluster, {others[pod.name]}"
-        elif pod.env_cluster and not goes_on(own, pod.env_cluster) and (view is None or view.can_lose(pod.name)):
+        elif pod.env_cluster and not is_successor(own, pod.env_cluster) and (view is None or view.can_lose(pod.name)):
             reason = f"it was started for cluster {pod.env_cluster}"
         else:
             continue
-        yield Step(f"restarting pod {pod.name}: {reason}", RestartPod(pod.name, pod.uid, reason, useless=True))
+        yield Step(f"restarting pod {pod.name}: {reason}", RestartPod(pod.name, pod.uid, reason, bypass_budget=True))
 
 
-def _growing(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Step]:
+def _scale_up(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Step]:
     """Add responding pods as members. A single voter gets two at once, because they become voters only together."""
     wanted = desired.cluster.spec.replicas
     if view.node.awaited_voters > wanted:
@@ -565,11 +578,11 @@ def _growing(desired: Desired, observed: Observed, view: Quorum) -> Iterator[Ste
     names, members = Names(desired.cluster.name, desired.cluster.namespace), view.names | foreign_pods(observed).keys()
     for pod in observed.pods:
         responds = pod.node is not None and not pod.terminating
-        if responds and pod.ordinal < _size(desired, view) and pod.name not in members:
+        if responds and pod.ordinal < _target_size(desired, view) and pod.name not in members:
             yield Step(f"adding pod {pod.name} to the cluster", AddMember(pod.name, names.address(pod.name)))
 
 
-def _on_their_way(
+def _wait_for_pods(
     desired: Desired, observed: Observed, view: Quorum | None, present: int, outdated: set[str]
 ) -> Iterator[Step]:
     by_name = {pod.name: pod for pod in observed.pods}
@@ -583,34 +596,34 @@ def _on_their_way(
         elif not pod.ready and name not in outdated and ordinal < desired.cluster.spec.replicas:
             if pod.node is not None and view is not None and name not in view.voters:
                 continue  # it cannot be ready until it votes, which a later step waits for
-            unread = view is not None and _idle(observed, view) and (outdated or view.node.awaited_voters)
-            if unread and view is not None and name in view.alive:
+            idle = view is not None and _nothing_replicated(observed, view) and (outdated or view.node.awaited_voters)
+            if idle and view is not None and name in view.alive:
                 continue  # it cannot be ready until replication starts, which may need its new template or more voters
             why = "; ".join(pod.node.reasons) if pod.node is not None and pod.node.reasons else "it is not ready"
             yield Step(f"waiting for pod {name}: {why}")
 
 
-def _idle(observed: Observed, view: Quorum) -> bool:
+def _nothing_replicated(observed: Observed, view: Quorum) -> bool:
     """Return whether nothing has been replicated yet, so that no pod can be ready or useful."""
     return not view.node.executed and not any(pod.ready for pod in observed.pods)
 
 
-def _catching_up(desired: Desired, view: Quorum) -> Iterator[Step]:
+def _wait_for_members(desired: Desired, view: Quorum) -> Iterator[Step]:
     for name in sorted(view.joining):
-        if _ordinal(desired, name) < _size(desired, view):
+        if _ordinal(desired, name) < _target_size(desired, view):
             yield Step(f"waiting for {name} to catch up")
-    for ordinal in range(_size(desired, view)):
+    for ordinal in range(_target_size(desired, view)):
         name = f"{desired.cluster.name}-{ordinal}"
         if name not in view.names:
             yield Step(f"waiting for pod {name} to become a member")
 
 
-def _shrinking(desired: Desired, view: Quorum, present: int) -> Iterator[Step]:
+def _scale_down(desired: Desired, view: Quorum, present: int) -> Iterator[Step]:
     """Remove surplus members one at a time, then their pods. Disconnected ones and doomed volumes go first."""
-    wanted = _size(desired, view)
+    wanted = _target_size(desired, view)
     extra = sorted(
         (name for name in view.names if _ordinal(desired, name) >= wanted),
-        key=lambda name: (name in view.alive, name not in view.fleeting, -_ordinal(desired, name)),
+        key=lambda name: (name in view.alive, name not in view.doomed, -_ordinal(desired, name)),
     )
     for name in extra:
         if name == view.leader:
@@ -626,16 +639,16 @@ def _shrinking(desired: Desired, view: Quorum, present: int) -> Iterator[Step]:
         yield Step(f"removing pod {desired.cluster.name}-{present - 1}")  # the StatefulSet is already scaled down
 
 
-def _rolling(observed: Observed, view: Quorum, outdated: list[PodView]) -> Iterator[Step]:
+def _rolling_restart(observed: Observed, view: Quorum, outdated: list[PodView]) -> Iterator[Step]:
     names = [pod.name for pod in outdated]
-    idle = _idle(observed, view)
+    idle = _nothing_replicated(observed, view)
     followers = sorted((pod for pod in outdated if pod.name != view.leader), key=lambda pod: (pod.ready, -pod.ordinal))
     for pod in followers:
         if view.can_lose(pod.name) and all(other.ready or idle for other in observed.pods if other.name not in names):
             # Bypass the budget for an unready pod: an unmet budget would keep it forever, and the majority does not
             # need it.
             reason = f"its template is outdated ({len(names)} to go)"
-            restart = RestartPod(pod.name, pod.uid, reason, useless=not pod.ready)
+            restart = RestartPod(pod.name, pod.uid, reason, bypass_budget=not pod.ready)
             yield Step(f"restarting pod {pod.name}: {reason}", restart)
     if followers:
         yield Step(f"waiting to restart {followers[0].name} until a majority of the other pods is ready")
@@ -644,21 +657,21 @@ def _rolling(observed: Observed, view: Quorum, outdated: list[PodView]) -> Itera
             reason = "its template is outdated, and it is the only voter"
             yield Step(f"restarting pod {pod.name}: {reason}", RestartPod(pod.name, pod.uid, reason))
         else:
-            yield from _hand_over(view, observed, f"pod {pod.name} is the last to be restarted")
+            yield from _transfer_to_ready(view, observed, f"pod {pod.name} is the last to be restarted")
 
 
-def _hand_over(view: Quorum, observed: Observed, reason: str) -> Iterator[Step]:
-    idle = _idle(observed, view)
+def _transfer_to_ready(view: Quorum, observed: Observed, reason: str) -> Iterator[Step]:
+    idle = _nothing_replicated(observed, view)
     ready = {pod.name for pod in observed.pods if (pod.ready or idle) and not pod.terminating}
     yield from _transfer(view, ready, reason)
 
 
 def _transfer(view: Quorum, candidates: set[str], reason: str) -> Iterator[Step]:
     """Transfer leadership to the candidate voter with the longest log. Ties go to the first by name."""
-    fit = [member for member in view.members if member.name in candidates & view.alive - {view.leader}]
-    if not fit:
+    eligible = [member for member in view.members if member.name in candidates & view.alive - {view.leader}]
+    if not eligible:
         yield Step(f"waiting for another voter to take over leadership from {view.leader}: {reason}")
         return
-    best = min(fit, key=lambda member: (-(member.index or 0), member.name))
+    best = min(eligible, key=lambda member: (-(member.index or 0), member.name))
     text = f"transferring leadership from {view.leader} to {best.name}: {reason}"
     yield Step(text, TransferLeadership(view.leader, best.name, reason))

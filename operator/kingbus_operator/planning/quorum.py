@@ -18,7 +18,7 @@ class Quorum:
     term: int
     node: NodeView
     members: tuple[MemberView, ...]
-    fleeting: frozenset[str] = frozenset()  # members whose volumes are lost, or will not outlive their pods
+    doomed: frozenset[str] = frozenset()  # members whose volumes are lost, or will not outlive their pods
 
     @property
     def names(self) -> frozenset[str]:
@@ -61,7 +61,7 @@ class Quorum:
         Removing a member whose own volume will not last is an improvement, so the others' volumes do not matter then.
         """
         rest = self.voters - {name}
-        counted = rest if name in self.fleeting else rest - self.fleeting
+        counted = rest if name in self.doomed else rest - self.doomed
         return len(self.alive & counted) >= len(rest) // 2 + 1
 
 
@@ -78,9 +78,7 @@ def quorum(observed: Observed) -> Quorum | None:
         return None
     pod, node = max(leading, key=lambda found: found[1].term)
     # A terminating pod still responds for about a minute, but must not count toward the majority.
-    ending = {pod.name for pod in observed.pods if pod.terminating}
-    members = tuple(replace(m, connected=m.connected and m.name not in ending) for m in node.members)
-    fleeting = frozenset(
-        claim.name.removeprefix("data-") for claim in observed.claims if claim.lost or claim.terminating
-    )
-    return Quorum(pod.name, node.term, node, members, fleeting)
+    terminating = {pod.name for pod in observed.pods if pod.terminating}
+    members = tuple(replace(m, connected=m.connected and m.name not in terminating) for m in node.members)
+    doomed = frozenset(claim.name.removeprefix("data-") for claim in observed.claims if claim.lost or claim.terminating)
+    return Quorum(pod.name, node.term, node, members, doomed)

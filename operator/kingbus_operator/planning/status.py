@@ -27,13 +27,13 @@ from kingbus_operator.planning.actions import Problem, subject
 from kingbus_operator.planning.observed import ClaimView, Desired, Observed, PodView, dig
 from kingbus_operator.planning.plan import Plan
 from kingbus_operator.planning.quorum import Quorum, quorum
-from kingbus_operator.planning.volume_ownership import foreign_pods, needed, own_cluster
+from kingbus_operator.planning.volume_ownership import foreign_pods, own_cluster, required_volumes
 
-_LONGEST_SET = 4096
+_MAX_TEXT_LENGTH = 4096
 """Maximum length of a GTID set in the status. Sets can have thousands of intervals, and objects must stay small."""
 _NO_LEADER_TIMEOUT = timedelta(seconds=60)
 """How long a cluster may have no leader before unreachable pods are reported."""
-_BEHIND: Final = timedelta(minutes=10)
+_MAX_ARCHIVE_LAG: Final = timedelta(minutes=10)
 """Allowed archive lag on top of the upload interval. It matches the alert KingbusArchiveBehind."""
 _SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
 
@@ -66,7 +66,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
         "selector": ",".join(f"{key}={value}" for key, value in selector(cluster.name).items()),
         "members": _members(observed, view),
         "clusterId": own_cluster(observed) or None,
-        "certificateEnds": desired.certificate_ends,
+        "certificateEnds": desired.certificate_expiry,
     }
     wanted = desired.cluster.spec.image or desired.image
     former = sorted({pod.image for pod in observed.pods if pod.image is not None} - {wanted})
@@ -82,22 +82,22 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
                 "lagSeconds": None if source.lag_seconds is None else round(source.lag_seconds, 1),
             }
         )
-        result["gtid"] = {"executed": _short(view.node.executed), "purged": _short(view.node.purged)}
+        result["gtid"] = {"executed": _truncate(view.node.executed), "purged": _truncate(view.node.purged)}
     if cluster.spec.archive is not None:
         known = None if view is None or view.node.archive is None else view.node.archive.recoverable
         # Keep the last value while no leader reports one: archived data stays recoverable.
         until = current.get("lastRecoverableTime") if known is None else f"{known:%Y-%m-%dT%H:%M:%SZ}"
         result["lastRecoverableTime"] = until
-    conditions = _conditions(desired, observed, plan, view, _long_without_leader(observed, current, now))
+    conditions = _conditions(desired, observed, plan, view, _no_leader_problems(observed, current, now))
     conditions += _routable(desired, observed)
     conditions += _archived(desired, view, now)
     result["phase"] = _phase(desired, conditions)
     result["verdict"] = _health_summary(conditions, view)
-    result["conditions"] = [_dated(condition, cluster.generation, current, now) for condition in conditions]
+    result["conditions"] = [_to_json(condition, cluster.generation, current, now) for condition in conditions]
     return _drop_nones(result)
 
 
-def failing(current: Json, generation: int, why: str, now: str) -> Json:
+def failure_status(current: Json, generation: int, why: str, now: str) -> Json:
     """Return the last status, which may still be true, with conditions that report the operator's failure."""
     found = {
         "Progressing": _Condition(
@@ -105,7 +105,7 @@ def failing(current: Json, generation: int, why: str, now: str) -> Json:
         ),
         "Degraded": _Condition("Degraded", True, "OperatorFailed", why),
     }
-    dated = {kind: _dated(condition, generation, current, now) for kind, condition in found.items()}
+    dated = {kind: _to_json(condition, generation, current, now) for kind, condition in found.items()}
     return {
         **current,
         "phase": "Degraded",
@@ -121,10 +121,10 @@ def events(before: Json, after: Json) -> list[Event]:
         was = old.get(kind, {})
         if (was.get("status"), was.get("reason")) == (condition["status"], condition["reason"]):
             continue
-        calm = not was and condition["reason"] in ("Pending", "NoLeader", "AsExpected", "Converged", "Routable")
-        if calm or condition["reason"] == "AwaitingVoters":
+        expected = not was and condition["reason"] in ("Pending", "NoLeader", "AsExpected", "Converged", "Routable")
+        if expected or condition["reason"] == "AwaitingVoters":
             continue  # normal for a new cluster
-        good = (condition["status"] == "True") == (kind in _GOOD or kind == "Progressing") or kind == "Progressing"
+        good = (condition["status"] == "True") == (kind in _POSITIVE or kind == "Progressing") or kind == "Progressing"
         reason = f"{kind}{condition['status']}" if condition["status"] != "Unknown" else f"{kind}Unknown"
         result.append(Event("Normal" if good else "Warning", reason, f"{condition['reason']}: {condition['message']}"))
     leader, former = after.get("leader"), before.get("leader")
@@ -134,7 +134,7 @@ def events(before: Json, after: Json) -> list[Event]:
     return result
 
 
-_GOOD = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Archived")
+_POSITIVE = ("Ready", "QuorumHealthy", "SourceConnected", "Protected", "SourceRoutable", "Archived")
 
 
 def _conditions(
@@ -166,10 +166,10 @@ def _conditions(
             "Progressing", False, "Paused", "spec.paused is true: the operator only reports status"
         )
     elif plan.progress is not None:
-        waits = f"; {plan.waiting_update}" if plan.waiting_update is not None else ""
-        progressing = _Condition("Progressing", True, "Reconciling", f"{plan.progress}{waits}")
-    elif plan.waiting_update is not None and not plan.actions:
-        progressing = _Condition("Progressing", False, "UpdateWaits", plan.waiting_update)
+        delay = f"; {plan.update_delay}" if plan.update_delay is not None else ""
+        progressing = _Condition("Progressing", True, "Reconciling", f"{plan.progress}{delay}")
+    elif plan.update_delay is not None and not plan.actions:
+        progressing = _Condition("Progressing", False, "UpdateWaits", plan.update_delay)
     elif plan.actions:
         progressing = _Condition("Progressing", True, "Reconciling", f"changes being applied: {len(plan.actions)}")
     else:
@@ -183,7 +183,7 @@ def _conditions(
 
 
 def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Condition]:
-    if not desired.cluster.spec.source.fails_over:
+    if not desired.cluster.spec.source.has_failover:
         return
     state, why = (None if view is None else view.node.protected) or (
         "unknown",
@@ -202,14 +202,14 @@ def _routable(desired: Desired, observed: Observed) -> Iterator[_Condition]:
 
     This is not `Degraded`: applications may reach the source another way, and a probe may pass on a fenced server.
     """
-    if not desired.cluster.spec.source.fails_over:
+    if not desired.cluster.spec.source.has_failover:
         return
-    ours = Names(desired.cluster.name, desired.cluster.namespace).source
+    service_name = Names(desired.cluster.name, desired.cluster.namespace).source
     problems = [
         Problem(
             "ClusterIPSource",
             f"{service.host} resolves to the cluster IP of Service {service.namespace}/{service.name}. Kubernetes does "
-            f"not route from one Service to another, so {ours} cannot reach that server. Name its pod through a "
+            f"not route from one Service to another, so {service_name} cannot reach that server. Name its pod through a "
             "headless Service (clusterIP: None) instead, as in mysql-0.mysql",
         )
         for service in observed.source_services
@@ -248,7 +248,7 @@ def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Cond
         yield _Condition(
             "Archived", None, "Pending", "the leader has not started archiving, or has not listed the archive yet"
         )
-    elif datetime.fromisoformat(now) - archive.recoverable > _BEHIND + _duration(wanted.interval):
+    elif datetime.fromisoformat(now) - archive.recoverable > _MAX_ARCHIVE_LAG + _duration(wanted.interval):
         text = "binlogs after lastRecoverableTime are not archived yet: the store is slow, or the source is unreachable"
         yield _Condition("Archived", False, "Behind", text)
     else:
@@ -278,13 +278,13 @@ def _source(observed: Observed, view: Quorum | None) -> _Condition:
     at = source.endpoint or "the source"
     if source.missing:
         text = f"not replicating from {at}, because it lacks transactions that the cluster has: {source.missing}"
-        return _Condition("SourceConnected", False, "SourceMissesTransactions", _short(text))
+        return _Condition("SourceConnected", False, "SourceMissesTransactions", _truncate(text))
     if source.state == "connected":
         return _Condition("SourceConnected", True, "Connected", ". ".join([f"replicating from {at}", *source.warnings]))
     if secret is not None:
         return _Condition("SourceConnected", False, secret.reason, secret.message)
-    says = f"the leader is not replicating from {at} yet" if source.state == "stopped" else f"{at}: {source.state}"
-    return _Condition("SourceConnected", False, source.state.capitalize(), source.error or says)
+    reason = f"the leader is not replicating from {at} yet" if source.state == "stopped" else f"{at}: {source.state}"
+    return _Condition("SourceConnected", False, source.state.capitalize(), source.error or reason)
 
 
 def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[Problem]:
@@ -327,17 +327,17 @@ def _suspended(observed: Observed) -> Iterator[Problem]:
         yield Problem("NodeSuspended", text)
 
 
-def moves(plan: Plan, observed: Observed) -> object:
+def progress_marker(plan: Plan, observed: Observed) -> object:
     """Return a value that changes between reconciliations while there is progress; None if there is nothing to do."""
     if plan.progress is None:
         return sorted(map(subject, plan.actions)) or None
     view = quorum(observed)
-    learnt = [(member.name, member.index) for member in view.members if member.joining] if view is not None else []
+    learners = [(member.name, member.index) for member in view.members if member.joining] if view is not None else []
     copied = [pod.node.copied for pod in observed.pods if pod.node is not None]
-    return re.sub(r"[\d.]+ s\b", "", plan.progress), learnt, copied, len(plan.actions)
+    return re.sub(r"[\d.]+ s\b", "", plan.progress), learners, copied, len(plan.actions)
 
 
-def standstill(cluster: str, plan: Plan) -> Problem:
+def stalled(cluster: str, plan: Plan) -> Problem:
     """Report a lack of progress. This catches every stall that has no more specific problem."""
     if plan.progress is None and plan.failures:
         return Problem(
@@ -357,7 +357,7 @@ def standstill(cluster: str, plan: Plan) -> Problem:
     return Problem("Standstill", text)
 
 
-def _long_without_leader(observed: Observed, current: Json, now: str) -> list[Problem]:
+def _no_leader_problems(observed: Observed, current: Json, now: str) -> list[Problem]:
     """Report why there has been no leader for a while. Nothing recovers automatically without one."""
     healthy = _by_type(current).get("QuorumHealthy", {})
     if quorum(observed) is not None or healthy.get("status") != "False":
@@ -365,26 +365,26 @@ def _long_without_leader(observed: Observed, current: Json, now: str) -> list[Pr
     elapsed = datetime.fromisoformat(now) - datetime.fromisoformat(str(healthy["lastTransitionTime"]))
     if elapsed < _NO_LEADER_TIMEOUT:
         return []
-    return _deaf_to_us(observed) or _volumes_unreachable(observed)
+    return _nodes_unreachable(observed) or _volumes_unreachable(observed)
 
 
 def _volumes_unreachable(observed: Observed) -> list[Problem]:
     """Report the unreachable volumes that the cluster needs, because the responding ones are too few or empty."""
-    unreachable = needed(observed)
+    unreachable = required_volumes(observed)
     if not unreachable:
         return []
     pods = [claim.name.removeprefix("data-") for claim in unreachable]
-    gone = (f"`kubectl delete pvc data-{pod} --wait=false; kubectl delete pod {pod} --force`" for pod in pods)
+    commands = (f"`kubectl delete pvc data-{pod} --wait=false; kubectl delete pod {pod} --force`" for pod in pods)
     text = (
         f"cluster {own_cluster(observed)} has no leader, because too few of its pods respond: the volumes of "
         f"{', '.join(pods)} are needed. Bring them back, and nothing is lost; `kubectl describe pod {' '.join(pods)}` "
-        f"shows the cause. Only for a volume that is permanently lost, run {' or '.join(gone)}, then check this "
+        f"shows the cause. Only for a volume that is permanently lost, run {' or '.join(commands)}, then check this "
         "condition again"
     )
     return [Problem("VolumesAway", text)]
 
 
-def _deaf_to_us(observed: Observed) -> list[Problem]:
+def _nodes_unreachable(observed: Observed) -> list[Problem]:
     """Report pods that respond to their kubelets but not to the operator, which blocks bootstrap and recovery."""
     running = [pod.name for pod in observed.pods if pod.started]
     if not running or any(pod.node for pod in observed.pods):
@@ -423,33 +423,33 @@ def _members(observed: Observed, view: Quorum | None) -> list[Json]:
 
 
 def _why_not_ready(pod: PodView) -> str | None:
-    says = "; ".join(pod.node.reasons) if pod.node is not None else None
-    return (pod.stuck or says or None) and str(pod.stuck or says)[:1000]
+    reason = "; ".join(pod.node.reasons) if pod.node is not None else None
+    return (pod.stuck or reason or None) and str(pod.stuck or reason)[:1000]
 
 
 def _phase(desired: Desired, conditions: Sequence[_Condition]) -> str:
-    held = {condition.kind: condition.holds for condition in conditions}
+    by_kind = {condition.kind: condition.holds for condition in conditions}
     if desired.cluster.spec.paused:
         return "Paused"
-    if held["Degraded"]:
+    if by_kind["Degraded"]:
         return "Degraded"
-    if held["Progressing"]:
-        return "Progressing" if held["QuorumHealthy"] else "Pending"
-    return "Running" if held["Ready"] else "Pending"
+    if by_kind["Progressing"]:
+        return "Progressing" if by_kind["QuorumHealthy"] else "Pending"
+    return "Running" if by_kind["Ready"] else "Pending"
 
 
 def _health_summary(conditions: Sequence[_Condition], view: Quorum | None) -> str:
     """Return the health summary of `kingbus status`, or a problem that only the operator knows about."""
     by_kind = {condition.kind: condition for condition in conditions}
     if view is None:
-        return _short(f"Down: {by_kind['Degraded' if by_kind['Degraded'].holds else 'QuorumHealthy'].message}")
+        return _truncate(f"Down: {by_kind['Degraded' if by_kind['Degraded'].holds else 'QuorumHealthy'].message}")
     state, text = view.node.health or ("healthy", "all is well")
     if by_kind["Degraded"].holds and state == "healthy":
         state, text = "degraded", by_kind["Degraded"].message
-    return _short(f"{state.capitalize()}: {text}")
+    return _truncate(f"{state.capitalize()}: {text}")
 
 
-def _dated(condition: _Condition, generation: int, current: Json, now: str) -> Json:
+def _to_json(condition: _Condition, generation: int, current: Json, now: str) -> Json:
     value = "Unknown" if condition.holds is None else str(condition.holds)
     before = _by_type(current).get(condition.kind, {})
     changed = before.get("lastTransitionTime") if before.get("status") == value else None
@@ -468,27 +468,27 @@ def _by_type(current: Json) -> Mapping[str, Json]:
     return {str(dig(found, "type")): found for found in conditions} if isinstance(conditions, list) else {}
 
 
-def _short(text: str) -> str:
-    return text if len(text) <= _LONGEST_SET else f"{text[:_LONGEST_SET]}..."
+def _truncate(text: str) -> str:
+    return text if len(text) <= _MAX_TEXT_LENGTH else f"{text[:_MAX_TEXT_LENGTH]}..."
 
 
 def _drop_nones(values: Json) -> Json:
     return {key: value for key, value in values.items() if value is not None}
 
 
-def restless(value: Json) -> Json:
+def without_volatile(value: Json) -> Json:
     """Return a status without the values that change constantly during replication."""
-    calm = {key: part for key, part in value.items() if key not in ("gtid", "members", "lastRecoverableTime")}
-    calm["verdict"] = re.sub(r"\d+", "", str(value.get("verdict")))
+    stable = {key: part for key, part in value.items() if key not in ("gtid", "members", "lastRecoverableTime")}
+    stable["verdict"] = re.sub(r"\d+", "", str(value.get("verdict")))
     members = value.get("members")
     if isinstance(members, list):
-        moving = ("index", "problem")
-        calm["members"] = [{key: part for key, part in member.items() if key not in moving} for member in members]
+        volatile = ("index", "problem")
+        stable["members"] = [{key: part for key, part in member.items() if key not in volatile} for member in members]
     if "Archived" in (conditions := dict(_by_type(value))):  # an object store error includes its duration
         archived = conditions["Archived"]
         message = re.sub(r"[\d.]+([mnµ]?s\b)?", "", str(archived["message"]))
-        calm["conditions"] = [*{**conditions, "Archived": {**archived, "message": message}}.values()]
+        stable["conditions"] = [*{**conditions, "Archived": {**archived, "message": message}}.values()]
     source = value.get("source")
     if isinstance(source, dict):
-        calm["source"] = {key: part for key, part in source.items() if key != "lagSeconds"}
-    return calm
+        stable["source"] = {key: part for key, part in source.items() if key != "lagSeconds"}
+    return stable

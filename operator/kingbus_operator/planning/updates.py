@@ -17,31 +17,31 @@ from kingbus_operator.api import PLURAL
 from kingbus_operator.api.types import Approval, Json
 from kingbus_operator.build.common import CLUSTER_VARIABLE, RELEASE_ANNOTATION, SPEC_ANNOTATION
 from kingbus_operator.build.statefulset import CONTAINER
-from kingbus_operator.planning.observed import Desired, Observed, dig, of_node
+from kingbus_operator.planning.observed import Desired, Observed, container_field, dig
 
 APPROVED_ANNOTATION = "kingbus.io/approved-update"
 """On a BinlogCluster: the release that its pods may be updated to immediately."""
 _DAYS = ("Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun")
 
 
-def present_release(observed: Observed) -> str | None:
+def current_release(observed: Observed) -> str | None:
     """Return the release of the pod template, or of the pods if there is no StatefulSet; None if unknown."""
     found = dig(observed.statefulset, "spec", "template", "metadata", "annotations", RELEASE_ANNOTATION)
     return next((pod.release for pod in observed.pods if pod.release), None) if found is None else str(found)
 
 
-def why_not_now(desired: Desired, observed: Observed) -> str | None:
+def delay_reason(desired: Desired, observed: Observed) -> str | None:
     """Return a message that says what the update is waiting for, or None if no update is waiting."""
     cluster, updates, release = desired.cluster, desired.cluster.spec.updates, desired.image
-    if present_release(observed) in (None, release) or cluster.approved_update == release:
+    if current_release(observed) in (None, release) or cluster.approved_update == release:
         return None
     if any(pod.release == release for pod in observed.pods):
         return None  # the update has started, or this is a rollback
     if updates.approval is Approval.MANUAL:
         why = "for your approval"
-    elif updates.windows and desired.now is not None and not is_open(updates.windows, desired.now):
+    elif updates.windows and desired.now is not None and not in_window(updates.windows, desired.now):
         why = f"for {' or '.join(updates.windows)} (UTC)"
-    elif desired.others_updated:
+    elif desired.update_limit_reached:
         why = "for other clusters to finish updating"
     else:
         return None
@@ -51,20 +51,20 @@ def why_not_now(desired: Desired, observed: Observed) -> str | None:
     return f"the update to {release} is waiting {why}; to start it now, run `{command}`"
 
 
-def as_before(manifest: Json, observed: Observed, cluster: str) -> Json:
+def with_live_template(manifest: Json, observed: Observed, cluster: str) -> Json:
     """Return the StatefulSet with its live pod template, unless the spec changed it. Always set the `cluster` id."""
-    present, wanted = dig(observed.statefulset, "spec", "template"), dig(manifest, "spec", "template")
+    live, wanted = dig(observed.statefulset, "spec", "template"), dig(manifest, "spec", "template")
     spec = manifest["spec"]
     assert isinstance(spec, dict)
-    mounts = of_node(dig(present, "spec", "containers"), "volumeMounts")
+    mounts = container_field(dig(live, "spec", "containers"), "volumeMounts")
     # false if the template was overwritten
-    whole = isinstance(mounts, list) and any(dig(c, "name") == "data" for c in mounts)
-    if _spec_digest(present) != _spec_digest(wanted) or not isinstance(present, dict) or not whole:
+    intact = isinstance(mounts, list) and any(dig(c, "name") == "data" for c in mounts)
+    if _spec_digest(live) != _spec_digest(wanted) or not isinstance(live, dict) or not intact:
         return manifest
-    containers, image = dig(present, "spec", "containers"), of_node(dig(wanted, "spec", "containers"), "image")
+    containers, image = dig(live, "spec", "containers"), container_field(dig(wanted, "spec", "containers"), "image")
     assert isinstance(containers, list)
     updated = [_with_cluster_id(c, cluster, image) if c.get("name") == CONTAINER else c for c in containers]
-    return {**manifest, "spec": {**spec, "template": {**present, "spec": {**present["spec"], "containers": updated}}}}
+    return {**manifest, "spec": {**spec, "template": {**live, "spec": {**live["spec"], "containers": updated}}}}
 
 
 def _with_cluster_id(container: Json, cluster: str, image: object) -> Json:
@@ -80,7 +80,7 @@ def _spec_digest(template: object) -> object:
     return dig(template, "metadata", "annotations", SPEC_ANNOTATION)
 
 
-def is_open(windows: Sequence[str], now: datetime) -> bool:
+def in_window(windows: Sequence[str], now: datetime) -> bool:
     """Return whether one of ``spec.updates.windows`` is open. An end before the start means the next day."""
     for window in windows:
         days, _, hours = window.rpartition(" ")

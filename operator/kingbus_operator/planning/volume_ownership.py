@@ -23,50 +23,52 @@ def own_cluster(observed: Observed) -> str:
     appeared, or it can never elect a leader again and ``kingbus init --force-new-cluster`` has created a successor.
     Volumes that are being deleted count only for the second case: they may belong to an earlier BinlogCluster.
     """
-    ending = {claim.ordinal for claim in observed.claims if claim.terminating or claim.left}
-    found = {_cluster_on(claim, observed) for claim in _volumes(observed) if claim.ordinal not in ending}
-    found |= {node.cluster for pod, node in _up(observed) if pod.ordinal not in ending}
+    deleted = {claim.ordinal for claim in observed.claims if claim.terminating or claim.owner_deleted}
+    found = {_cluster_on(claim, observed) for claim in _volumes(observed) if claim.ordinal not in deleted}
+    found |= {node.cluster for pod, node in _responding(observed) if pod.ordinal not in deleted}
     found -= {""}
-    written = observed.cluster_id
-    if written and not (found and _unborn(written, observed)):
-        heirs = {
-            cluster for cluster in found | {node.cluster for _, node in _up(observed)} if goes_on(cluster, written)
+    recorded = observed.cluster_id
+    if recorded and not (found and _never_bootstrapped(recorded, observed)):
+        successors = {
+            cluster
+            for cluster in found | {node.cluster for _, node in _responding(observed)}
+            if is_successor(cluster, recorded)
         }
-        return heirs.pop() if len(heirs) == 1 and _remains(written, observed) is not None else written
+        return successors.pop() if len(successors) == 1 and _survivors(recorded, observed) is not None else recorded
     found = found or {
-        _recorded_cluster(claim, observed) for claim in observed.claims if claim.ordinal not in ending
+        _recorded_cluster(claim, observed) for claim in observed.claims if claim.ordinal not in deleted
     } - {""}
-    found = {cluster for cluster in found if not any(goes_on(other, cluster) for other in found)}
+    found = {cluster for cluster in found if not any(is_successor(other, cluster) for other in found)}
     return found.pop() if len(found) == 1 else ""
 
 
-def _unborn(cluster: str, observed: Observed) -> bool:
+def _never_bootstrapped(cluster: str, observed: Observed) -> bool:
     """Return whether a recorded cluster is on no disk: the chosen one has not bootstrapped it, or is lost."""
-    places = [claim for claim in observed.claims if claim.chosen and claim.cluster == cluster]
-    nodes = [(claim, _node_of(claim, observed)) for claim in places]
+    claims = [claim for claim in observed.claims if claim.bootstrap_on and claim.cluster == cluster]
+    nodes = [(claim, _node_of(claim, observed)) for claim in claims]
     return any(claim.lost or (node is not None and node.cluster != cluster) for claim, node in nodes)
 
 
-def _planned(claim: ClaimView, observed: Observed) -> bool:
+def _is_planned(claim: ClaimView, observed: Observed) -> bool:
     """Return whether a claim's cluster is only planned. Bootstrap waits until the status has the id too."""
-    return bool(claim.chosen) and claim.young and claim.cluster != observed.cluster_id
+    return bool(claim.bootstrap_on) and claim.fresh and claim.cluster != observed.cluster_id
 
 
 def _recorded_cluster(claim: ClaimView, observed: Observed) -> str:
     """Return the id on a claim. A planned id counts only while its incarnation responds; otherwise it can be redone."""
     node = _node_of(claim, observed)
-    there = node is not None and node.incarnation == claim.chosen
-    return claim.cluster if there or not _planned(claim, observed) else ""
+    present = node is not None and node.incarnation == claim.bootstrap_on
+    return claim.cluster if present or not _is_planned(claim, observed) else ""
 
 
-def _void(claim: ClaimView, observed: Observed) -> bool:
+def _is_void(claim: ClaimView, observed: Observed) -> bool:
     """Return whether the id on a claim is void, because its disk was lost before bootstrap could be requested."""
     node = _node_of(claim, observed)
-    gone = claim.lost or (node is not None and node.incarnation != claim.chosen)
-    return gone and _planned(claim, observed)
+    gone = claim.lost or (node is not None and node.incarnation != claim.bootstrap_on)
+    return gone and _is_planned(claim, observed)
 
 
-def goes_on(cluster: str, former: str) -> bool:
+def is_successor(cluster: str, former: str) -> bool:
     """Return whether `cluster` was bootstrapped from a log of `former`, whose id is then a prefix of its own."""
     return cluster.startswith(f"{former}.")
 
@@ -74,15 +76,15 @@ def goes_on(cluster: str, former: str) -> bool:
 def foreign_pods(observed: Observed) -> Mapping[str, str]:
     """Return the cluster id of each pod whose disk belongs to another cluster."""
     own = own_cluster(observed)
-    return {pod.name: node.cluster for pod, node in _up(observed) if node.cluster not in ("", own)}
+    return {pod.name: node.cluster for pod, node in _responding(observed) if node.cluster not in ("", own)}
 
 
 def is_new(observed: Observed) -> bool:
     """Return whether no record and no node shows that a cluster has ever existed."""
-    written = observed.cluster_id or any(claim.cluster and not _void(claim, observed) for claim in observed.claims)
+    recorded = observed.cluster_id or any(claim.cluster and not _is_void(claim, observed) for claim in observed.claims)
     services = (body for (kind, _), body in observed.objects.items() if kind == "Service")
-    led = any(number(dig(body, "metadata", "annotations", TERM_ANNOTATION)) for body in services)
-    return not (written or led) and all(node.empty for _, node in _up(observed))
+    had_leader = any(number(dig(body, "metadata", "annotations", TERM_ANNOTATION)) for body in services)
+    return not (recorded or had_leader) and all(node.empty for _, node in _responding(observed))
 
 
 def bootstrap_target(observed: Observed) -> tuple[ClaimView, NodeView] | None:
@@ -95,21 +97,21 @@ def bootstrap_target(observed: Observed) -> tuple[ClaimView, NodeView] | None:
     return next(((claim, node) for claim, node in pairs if claim.ordinal == 0 and node is not None), None)
 
 
-def holding_up(observed: Observed) -> list[tuple[ClaimView, str]]:
+def blocking_volumes(observed: Observed) -> list[tuple[ClaimView, str]]:
     """Return the volumes that block bootstrap because their pods are stuck, each with the reason."""
-    if not is_new(observed) and chosen(observed) is None:
+    if not is_new(observed) and bootstrap_claim(observed) is None:
         return []
     pairs = [(claim, observed.pod_of(claim)) for claim in _volumes(observed) if not claim.lost]
     return [(claim, pod.stuck) for claim, pod in pairs if pod is not None and pod.node is None and pod.stuck]
 
 
-def chosen(observed: Observed) -> ClaimView | None:
+def bootstrap_claim(observed: Observed) -> ClaimView | None:
     """Return the claim chosen for bootstrapping the recorded cluster, while that bootstrap is pending."""
     own = own_cluster(observed)
     for claim in observed.claims:
         node = _node_of(claim, observed)
-        there = not claim.lost and (node is None or node.incarnation == claim.chosen)
-        if own and claim.cluster == own and claim.chosen and there:
+        present = not claim.lost and (node is None or node.incarnation == claim.bootstrap_on)
+        if own and claim.cluster == own and claim.bootstrap_on and present:
             return claim
     return None
 
@@ -117,7 +119,7 @@ def chosen(observed: Observed) -> ClaimView | None:
 def all_are_empty(observed: Observed) -> bool:
     """Return whether every volume that is not lost has reported that it is empty."""
     nodes = [_node_of(claim, observed) for claim in _volumes(observed) if not claim.lost]
-    return all(node is not None for node in nodes) and all(node.empty for _, node in _up(observed))
+    return all(node is not None for node in nodes) and all(node.empty for _, node in _responding(observed))
 
 
 def pods_with_volumes(observed: Observed) -> int:
@@ -127,10 +129,14 @@ def pods_with_volumes(observed: Observed) -> int:
 
 def no_pod_has_log(observed: Observed) -> bool:
     """Return whether a cluster exists but no responding pod has its log. Retained volumes without pods may have it."""
-    return bool(_up(observed)) and not _holders(own_cluster(observed), observed) and chosen(observed) is None
+    return (
+        bool(_responding(observed))
+        and not _holders(own_cluster(observed), observed)
+        and bootstrap_claim(observed) is None
+    )
 
 
-def last_users(observed: Observed) -> list[tuple[ClaimView, PodView]]:
+def doomed_volumes(observed: Observed) -> list[tuple[ClaimView, PodView]]:
     """Return the volumes that will not outlive their pods.
 
     A deleted claim is kept only until its pod terminates. If a PersistentVolume is gone, a pod that has it mounted
@@ -151,40 +157,42 @@ def last_voters(observed: Observed) -> set[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Remains:
+class SurvivingMembers:
     """The surviving members of a cluster that has lost too many disks to ever elect a leader.
 
     :param holders: pods with its log, in election order: by last term, then by log length (Ongaro's dissertation,
     section 3.6.1)
     :param voters: the number of voters that it had
     :param misplaced: holders that cannot vote, because the cluster expects another incarnation at their address
-    :param elsewhere: the voters' addresses if none is a pod of this cluster, which means that the disks are copies
+    :param foreign_voters: the voters' addresses if none is a pod of this cluster, which means that the disks are copies
     """
 
     holders: tuple[str, ...]
     voters: int
     misplaced: tuple[str, ...] = ()
-    elsewhere: tuple[str, ...] = ()
+    foreign_voters: tuple[str, ...] = ()
 
 
-def remains(observed: Observed) -> Remains | None:
+def surviving_members(observed: Observed) -> SurvivingMembers | None:
     """Return the survivors of a leaderless cluster. Return None while a quorum is still possible, counting volumes that
     have not responded, or while the claims name several clusters.
     """
     own = own_cluster(observed)
     unknown = not own and any(claim.cluster for claim in observed.claims)
-    return None if unknown or is_new(observed) or chosen(observed) is not None else _remains(own, observed)
+    return None if unknown or is_new(observed) or bootstrap_claim(observed) is not None else _survivors(own, observed)
 
 
-def needed(observed: Observed) -> list[ClaimView]:
+def required_volumes(observed: Observed) -> list[ClaimView]:
     """Return the unreachable volumes that a leaderless cluster needs to elect a leader or prove its quorum lost."""
     own = own_cluster(observed)
-    if not own or is_new(observed) or chosen(observed) is not None or remains(observed) is not None:
+    if not own or is_new(observed) or bootstrap_claim(observed) is not None or surviving_members(observed) is not None:
         return []
     holders, unreachable = _holders(own, observed), _unreachable_volumes(own, observed)
     voters = _last_voters(holders) if holders else unreachable.keys()
-    there = [name for name in voters & holders.keys() if holders[name].role != "learner"]
-    return [] if len(there) > len(voters) // 2 else [unreachable[name] for name in sorted(voters & unreachable.keys())]
+    present = [name for name in voters & holders.keys() if holders[name].role != "learner"]
+    return (
+        [] if len(present) > len(voters) // 2 else [unreachable[name] for name in sorted(voters & unreachable.keys())]
+    )
 
 
 def _unreachable_volumes(cluster: str, observed: Observed) -> dict[str, ClaimView]:
@@ -197,22 +205,22 @@ def _unreachable_volumes(cluster: str, observed: Observed) -> dict[str, ClaimVie
     }
 
 
-def _remains(cluster: str, observed: Observed) -> Remains | None:
+def _survivors(cluster: str, observed: Observed) -> SurvivingMembers | None:
     holders, unreachable = _holders(cluster, observed), _unreachable_volumes(cluster, observed).keys()
     if not holders:
-        return None if unreachable else Remains((), 0)
+        return None if unreachable else SurvivingMembers((), 0)
     voters = _last_voters(holders)
     misplaced = {name for name in voters & holders.keys() if holders[name].role == "learner"}
-    hopeful = voters & (holders.keys() | unreachable) - misplaced
+    possible = voters & (holders.keys() | unreachable) - misplaced
     best = sorted(holders, key=lambda name: (-holders[name].last_term, -holders[name].last_index, name))
-    lost = len(hopeful) <= len(voters) // 2
-    elsewhere = sorted(voters) if all("." in name for name in voters) else ()  # pod names have no dot
-    return Remains(tuple(best), len(voters), tuple(sorted(misplaced)), tuple(elsewhere)) if lost else None
+    lost = len(possible) <= len(voters) // 2
+    foreign = sorted(voters) if all("." in name for name in voters) else ()  # pod names have no dot
+    return SurvivingMembers(tuple(best), len(voters), tuple(sorted(misplaced)), tuple(foreign)) if lost else None
 
 
 def _holders(cluster: str, observed: Observed) -> dict[str, NodeView]:
     """Return the responding pods that have the cluster's log. A node that has just joined has no member list yet."""
-    return {pod.name: node for pod, node in _up(observed) if node.members and node.cluster in ("", cluster)}
+    return {pod.name: node for pod, node in _responding(observed) if node.members and node.cluster in ("", cluster)}
 
 
 def _last_voters(holders: Mapping[str, NodeView]) -> set[str]:
@@ -220,7 +228,7 @@ def _last_voters(holders: Mapping[str, NodeView]) -> set[str]:
     return {member.name for member in newest.members if member.role != "learner"}
 
 
-def _up(observed: Observed) -> list[tuple[PodView, NodeView]]:
+def _responding(observed: Observed) -> list[tuple[PodView, NodeView]]:
     return [(pod, pod.node) for pod in observed.pods if pod.node is not None]
 
 
@@ -235,12 +243,12 @@ def _volumes(observed: Observed) -> list[ClaimView]:
     Before bootstrap, a new volume whose pod has never run is empty, so an unschedulable pod need not be waited for. A
     new claim alone does not prove that, because it may be bound to a retained volume.
     """
-    new = is_new(observed) or any(claim.chosen for claim in observed.claims)
+    new = is_new(observed) or any(claim.bootstrap_on for claim in observed.claims)
     result = []
     for claim in observed.claims:
         pod = observed.pod_of(claim)
-        unused = new and claim.young and (pod is None or not (pod.has_run or pod.node))
-        if claim.bound and not (unused or claim.left):
+        unused = new and claim.fresh and (pod is None or not (pod.has_run or pod.node))
+        if claim.bound and not (unused or claim.owner_deleted):
             result.append(claim)
     return result
 
@@ -250,4 +258,4 @@ def _cluster_on(claim: ClaimView, observed: Observed) -> str:
     node = _node_of(claim, observed)
     if node is not None and (node.empty or node.cluster):
         return node.cluster
-    return "" if claim.lost or _planned(claim, observed) else claim.cluster
+    return "" if claim.lost or _is_planned(claim, observed) else claim.cluster

@@ -39,7 +39,7 @@ from kingbus_operator.planning.actions import (
     TransferLeadership,
 )
 from kingbus_operator.planning.observed import dig
-from kingbus_operator.planning.plan import NOWHERE
+from kingbus_operator.planning.plan import CREATE_ONLY
 from kingbus_operator.planning.status import Event
 
 LEADER_MANAGER = "kingbus-leader"
@@ -71,28 +71,28 @@ class Actor:
         """Execute an action, and return its Event, if any. Raises ApiError or NodeError."""
         namespace = self._cluster.namespace
         match action:
-            case Apply(manifest, dry):
-                return await (self._dry_run(manifest) if dry else self._apply(manifest))
+            case Apply(manifest, dry_run):
+                return await (self._dry_run(manifest) if dry_run else self._apply(manifest))
             case DeleteObject(_, kind, name, uid, version):
                 await self._api.delete(kind, namespace, name, uid, version)
             case LabelPod(pod, uid, role, own):
                 patch: Json = {"metadata": {"uid": uid, "labels": {ROLE_LABEL: role, CLUSTER_LABEL: own}}}
                 await self._api.merge_patch("Pod", namespace, pod, patch)
             case PointLeaderService(pod, term, version):
-                await self._point(pod, term, version)
+                await self._point_service(pod, term, version)
                 return Event("Normal", "LeaderServiceRepaired", f"Service {self._cluster.name} now selects {pod}")
-            case MarkVolume(claim, uid, version, mark, incarnation, removed):
+            case MarkVolume(claim, uid, version, cluster_id, incarnation, removed):
                 marked: Json = {"uid": uid, "resourceVersion": version, "labels": selector(self._cluster.name)}
-                annotations: Json = {CLUSTER_ANNOTATION: mark, INCARNATION_ANNOTATION: incarnation}
+                annotations: Json = {CLUSTER_ANNOTATION: cluster_id, INCARNATION_ANNOTATION: incarnation}
                 marked["annotations"] = annotations | {REMOVED_ANNOTATION: uid if removed else None}
                 await self._api.merge_patch("PersistentVolumeClaim", namespace, claim, {"metadata": marked})
             case OwnVolume(claim, version, owned):
                 reference: Json = owner(self._cluster) if owned else {"$patch": "delete", "uid": self._cluster.uid}
-                place: Json = {"metadata": {"resourceVersion": version, "ownerReferences": [reference]}}
-                await self._api.strategic_patch("PersistentVolumeClaim", namespace, claim, place)
-            case BootstrapCluster(pod, mark, incarnation, voters, archive):
-                warnings = await self._nodes.init(self._target(pod), mark, incarnation, voters, archive)
-                message = f"bootstrapped cluster {mark} on pod {pod}; initial voters: {voters}"
+                owners: Json = {"metadata": {"resourceVersion": version, "ownerReferences": [reference]}}
+                await self._api.strategic_patch("PersistentVolumeClaim", namespace, claim, owners)
+            case BootstrapCluster(pod, cluster_id, incarnation, voters, archive):
+                warnings = await self._nodes.init(self._target(pod), cluster_id, incarnation, voters, archive)
+                message = f"bootstrapped cluster {cluster_id} on pod {pod}; initial voters: {voters}"
                 return Event("Normal", "ClusterBegun", "; ".join([message, *warnings]))
             case AddMember(pod, address):
                 await self._nodes.add_member(self._target(), pod, address)
@@ -105,19 +105,19 @@ class Actor:
             case TransferLeadership(leader, to, reason):
                 await self._nodes.transfer(self._target(), self._address(to))
                 return Event("Normal", "LeadershipTransferred", f"from {leader} to {to}: {reason}")
-            case RestartPod(pod, uid, reason, useless):
-                await self._restart(pod, uid, useless=useless)
+            case RestartPod(pod, uid, reason, bypass_budget):
+                await self._restart(pod, uid, bypass_budget=bypass_budget)
                 return Event("Normal", "PodRestarted", f"{pod}: {reason}")
-            case ReplaceVolume(pod, pod_uid, claim, claim_uid, gone):
+            case ReplaceVolume(pod, pod_uid, claim, claim_uid, force):
                 await self._api.delete("PersistentVolumeClaim", namespace, claim, claim_uid)
                 if pod_uid is not None:
-                    await self._api.delete("Pod", namespace, pod, pod_uid, at_once=gone)
+                    await self._api.delete("Pod", namespace, pod, pod_uid, force=force)
                 return Event(
                     "Warning", "VolumeReplaced", f"replaced {claim} with an empty volume; {pod} will copy the log"
                 )
             case ExpandVolume(claim, size):
-                bigger: Json = {"spec": {"resources": {"requests": {"storage": size}}}}
-                await self._api.merge_patch("PersistentVolumeClaim", namespace, claim, bigger)
+                resize: Json = {"spec": {"resources": {"requests": {"storage": size}}}}
+                await self._api.merge_patch("PersistentVolumeClaim", namespace, claim, resize)
                 return Event("Normal", "VolumeExpanded", f"expanding {claim} to {size}")
             case SetSource(changes):
                 await self._nodes.set_source(self._target(), changes)
@@ -132,7 +132,7 @@ class Actor:
     async def _dry_run(self, manifest: Json) -> None:
         """Check with a dry run that the manifest would be accepted. Raises ApiError."""
         try:
-            await self._api.apply(manifest, dry=True)
+            await self._api.apply(manifest, dry_run=True)
         except ApiError as error:
             if "does not support dry run" not in error.message:  # a webhook prevents the check
                 raise
@@ -140,7 +140,7 @@ class Actor:
     async def _apply(self, manifest: Json) -> Event | None:
         metadata, version = manifest["metadata"], dig(manifest, "metadata", "resourceVersion")
         assert isinstance(metadata, dict)
-        if manifest["kind"] == "Service" and version != NOWHERE:
+        if manifest["kind"] == "Service" and version != CREATE_ONLY:
             # Replace the ports first: an apply would keep another manager's ports, or collide with their names.
             changes = {key: dig(manifest, "spec", key) for key in ("type", "ports")}
             patch: Json = {"metadata": {"resourceVersion": version}, "spec": changes}
@@ -160,9 +160,9 @@ class Actor:
             raise NodeError(f"there is no {'leader' if pod is None else f'pod {pod}'} to send the command to")
         return target
 
-    async def _restart(self, pod: str, uid: str, *, useless: bool) -> None:
+    async def _restart(self, pod: str, uid: str, *, bypass_budget: bool) -> None:
         namespace = self._cluster.namespace
-        if useless:
+        if bypass_budget:
             await self._api.delete("Pod", namespace, pod, uid)
             return
         eviction: Json = {
@@ -177,7 +177,7 @@ class Actor:
             if error.status != 404:  # 404: the pod is already gone
                 raise
 
-    async def _point(self, pod: str, term: int, version: str) -> None:
+    async def _point_service(self, pod: str, term: int, version: str) -> None:
         name = self._cluster.name
         patch: list[Json] = [
             {"op": "test", "path": "/metadata/resourceVersion", "value": version},

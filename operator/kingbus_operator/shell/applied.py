@@ -20,42 +20,45 @@ from kingbus_operator.planning.observed import ObjectKey, Observed, dig, key_of
 from kingbus_operator.planning.plan import Plan, with_precondition
 from kingbus_operator.planning.status import Event
 
-_TIMES: Final = 4
-_WITHIN: Final = timedelta(minutes=10)
+_CONTESTED_APPLIES: Final = 4
+_CONTESTED_WINDOW: Final = timedelta(minutes=10)
 _PAUSE: Final = timedelta(minutes=1)
 """The minimum interval between applies of an object that keeps being reverted."""
-_AGAIN: Final = timedelta(minutes=10)
+_RECHECK_INTERVAL: Final = timedelta(minutes=10)
 """The interval between checks of whether admission still mutates an object."""
 
 
 @dataclass(slots=True)
-class Applied:
+class ApplyHistory:
     """The apply history of one cluster. Losing it on restart costs one more apply of each mutated object."""
 
-    rewritten: dict[ObjectKey, Differences] = field(default_factory=dict)
+    mutated: dict[ObjectKey, Differences] = field(default_factory=dict)
     """The fields that the API server changed in each object."""
     _times: dict[ObjectKey, tuple[object, list[datetime]]] = field(default_factory=dict)
     """Each object's last digest, and the times at which that manifest was applied."""
     _wanted: dict[ObjectKey, Json] = field(default_factory=dict, repr=False)
-    _undone: dict[ObjectKey, Problem] = field(default_factory=dict)
+    _reverted: dict[ObjectKey, Problem] = field(default_factory=dict)
     """For each object, the fields that were last reverted, and by which manager."""
     _added: set[ObjectKey] = field(default_factory=set)  # objects to which other managers have added fields
 
-    def noting(self, now: datetime) -> Callable[[Json, Json], Event | None]:
+    def recorder(self, now: datetime) -> Callable[[Json, Json], Event | None]:
         """Return a callback that records an apply and its response, and returns an Event for each new mutation."""
         return lambda manifest, response: self._record(manifest, response, now)
 
     def _record(self, manifest: Json, response: Json, now: datetime) -> Event | None:
-        key, mark = key_of(manifest), _mark(manifest)
-        before, times = self._times.get(key, (mark, []))
-        self._times[key] = mark, [*(time for time in times if before == mark and now - time < _WITHIN), now]
+        key, digest = key_of(manifest), _digest(manifest)
+        before, times = self._times.get(key, (digest, []))
+        self._times[key] = (
+            digest,
+            [*(time for time in times if before == digest and now - time < _CONTESTED_WINDOW), now],
+        )
         self._wanted[key] = manifest
-        was, found = self.rewritten.pop(key, None), _lasting(manifest, response)
+        was, found = self.mutated.pop(key, None), _real_differences(manifest, response)
         self._added.discard(key)
         if not found:
             return None
-        self.rewritten[key] = found
-        if any(_is_others(path, response) for path in found):
+        self.mutated[key] = found
+        if any(_has_other_manager(path, response) for path in found):
             self._added.add(key)  # an apply cannot remove it: report it and continue
             return None
         if was is not None and was.keys() == found.keys():
@@ -66,61 +69,61 @@ class Applied:
         )
         return Event("Normal", "ChangedOnAdmission", text)
 
-    def to_try(self, observed: Observed, now: datetime) -> Iterator[Apply]:
+    def due_rechecks(self, observed: Observed, now: datetime) -> Iterator[Apply]:
         """Yield the applies that are due, to check whether admission still mutates those objects."""
-        for key in self.rewritten:
+        for key in self.mutated:
             live, (_, times) = observed.objects.get(key), self._times[key]
-            if live is not None and now - times[-1] >= _AGAIN:
+            if live is not None and now - times[-1] >= _RECHECK_INTERVAL:
                 yield Apply(with_precondition(self._wanted[key], live))
 
-    def without_contested(self, made: Plan, observed: Observed, now: datetime) -> Plan:
+    def without_contested(self, plan: Plan, observed: Observed, now: datetime) -> Plan:
         """Report objects that keep being reverted, and apply them once a minute. A StatefulSet delays its ConfigMap."""
-        left = []
-        for action in made.actions:
+        kept = []
+        for action in plan.actions:
             if isinstance(action, Apply) and (key := key_of(action.manifest)) in self._times:
-                self._undone[key] = _contested(key, action.manifest, observed.objects.get(key))
-                if self._often(key, now) and now - self._times[key][1][-1] < _PAUSE:
+                self._reverted[key] = _contested(key, action.manifest, observed.objects.get(key))
+                if self._is_contested(key, now) and now - self._times[key][1][-1] < _PAUSE:
                     continue
-            left.append(action)
-        kinds = [{item.kind for item in actions if isinstance(item, Apply)} for actions in (made.actions, left)]
+            kept.append(action)
+        kinds = [{item.kind for item in actions if isinstance(item, Apply)} for actions in (plan.actions, kept)]
         if "StatefulSet" in kinds[0] - kinds[1]:
-            left = [item for item in left if not (isinstance(item, Apply) and item.kind == "ConfigMap")]
-        problems = [problem for key, problem in self._undone.items() if self._often(key, now)]
+            kept = [item for item in kept if not (isinstance(item, Apply) and item.kind == "ConfigMap")]
+        problems = [problem for key, problem in self._reverted.items() if self._is_contested(key, now)]
         problems += [found for key in self._added if (found := self._addition(key, observed.objects.get(key)))]
-        return replace(made, actions=tuple(left), problems=(*made.problems, *problems))
+        return replace(plan, actions=tuple(kept), problems=(*plan.problems, *problems))
 
     def _addition(self, key: ObjectKey, live: Json | None) -> Problem | None:
-        found = [path for path in _lasting(self._wanted[key], live or {}) if path in self.rewritten[key]]
+        found = [path for path in _real_differences(self._wanted[key], live or {}) if path in self.mutated[key]]
         if live is None or not found:
             return None  # the addition has been removed
-        who = _last_manager(live, but=MANAGER)
+        manager = _last_manager(live, exclude=MANAGER)
         text = (
-            f"{key[0]} {key[1]} has fields that are not in the spec ({', '.join(found)[:500]}), added by {who}: "
+            f"{key[0]} {key[1]} has fields that are not in the spec ({', '.join(found)[:500]}), added by {manager}: "
             "remove them there, or set them in spec.podTemplate"
         )
         return Problem("Contested", text)
 
-    def _often(self, key: ObjectKey, now: datetime) -> bool:
+    def _is_contested(self, key: ObjectKey, now: datetime) -> bool:
         """Return whether the same manifest was applied so often recently that something must be reverting it."""
         _, times = self._times.get(key, (None, []))
-        return len([time for time in times if now - time < _WITHIN]) >= _TIMES
+        return len([time for time in times if now - time < _CONTESTED_WINDOW]) >= _CONTESTED_APPLIES
 
 
-def _mark(manifest: Json) -> object:
+def _digest(manifest: Json) -> object:
     return dig(manifest, "metadata", "annotations", APPLIED_ANNOTATION)
 
 
-def _lasting(manifest: Json, response: Json) -> Differences:
+def _real_differences(manifest: Json, response: Json) -> Differences:
     """Return the differences, except for resourceVersion, which is only the apply's precondition."""
     found = differences(manifest, response)
     return {path: value for path, value in found.items() if path != "metadata.resourceVersion"}
 
 
-def _is_others(path: str, live: Json) -> bool:
+def _has_other_manager(path: str, live: Json) -> bool:
     fields = dig(live, "metadata", "managedFields")
     for entry in fields if isinstance(fields, list) else ():
-        ours = dig(entry, "manager") == MANAGER and dig(entry, "operation") == "Apply"
-        if not ours and not dig(entry, "subresource"):
+        is_own = dig(entry, "manager") == MANAGER and dig(entry, "operation") == "Apply"
+        if not is_own and not dig(entry, "subresource"):
             found = [dig(entry, "fieldsV1")]
             for name in re.findall(r"[^.\[\]]+", path):
                 below = [item for item in found if isinstance(item, Mapping)]
@@ -134,7 +137,7 @@ def _is_others(path: str, live: Json) -> bool:
 
 
 def _contested(key: ObjectKey, manifest: Json, live: Json | None) -> Problem:
-    what = ", ".join(path for path in _lasting(manifest, live or {}) if not path.endswith(APPLIED_ANNOTATION))
+    what = ", ".join(path for path in _real_differences(manifest, live or {}) if not path.endswith(APPLIED_ANNOTATION))
     text = (
         f"{key[0]} {key[1]} is reverted after every update ({what[:500] or 'deleted'}), last by "
         f"{_last_manager(live)}: make sure that only one controller manages it"
@@ -142,10 +145,10 @@ def _contested(key: ObjectKey, manifest: Json, live: Json | None) -> Problem:
     return Problem("Contested", text)
 
 
-def _last_manager(live: Json | None, but: str = "") -> str:
+def _last_manager(live: Json | None, exclude: str = "") -> str:
     fields = dig(live, "metadata", "managedFields")
     written = [item for item in fields if dig(item, "subresource") != "status"] if isinstance(fields, list) else []
-    entries = [item for item in written if dig(item, "manager") != but]
+    entries = [item for item in written if dig(item, "manager") != exclude]
     last = max(entries, key=lambda entry: str(entry.get("time")), default=None)
     name = str(dig(last, "manager") or "an unknown manager")
     return "another Kingbus operator (docs/kubernetes.md, Several operators)" if name == MANAGER else name

@@ -11,7 +11,7 @@ from kingbus_operator.build.common import MANAGER
 from kingbus_operator.planning.status import Event
 
 
-def event(cluster: Cluster, event: Event, now: datetime, instance: str) -> Json:
+def event_manifest(cluster: Cluster, event: Event, now: datetime, instance: str) -> Json:
     """Build a core/v1 Event. The message is truncated to fit the API server's limit of 1024 bytes."""
     stamp = now.strftime("%Y-%m-%dT%H:%M:%SZ")
     return {

@@ -18,12 +18,12 @@ from kingbus_operator.shell.metrics import Metrics
 
 log = logging.getLogger(__name__)
 
-PLACES = 64
-LONGEST = 5.0  # seconds allowed from accepting a connection to the end of the response
-LARGEST = 8 * 1024  # maximum size of a request's headers, in bytes
+MAX_CONNECTIONS = 64
+REQUEST_TIMEOUT = 5.0  # seconds allowed from accepting a connection to the end of the response
+MAX_HEADER_BYTES = 8 * 1024  # maximum size of a request's headers, in bytes
 
 
-class Health:
+class HealthServer:
     """The health and metrics server. `alive` returns a description of the failure, or None if healthy."""
 
     def __init__(self, metrics: Metrics, alive: Callable[[], str | None], ready: Callable[[], bool]) -> None:
@@ -33,9 +33,9 @@ class Health:
         self._clients: dict[asyncio.StreamWriter, str] = {}  # peer addresses, oldest connection first
 
     @asynccontextmanager
-    async def served(self, port: int, host: str | None = None) -> AsyncIterator[int]:
+    async def serve(self, port: int, host: str | None = None) -> AsyncIterator[int]:
         """Serve while the context is open, and yield the port. Without `host`, listen on all addresses."""
-        server = await asyncio.start_server(self._visit, host, port, limit=LARGEST)
+        server = await asyncio.start_server(self._handle, host, port, limit=MAX_HEADER_BYTES)
         try:
             yield int(server.sockets[0].getsockname()[1])
         finally:
@@ -43,11 +43,11 @@ class Health:
             for client in self._clients:
                 client.transport.abort()
 
-    async def _visit(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._evict_if_full()
         self._clients[writer] = str((writer.get_extra_info("peername") or [None])[0])
         try:
-            async with asyncio.timeout(LONGEST):
+            async with asyncio.timeout(REQUEST_TIMEOUT):
                 status, text = self._respond(await reader.readuntil(b"\r\n\r\n"))
                 head = (
                     f"HTTP/1.1 {status.value} {status.phrase}\r\n"
@@ -64,7 +64,7 @@ class Health:
             writer.transport.abort()
 
     def _evict_if_full(self) -> None:
-        if len(self._clients) < PLACES:
+        if len(self._clients) < MAX_CONNECTIONS:
             return
         (busiest, _), *_ = Counter(self._clients.values()).most_common(1)
         oldest = next(client for client, address in self._clients.items() if address == busiest)
@@ -74,8 +74,8 @@ class Health:
     def _respond(self, head: bytes) -> tuple[HTTPStatus, bytes]:
         match head.partition(b"?")[0].split()[:2]:
             case b"GET", b"/healthz":
-                wrong = self._alive()
-                return (HTTPStatus.OK, b"ok") if wrong is None else (HTTPStatus.INTERNAL_SERVER_ERROR, wrong.encode())
+                error = self._alive()
+                return (HTTPStatus.OK, b"ok") if error is None else (HTTPStatus.INTERNAL_SERVER_ERROR, error.encode())
             case b"GET", b"/readyz":
                 if self._ready():
                     return HTTPStatus.OK, b"ok"

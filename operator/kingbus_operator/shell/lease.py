@@ -19,7 +19,7 @@ from kingbus_operator.planning.observed import dig, number
 log = logging.getLogger(__name__)
 
 NAME = "kingbus-operator"
-_RELEASES = 5
+_RELEASE_ATTEMPTS = 5
 """Attempts to release the Lease. More than one is needed only if a renewal is still in flight."""
 
 
@@ -85,7 +85,7 @@ class Lease:
             current = await self._api.get("Lease", self._namespace, NAME)
             if current is None:
                 await self._api.create(self._body(None, 0))
-            elif self._free(current, started):
+            elif self._is_available(current, started):
                 await self._api.replace(self._body(current, self._transitions(current)))
             else:
                 self._renewed = None
@@ -97,7 +97,7 @@ class Lease:
             return
         self._renewed = started
 
-    def _free(self, current: Json, now: float) -> bool:
+    def _is_available(self, current: Json, now: float) -> bool:
         holder = dig(current, "spec", "holderIdentity")
         if not holder or holder == self._identity:
             return True
@@ -112,7 +112,7 @@ class Lease:
 
     def _body(self, current: Json | None, transitions: int) -> Json:
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-        taken = (
+        acquired = (
             dig(current, "spec", "acquireTime") if dig(current, "spec", "holderIdentity") == self._identity else None
         )
         metadata: Json = {"name": NAME, "namespace": self._namespace}
@@ -125,7 +125,7 @@ class Lease:
             "spec": {
                 "holderIdentity": self._identity,
                 "leaseDurationSeconds": int(self._duration),
-                "acquireTime": taken or now,
+                "acquireTime": acquired or now,
                 "renewTime": now,
                 "leaseTransitions": transitions,
             },
@@ -139,8 +139,8 @@ class Lease:
         try:
             # The Lease expires soon after this deadline, and shutdown must fit in the pod's grace period.
             async with asyncio.timeout(self._deadline):
-                for _ in range(_RELEASES):
-                    if await self._given_back():
+                for _ in range(_RELEASE_ATTEMPTS):
+                    if await self._try_release():
                         return
             log.warning("could not release the Lease: it kept changing")
         except TimeoutError:
@@ -148,7 +148,7 @@ class Lease:
         except ApiError as error:
             log.warning("could not release the Lease: %s", error)
 
-    async def _given_back(self) -> bool:
+    async def _try_release(self) -> bool:
         """Try once to release the Lease. Return False on a conflict, usually with our own cancelled renewal."""
         current = await self._api.get("Lease", self._namespace, NAME)
         if current is None or dig(current, "spec", "holderIdentity") != self._identity:

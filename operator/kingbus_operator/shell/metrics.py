@@ -40,7 +40,7 @@ class Metrics:
         self._phases.pop((namespace, name), None)
         self._count()
 
-    def stood_down(self) -> None:
+    def reset_clusters(self) -> None:
         """Reset the counts, because another operator has taken over."""
         self._phases.clear()
         self._count()

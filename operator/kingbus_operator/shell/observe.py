@@ -31,7 +31,7 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Nodes, Target
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import Problem
-from kingbus_operator.planning.observed import ClaimView, ObjectKey, Observed, PodView, dig, of_node, ordinal_in
+from kingbus_operator.planning.observed import ClaimView, ObjectKey, Observed, PodView, container_field, dig, ordinal_in
 from kingbus_operator.shell.source_services import source_services
 
 _STUCK = frozenset(
@@ -53,7 +53,7 @@ _OVERDUE_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Sight:
+class Observation:
     """An observation, together with the contents of the operator's own Secrets."""
 
     observed: Observed
@@ -64,7 +64,7 @@ class Sight:
 
 async def observe(
     api: Api, nodes: Nodes, cluster: Cluster, kinds: frozenset[str], now: datetime, domain: str = "cluster.local"
-) -> Sight:
+) -> Observation:
     """Read everything concurrently. Claims are listed by name, as the StatefulSet matches them. Raises ApiError."""
     names, labels = Names(cluster.name, cluster.namespace), selector(cluster.name)
     unavailable: dict[str, Problem] = {}
@@ -79,10 +79,12 @@ async def observe(
     )
     objects = {key: body for key, body in parts if body is not None}
     # Regenerate Secrets that an earlier cluster of this name left behind: its owner may know their contents.
-    made = {name: found for (kind, name), found in objects.items() if kind == "Secret" and _owned(found, cluster.uid)}
-    ca, tls = values(made.get(names.ca_secret)), values(made.get(names.tls_secret))
+    own_secrets = {
+        name: found for (kind, name), found in objects.items() if kind == "Secret" and _owned(found, cluster.uid)
+    }
+    ca, tls = values(own_secrets.get(names.ca_secret)), values(own_secrets.get(names.tls_secret))
     certificates = Certificates(ca, tls) if ca or tls else None
-    token = values(made.get(names.admin_secret)).get("token")
+    token = values(own_secrets.get(names.admin_secret)).get("token")
     targets = {}
     if certificates is not None and token and "ca.crt" in tls:
         for body in bodies:
@@ -91,17 +93,17 @@ async def observe(
                 targets[pod] = Target(str(ip), names.host(pod), tls["ca.crt"], token)
     own = _own_statefulset(cluster, objects.get(("StatefulSet", names.cluster)))
     for body in bodies:
-        if _left(body, own):
+        if _has_old_statefulset(body, own):
             targets.pop(str(dig(body, "metadata", "name")), None)  # a pod of an earlier BinlogCluster
     pods = await asyncio.gather(*(_pod(nodes, cluster, body, targets, now) for body in bodies))
-    theirs = [body for body in claim_bodies if _somebody_elses(body, labels)]
-    ours = [body for body in claim_bodies if not _somebody_elses(body, labels)]
+    foreign = [body for body in claim_bodies if _is_foreign(body, labels)]
+    own_claims = [body for body in claim_bodies if not _is_foreign(body, labels)]
     query_problems = _query_as_problems(cluster, named)
     observed = Observed(
         objects=objects,
         pods=sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal),
-        claims=await _claims(api, cluster, ours, own),
-        others_claims=await _claims(api, cluster, theirs, own),
+        claims=await _claims(api, cluster, own_claims, own),
+        foreign_claims=await _claims(api, cluster, foreign, own),
         problems=[*_secret_problems(cluster, named, kinds), *query_problems.values(), *unavailable.values()],
         optional_kinds=kinds - unavailable.keys(),
         source_certificate=_has(named, cluster.spec.source.tls.secret_ref, "tls.crt", "tls.key"),
@@ -110,7 +112,7 @@ async def observe(
         cluster_id=cluster.cluster_id,
         source_services=services,
     )
-    return Sight(observed, certificates, token, targets)
+    return Observation(observed, certificates, token, targets)
 
 
 def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
@@ -122,7 +124,7 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
     for name in (names.ca_secret, names.tls_secret, names.admin_secret):
         yield "Secret", name
     yield "ConfigMap", names.config
-    if cluster.spec.source.fails_over:
+    if cluster.spec.source.has_failover:
         yield from (("Service", names.source), ("EndpointSlice", names.source))
     optional = {"PodMonitor": names.cluster, "PrometheusRule": names.cluster, "Certificate": f"{names.cluster}-access"}
     yield from ((kind, name) for kind, name in optional.items() if kind in kinds)
@@ -183,13 +185,13 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         template=_text(dig(body, "metadata", "annotations", TEMPLATE_ANNOTATION)),
         release=_text(dig(body, "metadata", "annotations", RELEASE_ANNOTATION)),
         spec_digest=_text(dig(body, "metadata", "annotations", SPEC_ANNOTATION)),
-        image=_text(of_node(dig(body, "spec", "containers"), "image")),
+        image=_text(container_field(dig(body, "spec", "containers"), "image")),
         role_label=_text(dig(body, "metadata", "labels", ROLE_LABEL)),
         cluster_label=_text(dig(body, "metadata", "labels", CLUSTER_LABEL)),
-        env_cluster=_env_cluster(of_node(dig(body, "spec", "containers"), "env")),
+        env_cluster=_env_cluster(container_field(dig(body, "spec", "containers"), "env")),
         stuck=_stuck(body, by_type),
         has_run=_has_run(body),
-        started=of_node(dig(body, "status", "containerStatuses"), "started") is True,
+        started=container_field(dig(body, "status", "containerStatuses"), "started") is True,
         unready_seconds=0.0 if is_ready or since is None else (now - _time(str(since))).total_seconds(),
     )
 
@@ -199,7 +201,7 @@ def _stuck(body: Json, conditions: Mapping[object, object]) -> str | None:
         return f"it failed: {dig(body, 'status', 'reason') or dig(body, 'status', 'message') or 'no reason given'}"
     if dig(conditions.get("PodScheduled"), "reason") == "Unschedulable":
         return f"it cannot be scheduled: {dig(conditions.get('PodScheduled'), 'message')}"
-    state = of_node(dig(body, "status", "containerStatuses"), "state")
+    state = container_field(dig(body, "status", "containerStatuses"), "state")
     reason = dig(state, "waiting", "reason")
     if reason in _STUCK:
         return f"{reason}: {dig(state, 'waiting', 'message') or 'no message'}"
@@ -208,7 +210,7 @@ def _stuck(body: Json, conditions: Mapping[object, object]) -> str | None:
 
 def _has_run(body: Json) -> bool:
     found = dig(body, "status", "containerStatuses")
-    states = [of_node(found, key) for key in ("state", "lastState")]
+    states = [container_field(found, key) for key in ("state", "lastState")]
     return any(dig(state, key) is not None for state in states for key in ("running", "terminated"))
 
 
@@ -225,12 +227,12 @@ def _time(text: str) -> datetime:
     return datetime.fromisoformat(text.replace("Z", "+00:00"))
 
 
-def _somebody_elses(claim: Json, ours: Mapping[str, str]) -> bool:
+def _is_foreign(claim: Json, expected: Mapping[str, str]) -> bool:
     """Return whether a claim has labels but not ours, or an owner that cannot be part of a cluster."""
     labels, owners = dig(claim, "metadata", "labels"), dig(claim, "metadata", "ownerReferences")
     kinds = {ref.get("kind") for ref in owners} if isinstance(owners, list) else set()
     others = kinds - {KIND, "StatefulSet", "Pod"}
-    return bool(others) or (isinstance(labels, dict) and not labels.items() >= ours.items())
+    return bool(others) or (isinstance(labels, dict) and not labels.items() >= expected.items())
 
 
 def _is_new(claim: Json) -> bool:
@@ -266,14 +268,14 @@ async def _claims(api: Api, cluster: Cluster, bodies: list[Json], own: object) -
                 lost=dig(body, "status", "phase") == "Lost",
                 terminating=dig(body, "metadata", "deletionTimestamp") is not None,
                 owned=_owned(body, cluster.uid),
-                unwanted=dig(body, "metadata", "annotations", REPLACE_ANNOTATION) == "true",
+                replace_requested=dig(body, "metadata", "annotations", REPLACE_ANNOTATION) == "true",
                 volume=_text(dig(body, "spec", "volumeName")),
                 labelled=bool(dig(body, "metadata", "labels")),
                 removed=dig(body, "metadata", "annotations", REMOVED_ANNOTATION) == dig(body, "metadata", "uid"),
-                left=_left(body, own) or _owned(body, cluster.uid, former=True),
-                young=str(dig(body, "metadata", "creationTimestamp")) >= cluster.created and _is_new(body),
+                owner_deleted=_has_old_statefulset(body, own) or _owned(body, cluster.uid, former=True),
+                fresh=str(dig(body, "metadata", "creationTimestamp")) >= cluster.created and _is_new(body),
                 cluster=_text(dig(body, "metadata", "annotations", CLUSTER_ANNOTATION)) or "",
-                chosen=_text(dig(body, "metadata", "annotations", INCARNATION_ANNOTATION)) or "",
+                bootstrap_on=_text(dig(body, "metadata", "annotations", INCARNATION_ANNOTATION)) or "",
                 expandable=expandable,
             )
         )
@@ -287,7 +289,7 @@ def _own_statefulset(cluster: Cluster, statefulset: Json | None) -> object:
     return None if former else dig(statefulset, "metadata", "uid")
 
 
-def _left(body: Json, own: object) -> bool:
+def _has_old_statefulset(body: Json, own: object) -> bool:
     """Return whether a pod or claim belongs to a StatefulSet other than the current one."""
     owners = dig(body, "metadata", "ownerReferences")
     sets = [ref for ref in owners if ref.get("kind") == "StatefulSet"] if isinstance(owners, list) else []
@@ -315,14 +317,14 @@ async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]
         *(source.credentials_secret_ref, source.tls.secret_ref, source.failover.admin_secret_ref),
         *(access.users_secret_ref, access.tls.secret_ref),
         *(account.password_secret_ref for account in access.query_accounts.values()),
-        *_of_archive(cluster),
+        *_archive_secrets(cluster),
     )
     names = sorted({ref.name for ref in refs if ref is not None})
     bodies = await asyncio.gather(*(api.get("Secret", cluster.namespace, name) for name in names))
     return {name: values(body) for name, body in zip(names, bodies, strict=True) if body is not None}
 
 
-def _of_archive(cluster: Cluster) -> tuple[SecretRef | None, SecretRef | None, SecretRef | None]:
+def _archive_secrets(cluster: Cluster) -> tuple[SecretRef | None, SecretRef | None, SecretRef | None]:
     """Return the Secrets of the archive's credentials, encryption keys and CA."""
     archive = cluster.spec.archive
     if archive is None:
@@ -334,7 +336,7 @@ def _of_archive(cluster: Cluster) -> tuple[SecretRef | None, SecretRef | None, S
 def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], kinds: frozenset[str]) -> list[Problem]:
     """Report each missing Secret and key. Values are checked only for being empty."""
     source, access = cluster.spec.source, cluster.spec.access
-    account, keys, ca = _of_archive(cluster)
+    account, keys, ca = _archive_secrets(cluster)
     verifies = source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY)
     wanted = (
         ("SourceCredentials", source.credentials_secret_ref, ("username", "password")),

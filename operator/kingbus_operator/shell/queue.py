@@ -18,20 +18,20 @@ from collections.abc import Awaitable, Callable
 
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.shell.metrics import Metrics
-from kingbus_operator.shell.reconcile import RESYNC, Fenced
+from kingbus_operator.shell.reconcile import RESYNC, LeaseLost
 
 log = logging.getLogger(__name__)
 
 Key = tuple[str, str]  # namespace and name
 
-FIRST_WAIT = 1.0
-LONGEST_WAIT = 60.0
-PLACES = 16
-SHARE = 4  # worker slots that one namespace may use
-LATE = 12
+MIN_BACKOFF = 1.0
+MAX_BACKOFF = 60.0
+MAX_WORKERS = 16
+WORKERS_PER_NAMESPACE = 4  # worker slots that one namespace may use
+SLOW_WORKERS = 12
 """The worker slots for clusters whose last reconciliation was slow, so that hung nodes do not block all others."""
-_LONG = 5.0
-_LONGEST_TURN = 1200.0
+_SLOW_SECONDS = 5.0
+_MAX_RESYNC = 1200.0
 PACE = 2.0
 """Seconds between reconciliations of converged clusters, over all of them. With hundreds, each is reconciled only every
 few minutes, because that costs as much without a change. Watches report most changes.
@@ -44,11 +44,13 @@ class Queue:
     def __init__(self, work: Callable[[str, str], Awaitable[float | None]], metrics: Metrics) -> None:
         self._work = work
         self._metrics = metrics
-        self._places = asyncio.Semaphore(PLACES)
-        self._late = asyncio.Semaphore(LATE)
+        self._slots = asyncio.Semaphore(MAX_WORKERS)
+        self._slow_slots = asyncio.Semaphore(SLOW_WORKERS)
         self._slow: set[Key] = set()
-        self._shares: dict[str, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(SHARE))
-        self._wanted: dict[Key, asyncio.Event] = {}
+        self._namespace_slots: dict[str, asyncio.Semaphore] = defaultdict(
+            lambda: asyncio.Semaphore(WORKERS_PER_NAMESPACE)
+        )
+        self._wakeups: dict[Key, asyncio.Event] = {}
         self._tasks: dict[Key, asyncio.Task[None]] = {}
         self._known: set[Key] = set()
         self._active = False
@@ -57,12 +59,12 @@ class Queue:
         """Reconcile a cluster soon, because it may have changed."""
         key = namespace, name
         self._known.add(key)
-        if key in self._wanted:
-            self._wanted[key].set()
+        if key in self._wakeups:
+            self._wakeups[key].set()
         if self._active and key not in self._tasks:
             self._start(key)
 
-    def expect(self, namespace: str, name: str) -> None:
+    def ensure(self, namespace: str, name: str) -> None:
         """Make sure that a cluster has a worker, without waking an existing one."""
         if (namespace, name) not in self._tasks:
             self.add(namespace, name)
@@ -83,53 +85,53 @@ class Queue:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _start(self, key: Key) -> None:
-        self._wanted[key] = asyncio.Event()
-        task = asyncio.create_task(self._rounds(key), name=f"reconcile {key[0]}/{key[1]}")
+        self._wakeups[key] = asyncio.Event()
+        task = asyncio.create_task(self._run_worker(key), name=f"reconcile {key[0]}/{key[1]}")
         self._tasks[key] = task
         task.add_done_callback(lambda _: self._ended(key))
 
     def _ended(self, key: Key) -> None:
         self._tasks.pop(key, None)
-        wanted = self._wanted.pop(key, None)
-        if self._active and wanted is not None and wanted.is_set():
+        wakeup = self._wakeups.pop(key, None)
+        if self._active and wakeup is not None and wakeup.is_set():
             self._start(key)  # added after its last reconciliation
 
-    async def _rounds(self, key: Key) -> None:
-        wanted = self._wanted[key]
+    async def _run_worker(self, key: Key) -> None:
+        wakeup = self._wakeups[key]
         failures = 0
         while True:
-            wanted.clear()
-            delay, failed = await self._round(key, failures)
+            wakeup.clear()
+            delay, failed = await self._reconcile_once(key, failures)
             failures = failures + 1 if failed else 0
             if delay is None:
-                if not wanted.is_set():
+                if not wakeup.is_set():
                     self._known.discard(key)
                     self._slow.discard(key)
                 return
             if delay >= RESYNC and not failed:
-                delay = max(delay, self._turn(key[0]))
+                delay = max(delay, self._resync_interval(key[0]))
             try:
                 async with asyncio.timeout(delay):
-                    await wanted.wait()
+                    await wakeup.wait()
             except TimeoutError:
                 continue
 
-    def _turn(self, namespace: str) -> float:
+    def _resync_interval(self, namespace: str) -> float:
         """Return the seconds until a converged cluster's next turn. Every namespace gets the same number of turns."""
         counted = Counter(namespace for namespace, _ in self._tasks)
-        return min(PACE * len(counted) * counted[namespace], _LONGEST_TURN)
+        return min(PACE * len(counted) * counted[namespace], _MAX_RESYNC)
 
-    async def _round(self, key: Key, failures: int) -> tuple[float | None, bool]:
-        late = self._late if key in self._slow else contextlib.nullcontext()
-        async with self._shares[key[0]], late, self._places:
+    async def _reconcile_once(self, key: Key, failures: int) -> tuple[float | None, bool]:
+        slow_slot = self._slow_slots if key in self._slow else contextlib.nullcontext()
+        async with self._namespace_slots[key[0]], slow_slot, self._slots:
             start = time.monotonic()
             try:
                 return await self._work(*key), False
-            except Fenced:
-                return FIRST_WAIT, False  # either this task is about to be cancelled, or a late renewal succeeds
+            except LeaseLost:
+                return MIN_BACKOFF, False  # either this task is about to be cancelled, or a late renewal succeeds
             except ApiError as error:
-                wait = _wait(failures, error.retry_after or 0.0)
-                if error.namespace_ends:
+                wait = _backoff(failures, error.retry_after or 0.0)
+                if error.namespace_terminating:
                     log.info("%s/%s: its namespace is being deleted", *key)
                     return wait, True
                 self._metrics.reconcile_errors.inc()
@@ -137,16 +139,16 @@ class Queue:
                 return wait, True
             except Exception:
                 self._metrics.reconcile_errors.inc()
-                wait = _wait(failures)
+                wait = _backoff(failures)
                 log.exception("%s/%s: reconciliation failed; retrying in %.0f s", *key, wait)
                 return wait, True
             finally:
                 took = time.monotonic() - start
                 self._metrics.reconcile_seconds.observe(took)
-                (self._slow.add if took > _LONG else self._slow.discard)(key)
+                (self._slow.add if took > _SLOW_SECONDS else self._slow.discard)(key)
 
 
-def _wait(failures: int, retry_after: float = 0.0) -> float:
+def _backoff(failures: int, retry_after: float = 0.0) -> float:
     """Return the seconds until the next attempt. `retry_after` is the server's Retry-After, which is capped too."""
-    growing = FIRST_WAIT * float(2 ** min(failures, 10))  # cap the exponent, to avoid an overflow
-    return min(max(growing, retry_after), LONGEST_WAIT)
+    delay = MIN_BACKOFF * float(2 ** min(failures, 10))  # cap the exponent, to avoid an overflow
+    return min(max(delay, retry_after), MAX_BACKOFF)

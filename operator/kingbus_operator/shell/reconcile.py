@@ -17,12 +17,12 @@ from pydantic import ValidationError
 
 from kingbus_operator.api import API_VERSION, KIND
 from kingbus_operator.api.types import Cluster, Json
-from kingbus_operator.build.certificates import expires, host_names, renewed
-from kingbus_operator.build.common import EVERYWHERE, Names
+from kingbus_operator.build.certificates import expires, host_names, renew
+from kingbus_operator.build.common import ANY_ADDRESS, Names
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Nodes
 from kingbus_operator.planning.actions import (
-    ALONE,
+    INDEPENDENT,
     Action,
     AddMember,
     Apply,
@@ -32,38 +32,46 @@ from kingbus_operator.planning.actions import (
     subject,
 )
 from kingbus_operator.planning.observed import Desired, Observed, dig, number
-from kingbus_operator.planning.plan import NOWHERE, Plan, is_ours, plan
+from kingbus_operator.planning.plan import CREATE_ONLY, Plan, may_write, plan
 from kingbus_operator.planning.quorum import quorum
-from kingbus_operator.planning.status import Event, events, failing, moves, restless, standstill, status
+from kingbus_operator.planning.status import (
+    Event,
+    events,
+    failure_status,
+    progress_marker,
+    stalled,
+    status,
+    without_volatile,
+)
 from kingbus_operator.shell.act import Actor
-from kingbus_operator.shell.applied import Applied
-from kingbus_operator.shell.events import event
+from kingbus_operator.shell.applied import ApplyHistory
+from kingbus_operator.shell.events import event_manifest
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.observe import observe
 
 log = logging.getLogger(__name__)
 
 STATUS_MANAGER = "kingbus-operator-status"
-SOON = 2.0  # seconds until the next reconciliation while a change is in progress
-TROUBLED = 10.0
+PROGRESS_INTERVAL = 2.0  # seconds until the next reconciliation while a change is in progress
+DEGRADED_INTERVAL = 10.0
 """Seconds until the next reconciliation while there is a problem, which may clear without a watch event."""
 RESYNC = 15.0
 """Seconds until the next reconciliation of a converged cluster, which finds changes in Secrets and nodes."""
-_CALM = timedelta(seconds=60)  # minimum interval between status writes that change only volatile values
+_VOLATILE_INTERVAL = timedelta(seconds=60)  # minimum interval between status writes that change only volatile values
 _OLD_CRD = (
     "the installed BinlogCluster CRD is older than the operator, and lacks status fields that bootstrap needs: apply "
     "the CRDs of this release first (docs/kubernetes.md, Upgrade)"
 )
 _TIME = "%Y-%m-%dT%H:%M:%SZ"
 _RETRY_SWITCH = timedelta(seconds=60)
-_STANDSTILL = timedelta(minutes=5)
+_STALL_TIMEOUT = timedelta(minutes=5)
 _STARTUP_GRACE = timedelta(minutes=1)
 """The time allowed for reconciling every cluster once after this operator becomes active."""
-_TURN = timedelta(minutes=30)
+_MAX_UPDATE_TIME = timedelta(minutes=30)
 """How long one cluster's update may hold up the others. Its owner could otherwise block them forever."""
 
 
-class Fenced(Exception):
+class LeaseLost(Exception):
     """An error raised once this operator has lost the Lease, so that another one may already be acting."""
 
 
@@ -73,21 +81,21 @@ class Settings:
     instance: str
     cluster_domain: str = "cluster.local"
     operator_class: str = ""  # ``spec.operatorClass`` of the clusters that it manages
-    everywhere: str = EVERYWHERE
-    updates_at_once: int = 1  # how many clusters may be updated to a new operator release at the same time
+    listen_host: str = ANY_ADDRESS
+    max_updates: int = 1  # how many clusters may be updated to a new operator release at the same time
 
 
 @dataclass(slots=True)
-class _Memory:
+class _ClusterCache:
     """The cached state of one cluster. It only saves work, and is lost on restart."""
 
     status_written: datetime | None = None
     old_crd_reported: bool = False
     switch_refused: tuple[tuple[str, ...], Problem, datetime] | None = None
-    applied: Applied = field(default_factory=Applied)
-    updated: datetime | None = None  # when the current operator update started
-    fails: datetime | None = None  # when the current run of failed reconciliations started
-    moved: tuple[object, datetime] | None = None  # last progress marker, and when it last changed
+    applied: ApplyHistory = field(default_factory=ApplyHistory)
+    update_started: datetime | None = None  # when the current operator update started
+    failing_since: datetime | None = None  # when the current run of failed reconciliations started
+    progress: tuple[object, datetime] | None = None  # last progress marker, and when it last changed
 
 
 class Reconciler:
@@ -108,13 +116,13 @@ class Reconciler:
         self._metrics = metrics
         self._may_act = may_act
         self._clock = clock
-        self._memories: dict[tuple[str, str], _Memory] = {}
+        self._caches: dict[tuple[str, str], _ClusterCache] = {}
         self._kinds: tuple[datetime, frozenset[str]] | None = None
         self._since = datetime.min.replace(tzinfo=UTC)
 
     def activate(self) -> None:
         """Drop stale cached state, because this operator has just become active."""
-        self._memories.clear()
+        self._caches.clear()
         self._since = self._clock()
 
     async def reconcile(self, namespace: str, name: str) -> float | None:
@@ -122,91 +130,91 @@ class Reconciler:
         body = await self._api.get(KIND, namespace, name)
         metadata = body["metadata"] if body is not None else {}
         assert isinstance(metadata, dict)
-        others = str(dig(body, "spec", "operatorClass") or "") != self._settings.operator_class
-        if body is None or metadata.get("deletionTimestamp") or others:
-            self._memories.pop((namespace, name), None)
+        other_class = str(dig(body, "spec", "operatorClass") or "") != self._settings.operator_class
+        if body is None or metadata.get("deletionTimestamp") or other_class:
+            self._caches.pop((namespace, name), None)
             self._metrics.forget(namespace, name)
             return None  # left to the garbage collector, or to another operator
         try:
             delay, refused = await self._reconcile(Cluster.parse(body), body)
         except Exception as error:
-            why = _failure(error) or self._long_in_vain(namespace, name, error)
+            why = _failure(error) or self._persistent_failure(namespace, name, error)
             if why is not None:
                 await self._report_failure(body, why)
             if not isinstance(error, ValidationError):
                 raise
             log.error("%s/%s: %s", namespace, name, why)
             return RESYNC
-        self._memories[(namespace, name)].fails = None
+        self._caches[(namespace, name)].failing_since = None
         if refused is not None:
             raise refused  # only now that the status shows it
         return delay
 
-    def _long_in_vain(self, namespace: str, name: str, error: Exception) -> str | None:
+    def _persistent_failure(self, namespace: str, name: str, error: Exception) -> str | None:
         """Return a message if a transient error has lasted too long, otherwise None."""
-        memory, now = self._memories.setdefault((namespace, name), _Memory()), self._clock()
-        memory.fails, memory.moved = memory.fails or now, None
-        if isinstance(error, Fenced) or now - memory.fails < _STANDSTILL:
+        cache, now = self._caches.setdefault((namespace, name), _ClusterCache()), self._clock()
+        cache.failing_since, cache.progress = cache.failing_since or now, None
+        if isinstance(error, LeaseLost) or now - cache.failing_since < _STALL_TIMEOUT:
             return None
         return f"reconciliation of this cluster has been failing for at least five minutes: {error}"
 
     async def _reconcile(self, cluster: Cluster, body: Json) -> tuple[float, ApiError | None]:
         """Reconcile a cluster. Return the seconds until the next time, and the API server's rejection, if any."""
         namespace, name = cluster.namespace, cluster.name
-        memory = self._memories.setdefault((namespace, name), _Memory())
+        cache = self._caches.setdefault((namespace, name), _ClusterCache())
         now = self._clock()
         kinds = await self._optional_kinds(now)
-        sight = await observe(self._api, self._nodes, cluster, kinds, now, self._settings.cluster_domain)
+        observation = await observe(self._api, self._nodes, cluster, kinds, now, self._settings.cluster_domain)
         extra = cluster.spec.access.tls.dns_names
         hosts = host_names(Names(name, namespace), self._settings.cluster_domain, extra)
-        certificates = renewed(sight.certificates, f"{name}.{namespace}", hosts, now)
+        certificates = renew(observation.certificates, f"{name}.{namespace}", hosts, now)
         desired = Desired(
             cluster=cluster,
             image=self._settings.image,
             certificates=certificates,
-            admin_token=sight.token or secrets.token_urlsafe(32),
+            admin_token=observation.token or secrets.token_urlsafe(32),
             new_cluster_id=str(uuid.uuid4()),
             cluster_domain=self._settings.cluster_domain,
-            everywhere=self._settings.everywhere,
+            listen_host=self._settings.listen_host,
             now=now,
-            certificate_ends=expires(certificates).strftime(_TIME),
-            others_updated=self._others_updated(memory, now),
+            certificate_expiry=expires(certificates).strftime(_TIME),
+            update_limit_reached=self._update_limit_reached(cache, now),
         )
-        observed = replace(sight.observed, rewritten=memory.applied.rewritten)
-        made = memory.applied.without_contested(plan(desired, observed), observed, now)
-        made = self._without_refused(made, memory, now)
-        if made.progress is None and not cluster.spec.paused:
-            memory.updated = None
-        elif made.updates and memory.updated is None:
-            memory.updated = now
+        observed = replace(observation.observed, mutated=cache.applied.mutated)
+        planned = cache.applied.without_contested(plan(desired, observed), observed, now)
+        planned = self._without_refused(planned, cache, now)
+        if planned.progress is None and not cluster.spec.paused:
+            cache.update_started = None
+        elif planned.updating and cache.update_started is None:
+            cache.update_started = now
         view = quorum(observed)
         leader = view.leader if view is not None else None
-        actor = Actor(self._api, self._nodes, cluster, sight.targets, leader, memory.applied.noting(now))
+        actor = Actor(self._api, self._nodes, cluster, observation.targets, leader, cache.applied.recorder(now))
         emitted: list[Event] = []
         try:
-            made, refused = await self._act(actor, made, memory, now, emitted)
-            made = _with_standstill(made, observed, name, memory, now)
-            if not (made.actions or cluster.spec.paused):
-                tries = memory.applied.to_try(observed, now)
-                ours = (a for a in tries if is_ours(desired, observed.objects.get((a.kind, a.name))))
-                await self._act(actor, Plan(tuple(ours)), memory, now, emitted)
+            planned, refused = await self._act(actor, planned, cache, now, emitted)
+            planned = _with_stall(planned, observed, name, cache, now)
+            if not (planned.actions or cluster.spec.paused):
+                rechecks = cache.applied.due_rechecks(observed, now)
+                allowed = (a for a in rechecks if may_write(desired, observed.objects.get((a.kind, a.name))))
+                await self._act(actor, Plan(tuple(allowed)), cache, now, emitted)
         finally:
             for event in emitted:
                 await self._emit_event(cluster, event, now)
-        phase = await self._write_status(desired, observed, made, body, now)
+        phase = await self._write_status(desired, observed, planned, body, now)
         self._metrics.set_phase(namespace, name, phase)
-        calm = TROUBLED if made.problems else RESYNC
-        return (SOON if made.actions or made.progress is not None else calm), refused
+        interval = DEGRADED_INTERVAL if planned.problems else RESYNC
+        return (PROGRESS_INTERVAL if planned.actions or planned.progress is not None else interval), refused
 
-    def _others_updated(self, memory: _Memory, now: datetime) -> bool:
+    def _update_limit_reached(self, cache: _ClusterCache, now: datetime) -> bool:
         """Return whether other clusters use up the limit on concurrent updates. Stalled updates do not count."""
         if now - self._since < _STARTUP_GRACE:
             return True  # not every cluster has been observed yet
         busy = 0
-        for other in self._memories.values():
-            if other is not memory and other.updated is not None and other.moved is not None:
-                busy += now - other.moved[1] < _STANDSTILL and now - other.updated < _TURN
-        return busy >= self._settings.updates_at_once
+        for other in self._caches.values():
+            if other is not cache and other.update_started is not None and other.progress is not None:
+                busy += now - other.progress[1] < _STALL_TIMEOUT and now - other.update_started < _MAX_UPDATE_TIME
+        return busy >= self._settings.max_updates
 
     async def _report_failure(self, body: Json, why: str) -> None:
         """Report a failed reconciliation in the status, which would otherwise stay outdated."""
@@ -214,7 +222,7 @@ class Reconciler:
         assert isinstance(metadata, dict)
         namespace, name = str(metadata["namespace"]), str(metadata["name"])
         current: Json = found if isinstance(found, dict) else {}
-        wanted = failing(current, number(metadata.get("generation"), 1), why, now.strftime(_TIME))
+        wanted = failure_status(current, number(metadata.get("generation"), 1), why, now.strftime(_TIME))
         self._metrics.set_phase(namespace, name, str(wanted["phase"]))
         if wanted != current and self._may_act():
             try:
@@ -236,20 +244,20 @@ class Reconciler:
         return self._kinds[1]
 
     async def _act(
-        self, actor: Actor, made: Plan, memory: _Memory, now: datetime, emitted: list[Event]
+        self, actor: Actor, planned: Plan, cache: _ClusterCache, now: datetime, emitted: list[Event]
     ) -> tuple[Plan, ApiError | None]:
         """Execute a plan. Return it with the problems found, and the API server's first rejection.
 
         An action may depend on earlier ones, so only independent actions run after a rejection or an apply conflict.
         """
-        problems = list(made.problems)
+        problems = list(planned.problems)
         refused: ApiError | None = None
         outdated = False
-        for action in _with_dry_run(made.actions):
-            alone = isinstance(action, ALONE) or (isinstance(action, Apply) and action.stands_alone)
-            if outdated and not alone:
+        for action in _with_dry_run(planned.actions):
+            independent = isinstance(action, INDEPENDENT) or (isinstance(action, Apply) and action.is_independent)
+            if outdated and not independent:
                 continue
-            if refused is not None and not (alone or isinstance(action, SwitchSource)):
+            if refused is not None and not (independent or isinstance(action, SwitchSource)):
                 continue  # a source switch is too urgent to wait for other problems
             self._require_lease()
             try:
@@ -257,24 +265,24 @@ class Reconciler:
             except NodeError as error:
                 log.warning("%s: %s", action, error)
                 if not error.refused:
-                    made = replace(made, failures=(*made.failures, str(error)))
+                    planned = replace(planned, failures=(*planned.failures, str(error)))
                     continue
                 if isinstance(action, AddMember):  # the leader may not be able to resolve the pod's name yet
-                    made = replace(made, progress=f"{made.progress}: {error}")
+                    planned = replace(planned, progress=f"{planned.progress}: {error}")
                     continue
                 if not isinstance(action, SwitchSource):
                     problems.append(Problem("NodeRefused", str(error)))
                     continue
                 missing = f"; missing: {error.missing}" if error.missing else ""
                 problem = Problem("SourceSwitchRefused", f"{', '.join(action.endpoints)}: {error}{missing}")
-                memory.switch_refused = action.endpoints, problem, now
+                cache.switch_refused = action.endpoints, problem, now
                 problems.append(problem)
             except ApiError as error:
                 budget = isinstance(action, RestartPod) and error.status == 429
-                if error.refusal and not error.conflict:
-                    problems.append(Problem("ApiServerRefused", _refusal(action, error)))
-                    if alone:  # retry at the normal interval
-                        made = replace(made, actions=tuple(a for a in made.actions if a is not action))
+                if error.rejected and not error.conflict:
+                    problems.append(Problem("ApiServerRefused", _rejection(action, error)))
+                    if independent:  # retry at the normal interval
+                        planned = replace(planned, actions=tuple(a for a in planned.actions if a is not action))
                     else:
                         refused = refused or error
                     continue
@@ -286,67 +294,69 @@ class Reconciler:
                 if event is not None:
                     log.info("%s: %s", event.reason, event.message)
                     emitted.append(event)
-        return replace(made, problems=tuple(problems)), refused
+        return replace(planned, problems=tuple(problems)), refused
 
-    def _without_refused(self, made: Plan, memory: _Memory, now: datetime) -> Plan:
+    def _without_refused(self, planned: Plan, cache: _ClusterCache, now: datetime) -> Plan:
         """Drop a recently refused source switch from the plan, but keep reporting its problem."""
-        if memory.switch_refused is None:
-            return made
-        endpoints, problem, when = memory.switch_refused
-        if SwitchSource(endpoints) not in made.actions:
-            memory.switch_refused = None
-            return made
+        if cache.switch_refused is None:
+            return planned
+        endpoints, problem, when = cache.switch_refused
+        if SwitchSource(endpoints) not in planned.actions:
+            cache.switch_refused = None
+            return planned
         if now - when >= _RETRY_SWITCH:
-            return made
-        actions = tuple(action for action in made.actions if action != SwitchSource(endpoints))
-        return replace(made, actions=actions, problems=(*made.problems, problem))
+            return planned
+        actions = tuple(action for action in planned.actions if action != SwitchSource(endpoints))
+        return replace(planned, actions=actions, problems=(*planned.problems, problem))
 
-    async def _write_status(self, desired: Desired, observed: Observed, made: Plan, body: Json, now: datetime) -> str:
+    async def _write_status(
+        self, desired: Desired, observed: Observed, planned: Plan, body: Json, now: datetime
+    ) -> str:
         cluster, found = desired.cluster, body.get("status")
         current: Json = found if isinstance(found, dict) else {}
-        memory = self._memories[(cluster.namespace, cluster.name)]
-        wanted = status(desired, observed, made, current, now.strftime(_TIME))
-        stale = memory.status_written is None or now - memory.status_written > _CALM
-        if wanted != current and (stale or restless(wanted) != restless(current)):
+        cache = self._caches[(cluster.namespace, cluster.name)]
+        wanted = status(desired, observed, planned, current, now.strftime(_TIME))
+        stale = cache.status_written is None or now - cache.status_written > _VOLATILE_INTERVAL
+        if wanted != current and (stale or without_volatile(wanted) != without_volatile(current)):
             self._require_lease()
             metadata = body["metadata"]
             assert isinstance(metadata, dict)
             try:
                 await self._apply_status(metadata, wanted)
             except ApiError as error:
-                if "not declared in schema" in error.message and not memory.old_crd_reported:
-                    memory.old_crd_reported = True
+                if "not declared in schema" in error.message and not cache.old_crd_reported:
+                    cache.old_crd_reported = True
                     log.error("%s/%s: %s", cluster.namespace, cluster.name, _OLD_CRD)
                     await self._emit_event(cluster, Event("Warning", "OldDefinition", _OLD_CRD), now)
                 if not error.conflict:
                     raise
                 log.info("the status update will be retried: %s", error)
                 return str(wanted["phase"])
-            memory.status_written = now
+            cache.status_written = now
             for event in events(current, wanted):
                 await self._emit_event(cluster, event, now)
         return str(wanted["phase"])
 
     async def _emit_event(self, cluster: Cluster, item: Event, now: datetime) -> None:
         try:
-            await self._api.create(event(cluster, item, now, self._settings.instance))
+            await self._api.create(event_manifest(cluster, item, now, self._settings.instance))
         except ApiError as error:
-            if error.namespace_ends:
+            if error.namespace_terminating:
                 return
             log.warning("could not create an Event (%s): %s: %s", error, item.reason, item.message)
 
     def _require_lease(self) -> None:
         if not self._may_act():
-            raise Fenced
+            raise LeaseLost
 
 
-def _with_standstill(made: Plan, observed: Observed, cluster: str, memory: _Memory, now: datetime) -> Plan:
-    mark = moves(made, observed)
-    if memory.moved is None or memory.moved[0] != mark:
-        memory.moved = mark, now
-    if mark is None or now - memory.moved[1] < _STANDSTILL or (made.problems and made.progress is None):
-        return made
-    return replace(made, problems=(*made.problems, standstill(cluster, made)))
+def _with_stall(planned: Plan, observed: Observed, cluster: str, cache: _ClusterCache, now: datetime) -> Plan:
+    marker = progress_marker(planned, observed)
+    if cache.progress is None or cache.progress[0] != marker:
+        cache.progress = marker, now
+    if marker is None or now - cache.progress[1] < _STALL_TIMEOUT or (planned.problems and planned.progress is None):
+        return planned
+    return replace(planned, problems=(*planned.problems, stalled(cluster, planned)))
 
 
 def _with_dry_run(actions: Sequence[Action]) -> Sequence[Action]:
@@ -355,10 +365,10 @@ def _with_dry_run(actions: Sequence[Action]) -> Sequence[Action]:
     """
     changes = {a.kind: a for a in actions if isinstance(a, Apply)}
     config, pods = changes.get("ConfigMap"), changes.get("StatefulSet")
-    if config is None or pods is None or NOWHERE in (_version(config), _version(pods)):
+    if config is None or pods is None or CREATE_ONLY in (_version(config), _version(pods)):
         return actions  # not needed unless both exist and change
     index = actions.index(config)
-    return [*actions[:index], replace(pods, dry=True), *actions[index:]]
+    return [*actions[:index], replace(pods, dry_run=True), *actions[index:]]
 
 
 def _version(change: Apply) -> object:
@@ -367,10 +377,10 @@ def _version(change: Apply) -> object:
 
 def _failure(error: Exception) -> str | None:
     """Return a message for a failed reconciliation, or None if the error is transient."""
-    if isinstance(error, Fenced):
+    if isinstance(error, LeaseLost):
         return None
     if isinstance(error, ApiError):
-        if error.status != 403 or error.namespace_ends:
+        if error.status != 403 or error.namespace_terminating:
             return None
         return (
             f"the operator lacks permission to manage this cluster: {error.message[:1000]}. Restore its permissions "
@@ -378,12 +388,12 @@ def _failure(error: Exception) -> str | None:
         )
     if isinstance(error, ValidationError):
         words = {"missing": "missing", "extra_forbidden": "unknown field"}
-        wrong = "; ".join(
+        errors = "; ".join(
             f"{'.'.join(map(str, item['loc']))}: {words.get(item['type'], 'invalid value')}"
             for item in error.errors()[:10]
         )
         return (
-            f"this {KIND} is not reconciled, because it is invalid for this release ({wrong}): apply the CRDs of this "
+            f"this {KIND} is not reconciled, because it is invalid for this release ({errors}): apply the CRDs of this "
             "release (docs/kubernetes.md, Upgrade), then correct the manifest and apply it again"
         )
     return (
@@ -392,7 +402,7 @@ def _failure(error: Exception) -> str | None:
     )
 
 
-def _refusal(action: Action, error: ApiError) -> str:
+def _rejection(action: Action, error: ApiError) -> str:
     """Describe a rejected action. For a Secret, omit the server's message, which may quote its data."""
     secret = isinstance(action, Apply) and action.kind == "Secret"
     return f"the API server rejected {subject(action)}: {error.reason if secret else error.message[:1000]}"

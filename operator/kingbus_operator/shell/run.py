@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from kubernetes.aio.client import Configuration
 
 from kingbus_operator.api import KIND
-from kingbus_operator.build.common import EVERYWHERE
+from kingbus_operator.build.common import ANY_ADDRESS
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import HttpNodes
 from kingbus_operator.planning.observed import dig
-from kingbus_operator.shell.health import Health
+from kingbus_operator.shell.health import HealthServer
 from kingbus_operator.shell.lease import Lease
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.queue import Queue
@@ -24,7 +24,7 @@ from kingbus_operator.shell.watch import watch
 
 log = logging.getLogger(__name__)
 
-_RELIST = 60.0
+_RELIST_INTERVAL = 60.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,8 +36,8 @@ class Options:
     port: int = 8081
     cluster_domain: str = "cluster.local"
     operator_class: str = ""
-    everywhere: str = EVERYWHERE
-    updates_at_once: int = 1
+    listen_host: str = ANY_ADDRESS
+    max_updates: int = 1
 
 
 async def run(configuration: Configuration, options: Options) -> None:
@@ -52,8 +52,8 @@ async def run(configuration: Configuration, options: Options) -> None:
             options.identity,
             options.cluster_domain,
             options.operator_class,
-            options.everywhere,
-            options.updates_at_once,
+            options.listen_host,
+            options.max_updates,
         )
         reconciler = Reconciler(api, nodes, settings, metrics, lambda: lease.held, api.now)
         queue = Queue(reconciler.reconcile, metrics)
@@ -66,7 +66,7 @@ async def run(configuration: Configuration, options: Options) -> None:
         async def lost() -> None:
             metrics.leading.set(0)
             await queue.pause()
-            metrics.stood_down()
+            metrics.reset_clusters()
 
         tasks = {
             asyncio.create_task(lease.run(gained, lost), name="lease"),
@@ -74,11 +74,11 @@ async def run(configuration: Configuration, options: Options) -> None:
             asyncio.create_task(_relist(api, queue, options.namespaces), name="relist"),
         }
 
-        def wrong() -> str | None:
+        def failure() -> str | None:
             ended = [task.get_name() for task in tasks if task.done()]
             return f"tasks have stopped: {', '.join(ended)}" if ended else None
 
-        async with Health(metrics, wrong, watching.is_set).served(options.port):
+        async with HealthServer(metrics, failure, watching.is_set).serve(options.port):
             try:
                 await stop.wait()
             finally:
@@ -93,7 +93,7 @@ async def _relist(api: Api, queue: Queue, namespaces: Sequence[str]) -> None:
         try:
             for namespace in namespaces or (None,):
                 for body in await api.list(KIND, namespace):
-                    queue.expect(str(dig(body, "metadata", "namespace")), str(dig(body, "metadata", "name")))
+                    queue.ensure(str(dig(body, "metadata", "namespace")), str(dig(body, "metadata", "name")))
         except ApiError as error:
             log.warning("could not list BinlogClusters: %s", error)
-        await asyncio.sleep(_RELIST)
+        await asyncio.sleep(_RELIST_INTERVAL)

@@ -12,13 +12,13 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.planning.observed import SourceServiceView, dig
 
 _LABEL: Final = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
-_MOST_ALIASES: Final = 3  # how many ExternalName Services are followed: they may form a loop
+_MAX_ALIASES: Final = 3  # how many ExternalName Services are followed: they may form a loop
 
 
 async def source_services(api: Api, cluster: Cluster, domain: str) -> list[SourceServiceView]:
     """Return the Service of each server that has one. Without failover no Service matters. Raises ApiError."""
     source = cluster.spec.source
-    if not source.fails_over:
+    if not source.has_failover:
         return []
     hosts = dict.fromkeys(server.host for server in (*source.endpoints, *source.failover.candidates))
     found = await asyncio.gather(*(_find(api, host, host, cluster.namespace, domain) for host in hosts))
@@ -46,9 +46,9 @@ async def _find(
 ) -> SourceServiceView | None:
     """Return the Service that `target` resolves to. `target` is `host` itself, or the name that it is an alias of."""
     fallback = None
-    for where, name, names_pod in service_names(target, namespace, domain):
+    for service_ns, name, names_pod in service_names(target, namespace, domain):
         try:
-            service = await api.get("Service", where, name)
+            service = await api.get("Service", service_ns, name)
         except ApiError as error:
             if error.status != HTTPStatus.FORBIDDEN:
                 raise
@@ -56,13 +56,13 @@ async def _find(
         if service is None:
             continue
         if alias := dig(service, "spec", "externalName"):
-            if names_pod or aliases == _MOST_ALIASES:
+            if names_pod or aliases == _MAX_ALIASES:
                 continue
             return await _find(api, host, f"{str(alias).removesuffix('.')}.", namespace, domain, aliases + 1)
         headless = dig(service, "spec", "clusterIP") == "None"
         found = SourceServiceView(
             host=host,
-            namespace=where,
+            namespace=service_ns,
             name=name,
             cluster_ip=not names_pod and not headless,
             ready_only=bool(dig(service, "spec", "selector")) and not dig(service, "spec", "publishNotReadyAddresses"),

@@ -22,8 +22,8 @@ from kingbus_operator.shell.signals import stop_on_signals
 
 log = logging.getLogger(__name__)
 
-_PARTS = ("apps", "v1", "statefulsets"), ("", "v1", "services")
-_OURS = f"app.kubernetes.io/managed-by={MANAGER},app.kubernetes.io/name=kingbus"
+_OWNED_RESOURCES = ("apps", "v1", "statefulsets"), ("", "v1", "services")
+_OWNED_SELECTOR = f"app.kubernetes.io/managed-by={MANAGER},app.kubernetes.io/name=kingbus"
 _INSTANCE = "app.kubernetes.io/instance"
 _RETRY_SECONDS = 5.0
 
@@ -62,13 +62,13 @@ def registry_for(queue: Queue, configuration: Configuration) -> kopf.OperatorReg
         if namespace is not None and name is not None:
             queue.add(namespace, name)
 
-    async def part(namespace: str | None, labels: Mapping[str, str], **_: object) -> None:
+    async def owned(namespace: str | None, labels: Mapping[str, str], **_: object) -> None:
         instance = labels.get(_INSTANCE)
         if namespace is not None and instance:
             queue.add(namespace, instance)
 
-    for resource in _PARTS:
-        kopf.on.event(*resource, registry=registry)(part)
+    for resource in _OWNED_RESOURCES:
+        kopf.on.event(*resource, registry=registry)(owned)
     return registry
 
 
@@ -83,8 +83,8 @@ async def watch(
     settings.networking.request_timeout = 30
     settings.watching.server_timeout = 300
     settings.watching.chunk_size = 50
-    for resource in _PARTS:
-        settings.watching.label_selectors[resource] = _OURS  # there may be thousands of unrelated Services
+    for resource in _OWNED_RESOURCES:
+        settings.watching.label_selectors[resource] = _OWNED_SELECTOR  # there may be thousands of unrelated Services
     # Otherwise kopf treats a failure as a shutdown, and kills the process ten minutes later.
     settings.process.ultimate_exiting_timeout = None
     while not stop.is_set():

@@ -41,8 +41,8 @@ async def operator_account(plane: ControlPlane) -> Configuration:
                     await api.apply(body, manager="a-person")
                     account = str(dig(body, "metadata", "name")) if kind == "ServiceAccount" else account
         request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
-        where = path("ServiceAccount", NAMESPACE, account, "token")
-        made = await api._call("POST", where, {}, request)
+        url = path("ServiceAccount", NAMESPACE, account, "token")
+        made = await api._call("POST", url, {}, request)
     credentials = plane.as_token(str(dig(made, "status", "token")))
     await until_operator(credentials)
     return credentials

@@ -249,8 +249,8 @@ class Pods:
         account = self.directory / name / "account"
         if not account.is_dir():
             request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
-            where = f"/api/v1/namespaces/{self.namespace.name}/serviceaccounts/{NAME}/token"
-            response = await api._call("POST", where, body=request)
+            url = f"/api/v1/namespaces/{self.namespace.name}/serviceaccounts/{NAME}/token"
+            response = await api._call("POST", url, body=request)
             account.mkdir(parents=True)
             (account / "token").write_text(str(dig(response, "status", "token")))
             (account / "ca.crt").write_bytes(Path(self.namespace.plane.admin.ssl_ca_cert or "").read_bytes())

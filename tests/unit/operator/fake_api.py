@@ -14,7 +14,7 @@ from unit.operator.world import desired
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.nodes import HttpNodes
-from kingbus_operator.shell.observe import Sight, observe
+from kingbus_operator.shell.observe import Observation, observe
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -39,7 +39,7 @@ class Objects(Api):
         return [body for (stored, name), body in self.held.items() if stored == kind and name.startswith(prefix)]
 
 
-def observe_objects(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Sight:
+def observe_objects(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Observation:
     return asyncio.run(observe(Objects(held), HttpNodes(), cluster or desired().cluster, frozenset(), NOW))
 
 

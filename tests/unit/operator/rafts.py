@@ -164,11 +164,11 @@ class Rafts:
                 raft.leader = None
             if raft.leader is None and self.has_quorum(raft):
                 # Only a voter with all committed entries can be elected. Every majority has one.
-                fit = [own for own in sorted(raft.voters & there) if self.reached()[own].index == raft.index]
-                assert fit, f"what {raft.id} has acknowledged is gone"
-                fit = [own for own in fit if self.may_lead(own, raft.id)]
-                if fit:
-                    raft.leader, raft.term = fit[raft.term % len(fit)], raft.term + 1
+                eligible = [own for own in sorted(raft.voters & there) if self.reached()[own].index == raft.index]
+                assert eligible, f"what {raft.id} has acknowledged is gone"
+                eligible = [own for own in eligible if self.may_lead(own, raft.id)]
+                if eligible:
+                    raft.leader, raft.term = eligible[raft.term % len(eligible)], raft.term + 1
                     self.elected(raft)
             if raft.leader is not None:
                 self._lead(raft, raft.leader)

@@ -22,7 +22,7 @@ from kingbus_operator.planning.actions import (
     RestartPod,
 )
 from kingbus_operator.planning.observed import PodView, dig
-from kingbus_operator.planning.plan import NOWHERE, plan
+from kingbus_operator.planning.plan import CREATE_ONLY, plan
 from kingbus_operator.planning.status import status
 
 SIZES = (1, 3, 5)
@@ -55,7 +55,7 @@ def is_whole(world: World) -> None:
     assert sorted(world.pods) == list(range(size))
     assert all(pod.ready for pod in world.pods.values())
     assert {world.written, *(world.claims[ordinal].cluster for ordinal in range(size))} == {raft.id}
-    assert not any(claim.chosen for claim in world.claims.values())
+    assert not any(claim.bootstrap_on for claim in world.claims.values())
     assert problems(world) == {}
 
 
@@ -341,7 +341,7 @@ def test_a_disk_that_was_replaced_before_the_order_came_bears_nothing() -> None:
 @pytest.mark.parametrize("how", [World.empty_volume, World.lose_volume])
 def test_a_disk_that_is_lost_before_the_order_could_be_given_is_chosen_anew(how: Callable[[World, int], None]) -> None:
     world = World(desired(replicas=3))
-    while not any(claim.chosen for claim in world.claims.values()):
+    while not any(claim.bootstrap_on for claim in world.claims.values()):
         world.turn()
     assert not world.written
     how(world, 0)
@@ -477,7 +477,7 @@ def test_volumes_that_go_with_the_former_cluster_are_not_built_on() -> None:
     world = running(3)
     world.remake(3)
     seen = world.observed()
-    left = replace(seen, claims=[replace(claim, left=True) for claim in seen.claims])
+    left = replace(seen, claims=[replace(claim, owner_deleted=True) for claim in seen.claims])
     made = plan(world.wanted, left)
     assert "clusterId" not in status(world.wanted, left, made, {}, "2026-01-01T00:00:00Z")
     assert made.actions == ()
@@ -601,7 +601,7 @@ def test_a_removal_that_is_not_committed_is_none() -> None:
 
     def undecided(pod: PodView) -> PodView:
         assert pod.node is not None
-        return replace(pod, node=replace(pod.node, members_change=True))
+        return replace(pod, node=replace(pod.node, changing_members=True))
 
     waits = plan(world.wanted, replace(seen, pods=[undecided(pod) for pod in seen.pods]))
     assert waits.disruptive is None
@@ -638,7 +638,7 @@ def test_everything_is_made_only_if_it_is_not_there_and_changed_only_as_it_was_s
     world.change(replicas=3)
     changes = [change for change in plan(world.wanted, world.observed()).actions if isinstance(change, Apply)]
     versions = {(one.kind, one.name): dig(one.manifest, "metadata", "resourceVersion") for one in changes}
-    assert versions.pop(("Secret", f"{NAME}-ca")) == NOWHERE
+    assert versions.pop(("Secret", f"{NAME}-ca")) == CREATE_ONLY
     assert versions[("StatefulSet", NAME)] == "17"
     assert set(versions.values()) == {"17"}
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from cryptography import x509
 
-from kingbus_operator.build.certificates import CA_LIFE, LEAF_LIFE, OVERLAP, expires, host_names, renewed
+from kingbus_operator.build.certificates import CA_LIFE, LEAF_LIFE, OVERLAP, expires, host_names, renew
 from kingbus_operator.build.common import Certificates, Names
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -15,7 +15,7 @@ NAMES = host_names(Names("orders", "shop"), "cluster.local")
 
 
 def make(existing: Certificates | None, now: datetime, names: tuple[str, ...] = NAMES) -> Certificates:
-    return renewed(existing, "orders.shop", names, now)
+    return renew(existing, "orders.shop", names, now)
 
 
 def trusted(secrets: Certificates) -> list[x509.Certificate]:

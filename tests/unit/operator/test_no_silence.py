@@ -14,7 +14,7 @@ from unit.operator.world import World, name, running
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.plan import plan
 from kingbus_operator.planning.status import status
-from kingbus_operator.planning.volume_ownership import goes_on
+from kingbus_operator.planning.volume_ownership import is_successor
 
 NOW, LATER = "2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z"
 
@@ -99,7 +99,7 @@ def test_what_the_status_says_ends_the_trouble(seed: int) -> None:
         for _ in range(25):
             world.turn()
             leaders = [raft.id for raft in world.rafts.clusters if raft.leader is not None]
-            assert len(leaders) <= 1 or any(goes_on(a, b) for a in leaders for b in leaders), told
+            assert len(leaders) <= 1 or any(is_successor(a, b) for a in leaders for b in leaders), told
         made, text = plan(world.wanted, world.observed()), degraded(world)
         if made.progress is None and not made.actions and not text:
             break

@@ -10,7 +10,7 @@ from unit.operator.fake_api import NOW, observe_objects, secret
 from unit.operator.world import NAME, desired
 
 from kingbus_operator.api.types import Archive, Json
-from kingbus_operator.build.certificates import host_names, renewed
+from kingbus_operator.build.certificates import host_names, renew
 from kingbus_operator.build.common import Names, selector
 from kingbus_operator.shell.observe import pod_view
 
@@ -18,10 +18,10 @@ from kingbus_operator.shell.observe import pod_view
 def test_a_deleted_secret_of_the_pods_is_made_again_by_the_same_ca() -> None:
     """Who deletes it wants another certificate, not that no replica can verify the cluster any more."""
     hosts = host_names(Names(NAME, "default"), "cluster.local")
-    first = renewed(None, "orders.default", hosts, NOW)
+    first = renew(None, "orders.default", hosts, NOW)
     seen = observe_objects({("Secret", f"{NAME}-ca"): secret(first.ca_secret)})
 
-    again = renewed(seen.certificates, "orders.default", hosts, NOW)
+    again = renew(seen.certificates, "orders.default", hosts, NOW)
     assert again.ca_secret == first.ca_secret
     assert again.tls_secret["ca.crt"] == first.tls_secret["ca.crt"]
     assert again.tls_secret["tls.key"] != first.tls_secret["tls.key"]
@@ -76,9 +76,9 @@ def test_a_claim_tells_whose_volume_it_is() -> None:
 
     assert seen.cluster_id == "written"
     assert [(claim.bound, claim.lost) for claim in seen.claims] == [(True, True), (True, False), (False, False)]
-    assert [claim.young for claim in seen.claims] == [False, True, True]
-    assert [claim.left for claim in seen.claims] == [True, False, False]
-    assert [(claim.cluster, claim.chosen) for claim in seen.claims] == [("", ""), ("a-cluster", "4711"), ("", "")]
+    assert [claim.fresh for claim in seen.claims] == [False, True, True]
+    assert [claim.owner_deleted for claim in seen.claims] == [True, False, False]
+    assert [(claim.cluster, claim.bootstrap_on) for claim in seen.claims] == [("", ""), ("a-cluster", "4711"), ("", "")]
 
 
 def claim(metadata: Json, **spec: object) -> Json:
@@ -100,7 +100,7 @@ def test_a_new_claim_may_have_an_old_volume(spec: Json, young: bool) -> None:
     """What a provisioner makes for a claim is named after the claim's uid."""
     cluster = replace(desired().cluster, created="2026-01-01T00:00:00Z")
     held = {("PersistentVolumeClaim", f"data-{NAME}-0"): claim({}, **spec)}
-    assert [one.young for one in observe_objects(held, cluster).observed.claims] == [young]
+    assert [one.fresh for one in observe_objects(held, cluster).observed.claims] == [young]
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_a_new_claim_may_have_an_old_volume(spec: Json, young: bool) -> None:
 def test_a_claim_of_the_right_name_is_ours_unless_it_says_something_else(metadata: Json, theirs: bool) -> None:
     """The StatefulSet takes it whatever its labels are: people make claims by hand, and other charts leave some."""
     seen = observe_objects({("PersistentVolumeClaim", f"data-{NAME}-0"): claim(metadata)}).observed
-    assert (len(seen.claims), len(seen.others_claims)) == ((0, 1) if theirs else (1, 0))
+    assert (len(seen.claims), len(seen.foreign_claims)) == ((0, 1) if theirs else (1, 0))
 
 
 def test_a_pod_that_should_have_ended_long_ago_is_overdue() -> None:
@@ -147,6 +147,6 @@ def test_a_volume_of_a_former_binlogcluster_is_known_while_its_statefulset_is_st
         ("StatefulSet", NAME): {"metadata": {"name": NAME, "uid": "set", "ownerReferences": [owner]}},
         ("PersistentVolumeClaim", name): {"metadata": claim},
     }
-    assert [one.left for one in observe_objects(held).observed.claims] == [True]
+    assert [one.owner_deleted for one in observe_objects(held).observed.claims] == [True]
     owner["uid"] = desired().cluster.uid
-    assert [one.left for one in observe_objects(held).observed.claims] == [False]
+    assert [one.owner_deleted for one in observe_objects(held).observed.claims] == [False]

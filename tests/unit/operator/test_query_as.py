@@ -14,7 +14,7 @@ from unit.operator.world import desired
 from kingbus_node.serve.users import load_users
 from kingbus_operator.api.types import MAX_QUERY_USERS
 from kingbus_operator.build.common import SPEC_ANNOTATION
-from kingbus_operator.build.configmap import QUERY_AS_DIR, USERS, users_list
+from kingbus_operator.build.configmap import QUERY_AS_DIR, USERS, users_file
 from kingbus_operator.build.statefulset import pod_template
 from kingbus_operator.planning.actions import Apply
 from kingbus_operator.planning.observed import dig
@@ -34,7 +34,7 @@ def with_users(*users, **changes):
 
 def test_the_users_file_names_the_account_and_the_mounted_password():
     given = with_users(READER, cdc())
-    reader, tool = yaml.safe_load(users_list(given))
+    reader, tool = yaml.safe_load(users_file(given))
     assert "query_as" not in reader, "older nodes reject the key"
     assert tool["query_as"] == {"user": "cdc-at-source", "password_file": ".query-as/cdc"}
     (volume,) = [one for one in dig(pod_template(given), "spec", "volumes") if one["name"] == "users"]

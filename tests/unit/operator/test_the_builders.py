@@ -18,7 +18,7 @@ from kingbus_operator.api.quantity import quantity
 from kingbus_operator.api.types import Json
 from kingbus_operator.api.types import Privilege as Offered
 from kingbus_operator.build.common import Inputs
-from kingbus_operator.build.configmap import FILE, USERS, config_digest, users_list
+from kingbus_operator.build.configmap import FILE, USERS, config_digest, users_file
 from kingbus_operator.build.objects import objects
 from kingbus_operator.build.statefulset import pod_template, template_version
 from kingbus_operator.kube.resources import OPTIONAL
@@ -62,7 +62,7 @@ def test_a_node_accepts_its_configuration(changes: dict[str, object]) -> None:
 
 
 def test_where_kubernetes_speaks_ipv6_nodes_do() -> None:
-    config = node_config(replace(inputs(), everywhere="[::]"))
+    config = node_config(replace(inputs(), listen_host="[::]"))
     assert [str(where.listen) for where in (config.raft, config.serve, config.admin)] == [
         "[::]:7401",
         "[::]:3306",
@@ -373,7 +373,7 @@ def test_nodes_take_the_list_of_users_that_the_spec_makes(tmp_path: Path) -> Non
     given = inputs(access={"usersSecretRef": {"name": "s"}, "users": users})
     (tmp_path / "cdc").write_text("x")
     (tmp_path / "ops").write_text("y")
-    (tmp_path / USERS).write_text(users_list(given))
+    (tmp_path / USERS).write_text(users_file(given))
     accounts, _ = load_users(tmp_path)
     assert accounts["cdc"].require_tls
     assert accounts["cdc"].privileges == {Privilege.REPLICATION_SLAVE, Privilege.REPLICATION_CLIENT}

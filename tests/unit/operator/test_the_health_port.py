@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from kingbus_operator.shell import health
-from kingbus_operator.shell.health import PLACES, Health
+from kingbus_operator.shell.health import MAX_CONNECTIONS, HealthServer
 from kingbus_operator.shell.metrics import Metrics
 
 _DEADLINE = 60.0
@@ -39,7 +39,7 @@ def test_each_path_says_how_it_is() -> None:
     wrong: list[str] = []
 
     async def story() -> None:
-        served = Health(Metrics(), lambda: wrong[0] if wrong else None, lambda: not wrong).served(0, _HOST)
+        served = HealthServer(Metrics(), lambda: wrong[0] if wrong else None, lambda: not wrong).serve(0, _HOST)
         async with served as port:
             head = b" HTTP/1.1\r\nHost: operator\r\nReferer: /?a\r\n\r\n"
             for path in (b"/healthz", b"/readyz"):
@@ -62,8 +62,8 @@ def test_who_does_not_finish_a_request_gives_way_to_a_probe(monkeypatch: pytest.
     monkeypatch.setattr(health, "REQUEST_TIMEOUT", _DEADLINE)
 
     async def story() -> None:
-        async with Health(Metrics(), lambda: None, lambda: True).served(0, _HOST) as port:
-            silent = [await asyncio.open_connection(_HOST, port) for _ in range(PLACES + 10)]
+        async with HealthServer(Metrics(), lambda: None, lambda: True).serve(0, _HOST) as port:
+            silent = [await asyncio.open_connection(_HOST, port) for _ in range(MAX_CONNECTIONS + 10)]
             for reader, _ in silent[:10]:
                 assert await reader.read() == b"", "the oldest went"
             assert (await asked(port, b"GET /healthz HTTP/1.1\r\n\r\n")).endswith(b"ok")
@@ -77,8 +77,8 @@ def test_who_does_not_finish_a_request_gives_way_to_a_probe(monkeypatch: pytest.
 
 def test_a_request_may_be_neither_long_nor_slow(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
-        async with Health(Metrics(), lambda: None, lambda: True).served(0, _HOST) as port:
-            long = b"GET /healthz HTTP/1.1\r\nX: " + b"y" * health.LARGEST
+        async with HealthServer(Metrics(), lambda: None, lambda: True).serve(0, _HOST) as port:
+            long = b"GET /healthz HTTP/1.1\r\nX: " + b"y" * health.MAX_HEADER_BYTES
             assert await asked(port, long) == b""
             assert await asked(port, long + b"\r\n\r\n") == b""
             monkeypatch.setattr(health, "REQUEST_TIMEOUT", 0.1)

@@ -22,14 +22,14 @@ from kingbus_node.admin.views import Member
 from kingbus_node.config.schema import AdminSettings, AdminTls
 from kingbus_node.util.addresses import Address
 from kingbus_operator.api.types import FromArchive
-from kingbus_operator.build.certificates import host_names, renewed
+from kingbus_operator.build.certificates import host_names, renew
 from kingbus_operator.build.common import Names
 from kingbus_operator.kube import nodes as module
 from kingbus_operator.kube.nodes import HttpNodes, NodeError, Target, node_view
 
 NAMES = Names("orders", "shop")
-OTHER = renewed(None, "x", ("x",), datetime.now(UTC))
-MADE = renewed(None, "orders.shop", host_names(NAMES, "cluster.local"), datetime.now(UTC))
+OTHER = renew(None, "x", ("x",), datetime.now(UTC))
+MADE = renew(None, "orders.shop", host_names(NAMES, "cluster.local"), datetime.now(UTC))
 
 
 @pytest.fixture(autouse=True)

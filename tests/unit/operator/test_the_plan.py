@@ -73,7 +73,7 @@ def test_a_new_image_restarts_followers_first_and_the_leader_after_it_has_handed
     assert [type(step) for step in steps] == [RestartPod, RestartPod, TransferLeadership, RestartPod]
     assert isinstance(steps[3], RestartPod)
     assert steps[3].pod == first
-    assert not any(isinstance(step, RestartPod) and step.useless for step in steps)
+    assert not any(isinstance(step, RestartPod) and step.bypass_budget for step in steps)
 
 
 def test_endpoints_are_switched_without_a_restart() -> None:
@@ -216,7 +216,7 @@ def test_with_no_leader_for_long_a_new_template_reaches_pods_that_are_not_ready(
         world.operate()
         world.controller()
 
-    restarted = [step for step in world.taken(RestartPod) if isinstance(step, RestartPod) and step.useless]
+    restarted = [step for step in world.taken(RestartPod) if isinstance(step, RestartPod) and step.bypass_budget]
     assert [step.pod for step in restarted[:1]] == [name(2)]
     for pod in world.pods.values():
         pod.unready = 300.0
@@ -290,7 +290,7 @@ def test_a_volume_that_nobody_wants_any_more_is_replaced_with_all_others_there()
     away = (leader + 1) % 3
     world.unschedulable.add(away)
     world.crash(away)
-    world.claims[leader].unwanted = True
+    world.claims[leader].replace_requested = True
     for _ in range(5):
         world.operate()
         world.rafts.go_on()
@@ -314,7 +314,7 @@ def test_nobody_hands_over_for_a_volume_that_can_not_be_replaced_yet(what: str) 
     world = running()
     setattr(world.claims[2], what, True)
     for ordinal in (0, 1):
-        world.claims[ordinal].unwanted = True
+        world.claims[ordinal].replace_requested = True
     for _ in range(60):
         world.turn()
     assert len(world.taken(TransferLeadership)) <= 3
@@ -378,7 +378,7 @@ def test_a_volume_that_nobody_wants_is_given_up_with_a_machine_that_does_not_ans
     world = running()
     gone = next(o for o in world.pods if name(o) != world.raft.leader)
     world.crash(gone)
-    world.claims[gone].unwanted = True
+    world.claims[gone].replace_requested = True
 
     def seen() -> Observed:
         """Its pod was told to end, and no kubelet says that it has."""
@@ -390,14 +390,14 @@ def test_a_volume_that_nobody_wants_is_given_up_with_a_machine_that_does_not_ans
     world.rafts.remove(str(world.raft.leader), name(gone))
     made = plan(world.wanted, seen()).disruptive
     assert isinstance(made, ReplaceVolume)
-    assert made.gone, "without waiting for the pod"
+    assert made.force, "without waiting for the pod"
 
 
 def test_a_pod_that_ends_is_counted_on_by_nobody() -> None:
     """It still answers; without it there is no majority beside the one that goes."""
     world = running()
     ends, unwanted = (o for o in world.pods if name(o) != world.raft.leader)
-    world.claims[unwanted].unwanted = True
+    world.claims[unwanted].replace_requested = True
     seen = world.observed()
     ending = [replace(pod, terminating=True) if pod.ordinal == ends else pod for pod in seen.pods]
     assert plan(world.wanted, replace(seen, pods=ending)).disruptive is None
@@ -409,7 +409,7 @@ def test_a_volume_that_goes_with_its_pod_is_counted_on_by_nobody() -> None:
     world = running()
     goes, unwanted = (o for o in world.pods if name(o) != world.raft.leader)
     world.claims[goes].terminating = True
-    world.claims[unwanted].unwanted = True
+    world.claims[unwanted].replace_requested = True
     for _ in range(3):
         world.operate()
     assert not world.taken(RemoveMember)
@@ -426,7 +426,7 @@ def test_volumes_of_removed_members_are_kept_or_not(reclaim: str, left: int) -> 
 
 def test_the_only_copy_is_not_given_up_for_an_empty_volume() -> None:
     world = running(1)
-    world.claims[0].unwanted = True
+    world.claims[0].replace_requested = True
     waits = [world.operate().progress for _ in range(5)]
     assert not world.taken(ReplaceVolume)
     assert "set spec.replicas to 3" in str(waits[-1])
@@ -445,7 +445,7 @@ def test_a_lost_volume_that_was_deleted_without_its_pod_takes_the_pod_along() ->
     made = plan(world.wanted, half)
     assert isinstance(made.disruptive, RestartPod)
     assert (made.disruptive.pod, made.disruptive.uid) == (name(lost), world.pods[lost].uid)
-    assert made.disruptive.useless, "no budget may keep it: it has lost its disk"
+    assert made.disruptive.bypass_budget, "no budget may keep it: it has lost its disk"
 
     going = replace(half, pods=[replace(pod, terminating=pod.ordinal == lost) for pod in half.pods])
     assert plan(world.wanted, going).disruptive is None
@@ -578,14 +578,14 @@ def test_a_claim_of_somebody_else_is_not_taken() -> None:
     """Another chart has left the only copy of its data there; the StatefulSet would use it, and delete it some day."""
     world = World(desired())
     theirs = ClaimView(f"data-{NAME}-0", 0, "theirs", "500Gi")
-    made = plan(world.wanted, replace(world.observed(), others_claims=[theirs]))
+    made = plan(world.wanted, replace(world.observed(), foreign_claims=[theirs]))
     assert made.actions == ()
     (problem,) = made.problems
     assert problem.reason == "NameTaken"
     assert problem.message.startswith(f"PersistentVolumeClaim data-{NAME}-0 already exists and belongs to another")
 
     beyond = replace(theirs, name=f"data-{NAME}-3", ordinal=3)
-    assert plan(world.wanted, replace(world.observed(), others_claims=[beyond])).problems == ()
+    assert plan(world.wanted, replace(world.observed(), foreign_claims=[beyond])).problems == ()
 
 
 def test_an_object_that_another_controller_owns_is_left_to_it() -> None:

@@ -11,7 +11,7 @@ from kingbus_operator.kube.client import ApiError
 from kingbus_operator.shell import queue as module
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.queue import Queue
-from kingbus_operator.shell.reconcile import Fenced
+from kingbus_operator.shell.reconcile import LeaseLost
 
 _DEADLINE = 60.0
 
@@ -132,7 +132,7 @@ def test_a_namespace_whose_nodes_hang_keeps_nobody_else_waiting() -> None:
             await asyncio.sleep(0)
         queue.add("honest", "orders")
         await done.wait()
-        assert len(hanging) == module.SHARE
+        assert len(hanging) == module.WORKERS_PER_NAMESPACE
         await queue.pause()
 
     run(story)
@@ -171,7 +171,7 @@ def test_metrics_count_clusters_by_phase() -> None:
     text = metrics.exposition().decode()
     assert 'kingbus_operator_clusters{phase="Running"} 1.0' in text
     assert 'kingbus_operator_clusters{phase="Degraded"} 1.0' in text
-    metrics.stood_down()
+    metrics.reset_clusters()
     assert 'kingbus_operator_clusters{phase="Running"} 0.0' in metrics.exposition().decode()
 
 
@@ -215,7 +215,7 @@ def test_a_round_that_was_fenced_is_made_up_for_when_the_lease_is_held_again(mon
             nonlocal rounds
             rounds += 1
             if rounds == 1:
-                raise Fenced
+                raise LeaseLost
             again.set()
             return None
 
@@ -274,9 +274,9 @@ def test_where_all_is_calm_clusters_take_turns(monkeypatch: pytest.MonkeyPatch) 
         queue = Queue(work, Metrics())
         queue.resume()
         for name in ("one", "two"):
-            queue.expect("a", name)
+            queue.ensure("a", name)
             assert await worked.get() == name
-        queue.expect("a", "one")
+        queue.ensure("a", "one")
         queue.add("a", "two")
         assert await worked.get() == "two", "what may have changed does not wait"
         await queue.pause()

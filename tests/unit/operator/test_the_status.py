@@ -15,7 +15,7 @@ from kingbus_operator.kube.nodes import node_view
 from kingbus_operator.planning.actions import Problem
 from kingbus_operator.planning.observed import ArchiveView, NodeView, Observed, PodView, SourceView
 from kingbus_operator.planning.plan import Plan
-from kingbus_operator.planning.status import events, failing, restless, status
+from kingbus_operator.planning.status import events, failure_status, status, without_volatile
 from kingbus_operator.shell.observe import pod_view
 
 AT = datetime(2026, 1, 1, tzinfo=UTC)
@@ -155,8 +155,8 @@ def test_a_moment_that_moves_and_how_long_an_error_took_are_not_worth_a_write() 
         )
     )
     assert one != other
-    assert restless(one) == restless(other)
-    assert restless(one) != restless(well)
+    assert without_volatile(one) == without_volatile(other)
+    assert without_volatile(one) != without_volatile(well)
     assert [note.type for note in events(one, well)] == ["Normal"]
 
 
@@ -244,7 +244,7 @@ def test_the_verdict_is_what_the_nodes_say_and_what_only_the_operator_knows() ->
     )
     said = status_of(world, away)
     assert said["verdict"] == "Degraded: orders-1 is away: 12 s"
-    assert restless(said) == restless({**said, "verdict": "Degraded: orders-1 is away: 13 s"})
+    assert without_volatile(said) == without_volatile({**said, "verdict": "Degraded: orders-1 is away: 13 s"})
     stuck = replace(seen, pods=[replace(pod, stuck="ImagePullBackOff: no") for pod in seen.pods[:1]] + [*seen.pods[1:]])
     assert str(status_of(world, stuck)["verdict"]).startswith("Degraded: pod orders-0: ImagePullBackOff")
     assert str(status_of(world, replace(seen, pods=[]))["verdict"]).startswith("Down: no pod reports being a leader")
@@ -262,8 +262,8 @@ def test_numbers_that_always_move_are_not_worth_a_write() -> None:
         "source": {**source, "lagSeconds": 3.5},
         "members": [{**member, "index": 12345} for member in members],
     }
-    assert restless(one) == restless(other)
-    assert restless(one) != restless({**one, "leader": "another"})
+    assert without_volatile(one) == without_volatile(other)
+    assert without_volatile(one) != without_volatile({**one, "leader": "another"})
 
 
 def test_very_long_gtid_sets_are_cut() -> None:
@@ -378,11 +378,11 @@ def test_a_majority_that_depends_on_a_silent_pod_is_a_problem_after_a_minute() -
 
 def test_a_round_that_fails_does_not_leave_the_status_as_if_all_were_well() -> None:
     first = status_of(running())
-    failed = failing(first, 2, "it fails", LATER)
+    failed = failure_status(first, 2, "it fails", LATER)
     assert (condition(failed, "Degraded")["message"], failed["phase"]) == ("it fails", "Degraded")
     assert condition(failed, "Progressing")["status"] == "Unknown"
     assert condition(failed, "Ready") == condition(first, "Ready")
-    assert failing(failed, 2, "it fails", "2026-01-01T00:09:00Z") == failed, "it is written once"
+    assert failure_status(failed, 2, "it fails", "2026-01-01T00:09:00Z") == failed, "it is written once"
 
 
 def test_a_node_that_has_no_room_is_named_with_what_to_do() -> None:

@@ -17,9 +17,9 @@ from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.nodes import HttpNodes
 from kingbus_operator.planning.actions import RestartPod
 from kingbus_operator.planning.observed import Desired, dig
-from kingbus_operator.planning.updates import is_open
+from kingbus_operator.planning.updates import in_window
 from kingbus_operator.shell.metrics import Metrics
-from kingbus_operator.shell.reconcile import Reconciler, Settings, _Memory
+from kingbus_operator.shell.reconcile import Reconciler, Settings, _ClusterCache
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ from kingbus_operator.shell.reconcile import Reconciler, Settings, _Memory
     ],
 )
 def test_a_window_is_open_when_it_says_so(window: str, now: str, expected: bool) -> None:
-    assert is_open([window], datetime.fromisoformat(now)) is expected
+    assert in_window([window], datetime.fromisoformat(now)) is expected
 
 
 def upgraded(world: World, **updates: object) -> Desired:
@@ -55,18 +55,18 @@ def template(world: World) -> Json:
 def test_an_update_waits_for_its_turn_and_pods_that_are_made_again_meanwhile_are_as_they_were() -> None:
     world = running()
     before = template(world)
-    world.wanted = replace(upgraded(world), others_updated=True)
+    world.wanted = replace(upgraded(world), update_limit_reached=True)
 
     made = world.operate()
     assert made.progress is None, "the cluster is as its spec says"
-    assert "for other clusters to finish updating" in str(made.waiting_update)
+    assert "for other clusters to finish updating" in str(made.update_delay)
     world.stop(1)
     world.settle()
     assert template(world) == before
     assert not world.taken(RestartPod)
 
-    world.wanted = replace(world.wanted, others_updated=False)
-    assert world.operate().updates
+    world.wanted = replace(world.wanted, update_limit_reached=False)
+    assert world.operate().updating
     world.settle()
     assert len(world.taken(RestartPod)) == 3
     assert dig(template(world), "spec", "containers", 0, "image") == "kingbus:2"
@@ -75,7 +75,7 @@ def test_an_update_waits_for_its_turn_and_pods_that_are_made_again_meanwhile_are
 def test_pods_have_their_disk_whatever_somebody_does_to_the_statefulset_while_an_update_waits() -> None:
     """`kubectl patch --type merge` with a list of containers replaces all of it."""
     world = running()
-    world.wanted = replace(upgraded(world), others_updated=True)
+    world.wanted = replace(upgraded(world), update_limit_reached=True)
     world.settle()
     containers = dig(template(world), "spec", "containers")
     assert isinstance(containers, list)
@@ -101,7 +101,7 @@ def test_an_update_that_has_begun_goes_on_to_its_end_when_the_next_one_waits() -
 
 def test_what_the_spec_asks_for_waits_for_nothing() -> None:
     world = running()
-    world.wanted = replace(desired(resources={"requests": {"cpu": "1"}}), others_updated=True)
+    world.wanted = replace(desired(resources={"requests": {"cpu": "1"}}), update_limit_reached=True)
     world.settle()
     assert len(world.taken(RestartPod)) == 3
 
@@ -120,15 +120,15 @@ def test_a_change_that_restarts_nobody_brings_no_update_with_it(change: dict[str
 def test_an_update_waits_for_its_window_and_for_the_approval_that_it_asks_for() -> None:
     world = running()
     world.wanted = replace(upgraded(world, windows=["Sat 02:00-04:00"]), now=datetime(2026, 12, 24, 3))
-    assert "waiting for Sat 02:00-04:00 (UTC)" in str(world.operate().waiting_update)
+    assert "waiting for Sat 02:00-04:00 (UTC)" in str(world.operate().update_delay)
 
     world.wanted = replace(upgraded(world, approval="Manual"))
-    asked = str(world.operate().waiting_update)
+    asked = str(world.operate().update_delay)
     order = asked.partition("`")[2].partition("`")[0].split()
     assert order[:7] == ["kubectl", "annotate", "--overwrite", "binlogclusters", "orders", "-n", "default"]
     assert order[7] == "kingbus.io/approved-update=kingbus:2"
     world.wanted = replace(world.wanted, cluster=replace(world.wanted.cluster, approved_update="kingbus:2"))
-    assert world.operate().updates
+    assert world.operate().updating
 
 
 def test_what_the_spec_asks_for_meanwhile_comes_with_the_former_image() -> None:
@@ -139,7 +139,7 @@ def test_what_the_spec_asks_for_meanwhile_comes_with_the_former_image() -> None:
     assert len(world.taken(RestartPod)) == 3
     container = dig(template(world), "spec", "containers", 0)
     assert (dig(container, "image"), dig(container, "resources", "requests", "cpu")) == ("kingbus:1", "1")
-    assert "your approval" in str(world.operate().waiting_update)
+    assert "your approval" in str(world.operate().update_delay)
 
 
 def test_the_way_back_to_the_former_release_waits_for_nothing() -> None:
@@ -206,14 +206,14 @@ def test_what_restarts_pods_is_known_as_asked_for() -> None:
 def test_a_cluster_in_which_nothing_moves_or_that_never_ends_keeps_no_other_waiting() -> None:
     now = datetime(2026, 12, 24, tzinfo=UTC)
     reconciler = Reconciler(cast("Api", None), HttpNodes(), Settings("kingbus:2", "operator"), Metrics(), lambda: True)
-    mine, busy = _Memory(), _Memory(updated=now, moved=("", now))
-    reconciler._memories = {("shop", "mine"): mine, ("shop", "busy"): busy}
+    mine, busy = _ClusterCache(), _ClusterCache(update_started=now, progress=("", now))
+    reconciler._caches = {("shop", "mine"): mine, ("shop", "busy"): busy}
 
-    assert reconciler._others_updated(mine, now + timedelta(minutes=1))
-    assert not reconciler._others_updated(busy, now + timedelta(minutes=1)), "its own turn"
-    assert not reconciler._others_updated(mine, now + timedelta(minutes=6)), "nothing moves"
-    busy.moved = "", now + timedelta(minutes=30)
-    assert not reconciler._others_updated(mine, now + timedelta(minutes=31)), "for ever"
+    assert reconciler._update_limit_reached(mine, now + timedelta(minutes=1))
+    assert not reconciler._update_limit_reached(busy, now + timedelta(minutes=1)), "its own turn"
+    assert not reconciler._update_limit_reached(mine, now + timedelta(minutes=6)), "nothing moves"
+    busy.progress = "", now + timedelta(minutes=30)
+    assert not reconciler._update_limit_reached(mine, now + timedelta(minutes=31)), "for ever"
 
 
 def test_an_operator_that_has_just_begun_updates_nobody() -> None:
@@ -222,5 +222,5 @@ def test_an_operator_that_has_just_begun_updates_nobody() -> None:
     settings = Settings("kingbus:2", "operator")
     reconciler = Reconciler(cast("Api", None), HttpNodes(), settings, Metrics(), lambda: True, lambda: now)
     reconciler.activate()
-    assert reconciler._others_updated(_Memory(), now + timedelta(seconds=30))
-    assert not reconciler._others_updated(_Memory(), now + timedelta(minutes=1))
+    assert reconciler._update_limit_reached(_ClusterCache(), now + timedelta(seconds=30))
+    assert not reconciler._update_limit_reached(_ClusterCache(), now + timedelta(minutes=1))

@@ -55,7 +55,7 @@ from kingbus_operator.planning.observed import (
 )
 from kingbus_operator.planning.plan import Plan, plan
 from kingbus_operator.planning.quorum import quorum
-from kingbus_operator.planning.volume_ownership import goes_on, own_cluster
+from kingbus_operator.planning.volume_ownership import is_successor, own_cluster
 
 NAME = "orders"
 
@@ -104,13 +104,13 @@ class Claim:
     retained: bool = False
     """Its volume is older than the claim."""
     lost: bool = False
-    unwanted: bool = False
+    replace_requested: bool = False
     owned: bool = False
     removed: bool = False
     terminating: bool = False
     version: str = "0"
     cluster: str = ""
-    chosen: str = ""
+    bootstrap_on: str = ""
 
 
 @dataclass(slots=True)
@@ -170,13 +170,13 @@ class World:
             claim.size,
             version=claim.version,
             lost=claim.lost,
-            unwanted=claim.unwanted,
+            replace_requested=claim.replace_requested,
             owned=claim.owned,
             terminating=claim.terminating,
             removed=claim.removed,
-            young=claim.created >= self.created and not claim.retained,
+            fresh=claim.created >= self.created and not claim.retained,
             cluster=claim.cluster,
-            chosen=claim.chosen,
+            bootstrap_on=claim.bootstrap_on,
             expandable=True,
         )
 
@@ -211,7 +211,7 @@ class World:
 
     def _may_lead(self, pod: str, cluster: str) -> bool:
         expected = self._pod(pod).cluster
-        return not expected or cluster == expected or goes_on(cluster, expected)
+        return not expected or cluster == expected or is_successor(cluster, expected)
 
     @property
     def raft(self) -> Raft:
@@ -269,7 +269,7 @@ class World:
                 assert len(joining) == 1 or (len(joining), len(raft.voters)) == (2, 1), "one by one, later on"
             case RemoveMember(pod):
                 goes = _ordinal(pod) >= self.wanted.cluster.spec.replicas
-                assert goes or self.claims[_ordinal(pod)].lost or self.claims[_ordinal(pod)].unwanted
+                assert goes or self.claims[_ordinal(pod)].lost or self.claims[_ordinal(pod)].replace_requested
                 self.rafts.remove(str(leader), pod)
             case TransferLeadership(_, to, _):
                 self.rafts.transfer(str(leader), to)
@@ -279,7 +279,7 @@ class World:
                 ordinal = _ordinal(pod)
                 assert self.claims[ordinal].uid == claim_uid
                 assert name_of_claim == f"data-{pod}"
-                assert self.claims[ordinal].lost or self.claims[ordinal].unwanted
+                assert self.claims[ordinal].lost or self.claims[ordinal].replace_requested
                 assert all(pod not in raft.members for raft in self._own()), "the leader lets go of it first"
                 del self.claims[ordinal]
                 self.pods.pop(ordinal, None)
@@ -305,7 +305,11 @@ class World:
         claim = self.claims[_ordinal(mark.claim)]
         assert claim.uid == mark.uid
         if claim.version == mark.version:  # else a conflict
-            claim.cluster, claim.chosen, claim.version = mark.cluster, mark.incarnation or "", str(next(self._numbers))
+            claim.cluster, claim.bootstrap_on, claim.version = (
+                mark.cluster,
+                mark.incarnation or "",
+                str(next(self._numbers)),
+            )
             claim.removed = mark.removed
 
     def _own(self) -> list[Raft]:
