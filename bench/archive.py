@@ -22,14 +22,14 @@ from bench.failover import Failover, usage
 from bench.figures import settle
 from bench.promotion import commits
 from support.servers import semi_sync
-from support.servers.archives import LITTLE, archived, restoring, wait_gone, wait_stored
+from support.servers.archives import TINY_STORAGE, archive_status, restoring, wait_archived, wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
-from support.servers.gate import Gate
+from support.servers.gate import S3Proxy
 from support.servers.object_store import ObjectStore
-from support.servers.processes import children, command_line, processor_seconds
+from support.servers.processes import children, command_line, cpu_seconds
 from support.servers.raw import Socket, dumping, file_command
-from support.servers.running import Report, own_pool, teller
+from support.servers.running import Report, progress_printer, temporary_pool
 from support.servers.workload import Workload
 from unit.store.samples import Source, write
 
@@ -49,7 +49,7 @@ from kingbus_node.store.watermark import Watermark
 
 _MYSQL = SOURCE[Flavor.MYSQL]
 _CLIENTS = 8
-_TURNS = 3
+_ROUNDS = 3
 _FILES = 100_000
 _MINUTE = 60
 
@@ -84,7 +84,7 @@ def restore(pool: Pool, store: ObjectStore, log: Report) -> None:
     source = _filled(pool, 20_000, 3)
     node = pool.node(source, _settings(store))
     Chain(pool, Workload(source), node).wait_node()
-    wait_stored(node)
+    wait_archived(node)
     node.stop()
     tool = source.binaries.binlog
     files = shlex.join([str(tool), *(str(source.data / name) for name in source.binary_logs())])
@@ -111,13 +111,15 @@ def ingest(pool: Pool, store: ObjectStore, log: Report) -> None:
     source = _filled(pool, 4_000, 400)
     size = sum(int(text(row[1])) for row in source.sql("SHOW BINARY LOGS"))
     samples: dict[str, list[float]] = defaultdict(list)
-    with closing(Gate(store.port)) as gate:
-        for name in ("without", "with") * _TURNS:
+    with closing(S3Proxy(store.port)) as gate:
+        for name in ("without", "with") * _ROUNDS:
             settle()
             gate.requests.clear()
             source.sql("SET GLOBAL offline_mode = ON")  # until all processes of the node have started
-            often = {"source": {"retry": {"initial": "20ms", "max": "20ms"}}}
-            node = pool.node(source, {**often, **_settings(store, gate.port)} if name == "with" else often, ready=False)
+            fast_retry = {"source": {"retry": {"initial": "20ms", "max": "20ms"}}}
+            node = pool.node(
+                source, {**fast_retry, **_settings(store, gate.port)} if name == "with" else fast_retry, ready=False
+            )
             if name == "with":
                 wait_until(lambda: len(gate.requests) > 4, 60, "the store to be tried")
             source.sql("SET GLOBAL offline_mode = OFF")
@@ -125,11 +127,11 @@ def ingest(pool: Pool, store: ObjectStore, log: Report) -> None:
             Chain(pool, Workload(source), node).wait_node()
             samples[f"ingest {name}, MB/s"].append(size / 1e6 / (time.monotonic() - started))
             if name == "with":
-                wait_stored(node)
+                wait_archived(node)
                 (pid,) = (item for item in children(node.pid) if b"archive.process" in command_line(item))
-                samples["processor seconds a GB"].append(processor_seconds(pid) / size * 1e9)
-                samples["stored, of the binlog's bytes"].append(int(str(archived(node)["bytes"])) / size)
-                log(f"{size / 1e6:.0f} MB in {archived(node)['parcels']} objects by {_kinds(gate)}")
+                samples["processor seconds a GB"].append(cpu_seconds(pid) / size * 1e9)
+                samples["stored, of the binlog's bytes"].append(int(str(archive_status(node)["bytes"])) / size)
+                log(f"{size / 1e6:.0f} MB in {archive_status(node)['parcels']} objects by {_kinds(gate)}")
             node.kill()
             shutil.rmtree(node.data)
     _print_medians(samples, log)
@@ -139,12 +141,12 @@ def requests(pool: Pool, store: ObjectStore, log: Report) -> None:
     """Extrapolate a day's S3 requests from one minute. The idle case uses a shorter interval and is scaled to match."""
     source = pool.server(_MYSQL)
     source.sql("CREATE DATABASE sink", "CREATE TABLE sink.t (data MEDIUMBLOB) ENGINE=BLACKHOLE")
-    with closing(Gate(store.port)) as gate:
+    with closing(S3Proxy(store.port)) as gate:
         for rate, interval in ((0, 0.1), (1, 10), (20, 10)):
             url = f"s3://binlogs/rate-{rate}"
             node = pool.node(source, {"archive": store.settings(gate.port, url=url, interval=f"{interval}s")})
             Chain(pool, Workload(source), node).wait_node()
-            wait_stored(node)
+            wait_archived(node)
             gate.requests.clear()
             started = time.monotonic()
             for second in range(1, _MINUTE + 1):
@@ -156,7 +158,7 @@ def requests(pool: Pool, store: ObjectStore, log: Report) -> None:
             node.kill()
 
 
-def _kinds(gate: Gate) -> dict[str, int]:
+def _kinds(gate: S3Proxy) -> dict[str, int]:
     return dict(Counter("LIST" if "?" in item.path else item.method for item in gate.requests))
 
 
@@ -170,11 +172,11 @@ def cluster(pool: Pool, store: ObjectStore, log: Report) -> None:
         nodes = pool.cluster(source, 3, _settings(store) if name == "with" else None)
         failover = Failover(source, replica, nodes)
         samples[f"leader killed, seconds to the next row, {name}"] += [
-            failover.measure(NodeProcess.kill) for _ in range(_TURNS)
+            failover.measure(NodeProcess.kill) for _ in range(_ROUNDS)
         ]
         replica.kill()
         semi_sync.wait_for_node(source)
-        for _ in range(_TURNS):
+        for _ in range(_ROUNDS):
             source.sql("TRUNCATE TABLE ledger.entries")
             samples[f"commits/s of {_CLIENTS} clients, {name}"].append(commits(source.port, _CLIENTS))
         nodes.kill()
@@ -195,26 +197,26 @@ def crowd(pool: Pool, store: ObjectStore, log: Report) -> None:
         wait_until(lambda: replica.sql(f"SELECT 1 FROM shop.t WHERE id = {text(row)}"), 60, "a row", interval=0.002)
         return 1000 * (time.monotonic() - started)
 
-    def read(line: Socket) -> None:
+    def read(sock: Socket) -> None:
         buffer, left = memoryview(bytearray(1 << 20)), 30_000_000
         while left > 0:
-            got = line.recv_into(buffer, len(buffer))
+            got = sock.recv_into(buffer, len(buffer))
             assert got
             left -= got
 
     samples: dict[str, list[float]] = defaultdict(list)
     for name in ("disk", "archive") * 2:
-        node = pool.node(source, {**_settings(store), "storage": LITTLE} if name == "archive" else None)
+        node = pool.node(source, {**_settings(store), "storage": TINY_STORAGE} if name == "archive" else None)
         replicate(replica, Upstream(node.port))
         wait_caught_up(source, replica)
         if name == "archive":
-            wait_stored(node)
-            wait_gone(node)
+            wait_archived(node)
+            wait_purged_locally(node)
         samples["lag in ms, no readers"] += [lag() for _ in range(20)]
         with ExitStack() as stack, ThreadPoolExecutor(200) as readers:
             checksums = ["SET @source_binlog_checksum = 'CRC32'"]
-            lines = [stack.enter_context(dumping(node.port, command, checksums)) for _ in range(200)]
-            reading = [readers.submit(read, line) for line in lines]  # only now, so that all read at once
+            sockets = [stack.enter_context(dumping(node.port, command, checksums)) for _ in range(200)]
+            reading = [readers.submit(read, sock) for sock in sockets]  # only now, so that all read at once
             while not all(item.done() for item in reading):
                 samples[f"lag in ms, 200 read from the {name}"].append(lag())
             for item in reading:
@@ -228,14 +230,14 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
     (directory := pool.directory / "bucket").mkdir()
     archive = {"url": f"file://{directory}", "interval": "100ms"}
     node = pool.node(pool.server(_MYSQL), {"archive": archive})
-    wait_stored(node)
+    wait_archived(node)
     node.command("POST", "/v1/source/stop")
 
     def restart(count: int) -> None:
         started = time.monotonic()
         node.start()
         ready = time.monotonic() - started
-        wait_until(lambda: int(str(archived(node)["parcels"])) >= count, 120, "the archive's end", interval=0.02)
+        wait_until(lambda: int(str(archive_status(node)["parcels"])) >= count, 120, "the archive's end", interval=0.02)
         known, memory = time.monotonic() - started, usage(node).resident / 2**20
         report(
             f"{count} files: ready after {ready:.1f} s, stores after {known:.1f} s, {memory:.0f} MiB in all processes"
@@ -263,13 +265,13 @@ def main() -> None:
     known = {item.__name__: item for item in (restore, ingest, requests, cluster, crowd, files)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", help=", ".join(known))
-    chosen, log = parser.parse_args(), teller()
-    with own_pool("store") as outer:
+    args, log = parser.parse_args(), progress_printer()
+    with temporary_pool("store") as outer:
         store = ObjectStore(outer.directory)
         try:
             store.start()
-            for name in chosen.what or known:
-                with own_pool(name) as pool:
+            for name in args.what or known:
+                with temporary_pool(name) as pool:
                     known[name](pool, store, log)
         finally:
             store.stop()

@@ -19,7 +19,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure
 
 ROUNDS = 3
-WANTED = {"small": 0.6, "rows": 0.5}
+TARGETS = {"small": 0.6, "rows": 0.5}
 MEMORY = 200.0
 """The memory target of the core process, in MB."""
 
@@ -29,7 +29,7 @@ class _Round:
     """Elapsed seconds, each node's CPU seconds and peak bytes (the leader first), and the number of events."""
 
     took: float
-    processor: list[float]
+    cpu: list[float]
     memory: list[int]
     events: int
 
@@ -39,8 +39,8 @@ def _catch_up(server: Server, directory: Path) -> _Round:
     nodes = Nodes(directory)
     try:
         settle()  # after the nodes have started, because a VM host soon reclaims free memory
-        response, processor = nodes.command("fetch", port=server.port, last=last, end=end)
-        return _Round(response["took"], processor, [memory for _, memory in nodes.stats()], response["events"])
+        response, cpu = nodes.command("fetch", port=server.port, last=last, end=end)
+        return _Round(response["took"], cpu, [memory for _, memory in nodes.stats()], response["events"])
     finally:
         nodes.stop()
 
@@ -70,12 +70,17 @@ def _print_result(workload: str, size: int, tool: tuple[float, float], rounds: l
     print(f"\ncatching up, {workload}, {size / 1e6:.0f} MB, three nodes, committed by a majority of disks")
     print(f"  three nodes     {speed:8.1f} MB/s {best.events / best.took / 1e6:10.2f} M events/s")
     print(f"  mysqlbinlog     {size / 1e6 / tool[0]:8.1f} MB/s, processor time {tool[1] / gigabytes:.1f} s a GB")
-    each = ", ".join(f"{seconds / gigabytes:.1f}" for seconds in best.processor)
+    each = ", ".join(f"{seconds / gigabytes:.1f}" for seconds in best.cpu)
     print(f"  processor time  {each} s a GB on the leader and the followers, beside the source's")
     peak = max(memory for result in rounds for memory in result.memory) / 1e6
     print(f"  memory at most  {', '.join(f'{memory / 1e6:.0f}' for memory in best.memory)} MB, the leader first")
     name = f"catching up with {workload}, three nodes"
     figure(
-        f"{name}, beside mysqlbinlog --raw", f"{speed:.0f} MB/s", tool[0] / best.took, WANTED[workload], "x", least=True
+        f"{name}, beside mysqlbinlog --raw",
+        f"{speed:.0f} MB/s",
+        tool[0] / best.took,
+        TARGETS[workload],
+        "x",
+        at_least=True,
     )
-    figure(f"{name}, memory of a core at most", f"{len(rounds)} rounds", peak, MEMORY, "MB", least=False)
+    figure(f"{name}, memory of a core at most", f"{len(rounds)} rounds", peak, MEMORY, "MB", at_least=False)

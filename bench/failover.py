@@ -93,7 +93,7 @@ class Failover:
         self._source.sql(f"INSERT INTO f.t VALUES ({self._row})")
 
 
-def hand_over(leader: NodeProcess) -> None:
+def transfer_leadership(leader: NodeProcess) -> None:
     """Transfer leadership to a node that the leader chooses."""
     leader.command("POST", "/v1/leader/transfer", {})
 
@@ -111,11 +111,14 @@ def main() -> None:
             ClusterProcess(source, directory) as cluster,
         ):
             failover = Failover(source, replica, cluster)
-            for name, lose, wanted in (("killed (SIGKILL)", NodeProcess.kill, 2.0), ("handed over", hand_over, 0.3)):
+            for name, lose, target in (
+                ("killed (SIGKILL)", NodeProcess.kill, 2.0),
+                ("handed over", transfer_leadership, 0.3),
+            ):
                 times = sorted(failover.measure(lose) for _ in range(rounds))
                 median = statistics.median(times)
                 spread = f"{rounds} rounds, {times[0] * 1000:.0f} to {times[-1] * 1000:.0f} ms"
-                figure(f"next row at a replica, leader {name}, median", spread, median, wanted, "s", least=False)
+                figure(f"next row at a replica, leader {name}, median", spread, median, target, "s", at_least=False)
             before, started = [usage(node) for node in cluster.nodes], time.monotonic()
             time.sleep(10.0)
             leader = cluster.wait_leader()

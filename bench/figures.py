@@ -13,15 +13,15 @@ _TOUCH: Final = 3 << 30
 _PAGE: Final = 4096
 
 
-def figure(name: str, value: str, measured: float, wanted: float, unit: str, *, least: bool) -> None:
+def figure(name: str, value: str, measured: float, target: float, unit: str, *, at_least: bool) -> None:
     """Print a result and its target: ``figure: name: value, ratio, wanted, holds or misses``.
 
-    `measured` and `wanted` are in `unit`. With `least` the target is a minimum; otherwise the result must be below it.
+    `measured` and `target` are in `unit`. With `at_least` the target is a minimum; otherwise the result must be below it.
     """
-    good = measured >= wanted if least else measured < wanted
-    sign = ">=" if least else "<"
+    good = measured >= target if at_least else measured < target
+    sign = ">=" if at_least else "<"
     verdict = "holds" if good else "misses"
-    print(f"figure: {name}: {value}, {measured:.2f} {unit}, wanted {sign} {wanted:g} {unit}: {verdict}", flush=True)
+    print(f"figure: {name}: {value}, {measured:.2f} {unit}, wanted {sign} {target:g} {unit}: {verdict}", flush=True)
 
 
 def settle() -> None:

@@ -19,7 +19,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.util.crc import crc32
 from kingbus_node.wire.commands import Command, DumpFlag
 
-_PORTION = 8 << 20
+_CHUNK = 8 << 20
 _BUFFERS = 4
 
 
@@ -62,14 +62,14 @@ def baseline_seconds(server: Server, path: Path) -> tuple[float, float]:
     free: queue.SimpleQueue[memoryview] = queue.SimpleQueue()
     filled: queue.SimpleQueue[tuple[memoryview, int] | None] = queue.SimpleQueue()
     for _ in range(_BUFFERS):
-        memory = mmap.mmap(-1, _PORTION, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
+        memory = mmap.mmap(-1, _CHUNK, flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
         memory.madvise(mmap.MADV_HUGEPAGE)
         free.put(memoryview(memory))
     disk = _Disk(path)
 
     def write() -> None:
-        while (portion := filled.get()) is not None:
-            buffer, count = portion
+        while (chunk := filled.get()) is not None:
+            buffer, count = chunk
             disk.write(buffer[:count])
             free.put(buffer)
         disk.end()
@@ -79,14 +79,14 @@ def baseline_seconds(server: Server, path: Path) -> tuple[float, float]:
         with connection.cursor() as cursor:
             cursor.execute("SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'")
         sock = connection._sock  # type: ignore[attr-defined]  # noqa: SLF001  # PyMySQL shows no other way
-        processor, started = time.process_time(), time.perf_counter()
+        cpu, started = time.process_time(), time.perf_counter()
         for thread in threads:
             thread.start()
         sock.sendall(len(command).to_bytes(3, "little") + b"\0" + command)
         more = True
         while more:
             buffer, count = free.get(), 0
-            while count < _PORTION and more:
+            while count < _CHUNK and more:
                 got = sock.recv_into(buffer[count:])
                 count += got
                 more = got > 0
@@ -95,4 +95,4 @@ def baseline_seconds(server: Server, path: Path) -> tuple[float, float]:
         filled.put(None)
         for thread in threads:
             thread.join()
-    return time.perf_counter() - started, time.process_time() - processor
+    return time.perf_counter() - started, time.process_time() - cpu

@@ -26,7 +26,7 @@ from pathlib import Path
 from support.paths import TESTS
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
-from support.servers.processes import children, processor_seconds
+from support.servers.processes import children, cpu_seconds
 from support.servers.raw import gtid_command
 from support.servers.workload import Workload
 
@@ -48,18 +48,18 @@ _READ = 1 << 20
 
 
 @dataclass(frozen=True, slots=True)
-class Lateness:
+class Delays:
     """Heartbeat delays in seconds, sorted."""
 
     values: Sequence[float]
 
-    def share(self, share: float) -> float:
+    def quantile(self, share: float) -> float:
         """Return the quantile for a `share` between 0 and 1."""
         return self.values[min(len(self.values) - 1, int(len(self.values) * share))]
 
     def __str__(self) -> str:
         parts = (("median", 0.5), ("p90", 0.9), ("p99", 0.99), ("at most", 1.0))
-        text = ", ".join(f"{name} {self.share(share) * 1000:.1f} ms" for name, share in parts)
+        text = ", ".join(f"{name} {self.quantile(share) * 1000:.1f} ms" for name, share in parts)
         return f"{text} of {len(self.values)}"
 
 
@@ -81,13 +81,13 @@ class Observer:
         raft = self.cluster._raft
         step = raft.step
 
-        def noting(peer: str, message: Message, now: float) -> None:
+        def recording(peer: str, message: Message, now: float) -> None:
             self._times.append(time.monotonic())
             step(peer, message, now)
 
-        raft.step = noting  # type: ignore[method-assign]
+        raft.step = recording  # type: ignore[method-assign]
 
-    def measure(self, seconds: float) -> Lateness:
+    def measure(self, seconds: float) -> Delays:
         """Record heartbeat delays for `seconds`. Nothing is written meanwhile, so every message is a heartbeat."""
         interval = self.cluster._raft.settings.heartbeat_interval
         self._times.clear()
@@ -97,14 +97,14 @@ class Observer:
         late = sorted(max(0.0, gap - interval) for gap in gaps if gap > interval / 2)
         if len(late) < seconds / interval / 3:
             raise RuntimeError(f"only {len(late)} heartbeats in {seconds:g} s: the leader has lost its leadership")
-        return Lateness(late)
+        return Delays(late)
 
     def close(self) -> None:
         self.cluster.close()
         self._log.close()
 
 
-class Stage:
+class ObservedLeader:
     """A leader with a log of many megabytes, and its observer."""
 
     def __init__(
@@ -138,7 +138,7 @@ class Stage:
     def processor_seconds(self) -> tuple[float, float]:
         """Return the CPU seconds so far of the core process, and of the serve processes."""
         pid = self.node.pid
-        return processor_seconds(pid), sum(processor_seconds(child) for child in children(pid))
+        return cpu_seconds(pid), sum(cpu_seconds(child) for child in children(pid))
 
     def close(self) -> None:
         self.observer.close()
@@ -214,35 +214,35 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=64)
     parser.add_argument("--read", nargs=2, help=argparse.SUPPRESS)
     parser.add_argument("--greedy", action="store_true", help=argparse.SUPPRESS)
-    chosen = parser.parse_args()
+    args = parser.parse_args()
     logging.getLogger("kingbus_node.raft").setLevel(logging.ERROR)  # a peer that is not listening yet is expected
-    if chosen.read:
-        _read(int(chosen.read[0]), int(chosen.read[1]), greedy=chosen.greedy)
+    if args.read:
+        _read(int(args.read[0]), int(args.read[1]), greedy=args.greedy)
         return
     with tempfile.TemporaryDirectory(prefix="kingbus-heartbeats-") as directory:
         pool = Pool(Path(directory))
-        stage = Stage(pool, Path(directory), chosen.megabytes)
+        testbed = ObservedLeader(pool, Path(directory), args.megabytes)
         try:
-            _compare(stage, chosen.readers, chosen.seconds)
+            _compare(testbed, args.readers, args.seconds)
         finally:
-            stage.close()
+            testbed.close()
             pool.close()
 
 
-def _compare(stage: Stage, count: int, seconds: float) -> None:
+def _compare(testbed: ObservedLeader, count: int, seconds: float) -> None:
     interval = ELECTION_TIMEOUT / 8
     print(f"heartbeats every {interval * 1000:.0f} ms, how much later than that they come")
 
     def row(what: str) -> None:
-        before = stage.processor_seconds()
-        late = stage.observer.measure(seconds)
-        core, serving = (now - then for now, then in zip(stage.processor_seconds(), before, strict=True))
+        before = testbed.processor_seconds()
+        late = testbed.observer.measure(seconds)
+        core, serving = (now - then for now, then in zip(testbed.processor_seconds(), before, strict=True))
         print(f"{what:<50} {late}; core {core:.1f} s, serve processes {serving:.1f} s", flush=True)
 
     row("no reader")
-    with readers(stage.node.port, count, greedy=False):
+    with readers(testbed.node.port, count, greedy=False):
         row(f"{count} readers that wait, one stuck")
-    with readers(stage.node.port, count, greedy=True):
+    with readers(testbed.node.port, count, greedy=True):
         row(f"{count} readers that read all the time, one stuck")
 
 

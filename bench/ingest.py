@@ -24,7 +24,7 @@ from pathlib import Path
 
 from bench.figures import figure, settle
 from bench.floor import baseline_seconds
-from support.single_node import lead_alone
+from support.single_node import start_single_member
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.cluster import Cluster
@@ -37,7 +37,7 @@ from kingbus_node.source.reader import SourceReader
 from kingbus_node.store.log import Log
 
 ROUNDS = 3
-WANTED = 0.8
+TARGET = 0.8
 _UUID = "77777777-0000-11f1-9062-02fc00000001"
 _OPTIONS: Options = {"max-binlog-size": "256M", "innodb-redo-log-capacity": "1G", "innodb-buffer-pool-size": "256M"}
 _MARIADB_OPTIONS: Options = {"max-binlog-size": "256M", "innodb-log-file-size": "512M"}
@@ -54,8 +54,8 @@ class Result:
     tool: float
     durable: float
     baseline: float
-    ingest_processor: float
-    tool_processor: float
+    ingest_cpu: float
+    tool_cpu: float
     baseline_cpu: float
 
     @property
@@ -81,8 +81,8 @@ class Result:
         return (
             f"{self.workload:6} {speed(self.ingest)}   mysqlbinlog --raw {speed(self.tool)}   {self.ratio:5.2f} x\n"
             f"       with its files synced after it{speed(self.durable)}   {self.durable_ratio:5.2f} x\n"
-            f"       processor time {self.ingest_processor / gigabytes:.1f} s a GB, mysqlbinlog "
-            f"{self.tool_processor / gigabytes:.1f}, beside that of the server\n"
+            f"       processor time {self.ingest_cpu / gigabytes:.1f} s a GB, mysqlbinlog "
+            f"{self.tool_cpu / gigabytes:.1f}, beside that of the server\n"
             f"       lower bound (only receive, checksum, write and sync): {speed(self.baseline)}, "
             f"{self.baseline_cpu / gigabytes:.1f} s a GB"
         )
@@ -162,7 +162,7 @@ def fetch(log: Log, node: Cluster, settings: SourceSettings, last: str, end: int
     reader = SourceReader(settings, log, node.leader_term(), ReplicaIdentity(4242, _UUID))
     node.add_commit_listener(reader.committed)
 
-    def all_is_here() -> bool:
+    def is_done() -> bool:
         file, error = log.state.file, reader.status().error
         if error is not None:
             raise SystemExit(f"fetching failed: {error}")
@@ -171,7 +171,7 @@ def fetch(log: Log, node: Cluster, settings: SourceSettings, last: str, end: int
     start = time.perf_counter()
     reader.start()
     try:
-        wait_until(all_is_here, 600, f"{last} up to {end} to be fetched", interval=0.005)
+        wait_until(is_done, 600, f"{last} up to {end} to be fetched", interval=0.005)
         return time.perf_counter() - start, reader.status().events
     finally:
         reader.stop()
@@ -187,11 +187,11 @@ def ingest_seconds(server: Server, directory: Path) -> tuple[float, float, int]:
     """Ingest the whole binlog. Return the seconds until it is committed, the CPU seconds and the number of events."""
     settings = source_settings(server.port, directory)
     log = Log.open(directory / "log")
-    node = lead_alone(log)
-    processor = time.process_time()
+    node = start_single_member(log)
+    cpu = time.process_time()
     try:
         took, events = fetch(log, node, settings, *end_of(server))
-        return took, time.process_time() - processor, events
+        return took, time.process_time() - cpu, events
     finally:
         node.close()
         log.close()
@@ -214,8 +214,8 @@ def measure(workload: str, release: str, megabytes: int, directory: Path) -> Res
                     tool.append(tool_seconds(server, Path(target)))
                 settle()
                 with tempfile.TemporaryDirectory(dir=work) as target:
-                    took, processor, events = ingest_seconds(server, Path(target))
-                    ingest.append((took, processor))
+                    took, cpu, events = ingest_seconds(server, Path(target))
+                    ingest.append((took, cpu))
                 settle()
                 with tempfile.TemporaryDirectory(dir=work) as target:
                     baseline.append(baseline_seconds(server, Path(target) / "file"))
@@ -238,7 +238,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             result = measure(workload, options.release, megabytes, options.folder)
             print(result, flush=True)
             name = f"ingest of {workload}, one node, beside mysqlbinlog --raw"
-            figure(name, f"{result.speed:.0f} MB/s", result.ratio, WANTED, "x", least=True)
+            figure(name, f"{result.speed:.0f} MB/s", result.ratio, TARGET, "x", at_least=True)
     print(f"peak memory of this process: {resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024:.0f} MB")
     return 0
 

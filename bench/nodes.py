@@ -34,7 +34,7 @@ NODES = 3
 TIMEOUT = 600.0
 
 
-def processor_seconds(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
     """Return the CPU seconds that a process has used so far."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
@@ -46,7 +46,7 @@ def peak_memory() -> int:
     return int(status.partition("VmHWM:")[2].split()[0]) << 10
 
 
-class Work:
+class EntryFactory:
     """A generator of the consecutive entries of one source file."""
 
     def __init__(self) -> None:
@@ -109,7 +109,7 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
         _bootstrap(cluster, addresses[1:])
     cluster.add_commit_listener(lambda index: seen.__setitem__(index, time.monotonic()))
     sys.setswitchinterval(0.0005)  # as a node does
-    work = Work()
+    factory = EntryFactory()
     for line in sys.stdin:
         request = json.loads(line)
         if request["do"] == "stop":
@@ -124,9 +124,9 @@ def run_node(directory: Path, number: int, ports: Sequence[int]) -> None:
             print(json.dumps({"took": took, "events": events}), flush=True)
             continue
         leader_term = cluster.leader_term()
-        if work.number == 0 and work.position == 4:
-            leader_term.wait_committed(leader_term.propose(work.begin()), time.monotonic() + TIMEOUT)
-        make = work.entries(request["size"])
+        if factory.number == 0 and factory.position == 4:
+            leader_term.wait_committed(leader_term.propose(factory.begin()), time.monotonic() + TIMEOUT)
+        make = factory.entries(request["size"])
         started = time.perf_counter()
         index = 0
         for _ in range(request["count"]):
@@ -144,14 +144,14 @@ class Nodes:
     """The three processes."""
 
     def __init__(self, directory: Path) -> None:
-        self._runs: list[subprocess.Popen[str]] = []
+        self._processes: list[subprocess.Popen[str]] = []
         reserved = [socket.create_server(("127.0.0.1", 0)) for _ in range(NODES)]
         ports = [str(item.getsockname()[1]) for item in reserved]
         for item in reserved:
             item.close()
         for number in range(NODES):
             command = [sys.executable, "-m", "bench.nodes", "--node", str(number), "--ports", *ports]
-            self._runs.append(
+            self._processes.append(
                 subprocess.Popen(
                     [*command, "--directory", str(directory)],
                     stdin=subprocess.PIPE,
@@ -159,32 +159,32 @@ class Nodes:
                     text=True,
                 )
             )
-        self._responses: list[queue.SimpleQueue[dict[str, Any]]] = [queue.SimpleQueue() for _ in self._runs]
+        self._responses: list[queue.SimpleQueue[dict[str, Any]]] = [queue.SimpleQueue() for _ in self._processes]
         self._leader = -1
-        self._led = threading.Event()
+        self._has_leader = threading.Event()
         for number in range(NODES):
             threading.Thread(target=self._read, args=(number,), daemon=True).start()
-        if not self._led.wait(60):
+        if not self._has_leader.wait(60):
             raise RuntimeError("no node leads after a minute")
 
     def _read(self, number: int) -> None:
-        for line in self._runs[number].stdout or ():
+        for line in self._processes[number].stdout or ():
             response = json.loads(line)
             if "leads" in response:
                 self._leader = number
-                self._led.set()
+                self._has_leader.set()
             else:
                 self._responses[number].put(response)
 
     def _call(self, number: int, request: dict[str, Any]) -> dict[str, Any]:
-        print(json.dumps(request), file=self._runs[number].stdin, flush=True)
+        print(json.dumps(request), file=self._processes[number].stdin, flush=True)
         return self._responses[number].get(timeout=TIMEOUT)
 
-    def command(self, do: str, **how: int | str) -> tuple[dict[str, Any], list[float]]:
+    def command(self, do: str, **options: int | str) -> tuple[dict[str, Any], list[float]]:
         """Send the leader a command. Return its response and each node's CPU seconds, the leader's first."""
-        before = [processor_seconds(item.pid) for item in self._runs]
-        response = self._call(self._leader, {"do": do, **how})
-        spent = [processor_seconds(item.pid) - was for item, was in zip(self._runs, before, strict=True)]
+        before = [cpu_seconds(item.pid) for item in self._processes]
+        response = self._call(self._leader, {"do": do, **options})
+        spent = [cpu_seconds(item.pid) - was for item, was in zip(self._processes, before, strict=True)]
         spent.insert(0, spent.pop(self._leader))
         return response, spent
 
@@ -196,10 +196,10 @@ class Nodes:
 
     def stop(self) -> None:
         """Stop all nodes."""
-        for run in self._runs:
+        for run in self._processes:
             assert run.stdin is not None
             print(json.dumps({"do": "stop"}), file=run.stdin, flush=True)
-        for run in self._runs:
+        for run in self._processes:
             run.wait(60)
 
 
@@ -209,9 +209,9 @@ def main() -> None:
     parser.add_argument("--directory", type=Path, required=True)
     parser.add_argument("--node", type=int, required=True)
     parser.add_argument("--ports", type=int, nargs="*", required=True)
-    given = parser.parse_args()
+    args = parser.parse_args()
     logging.getLogger("kingbus_node.raft").setLevel(logging.ERROR)  # peers that are not listening yet are expected
-    run_node(given.directory, given.node, given.ports)
+    run_node(args.directory, args.node, args.ports)
 
 
 if __name__ == "__main__":

@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 from bench.figures import figure
 from support.servers import passthrough, raw
-from support.servers.processes import forget_peaks, peak_memory
-from support.servers.running import own_pool
+from support.servers.processes import peak_memory, reset_peak_memory
+from support.servers.running import temporary_pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
@@ -70,7 +70,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=300, help="of each table")
     parser.add_argument("--rounds", type=int, default=3)
     arguments = parser.parse_args()
-    with own_pool("pass-through") as pool:
+    with temporary_pool("pass-through") as pool:
         source = pool.server(
             "mysql-8.4", {"innodb-buffer-pool-size": f"{4 * arguments.megabytes}M", "innodb-redo-log-capacity": "2G"}
         )
@@ -84,7 +84,7 @@ def main() -> None:
             passthrough.enable(node)
             through = node.port, passthrough.USER, passthrough.PASSWORD
             dump(source, through, "markers", tls)
-            forget_peaks(node)
+            reset_peak_memory(node)
             before = sum(peak_memory(node).values())
             for table, width in WIDTHS.items():
                 pairs = [
@@ -98,7 +98,7 @@ def main() -> None:
                     relayed / direct,
                     GOAL,
                     "x the source",
-                    least=True,
+                    at_least=True,
                 )
             print(f"the node's peak memory grew by {(sum(peak_memory(node).values()) - before) / 2**20:.1f} MiB")
             for title, login in (("at the source", at_source), ("through the node", through)):

@@ -20,7 +20,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated
 from kingbus_node.demo.ports import ReservedPort
 
 
-class Taker(SyncObj):  # type: ignore[misc]
+class EntryCounter(SyncObj):  # type: ignore[misc]
     """A replicated counter of entries."""
 
     count = 0
@@ -35,22 +35,22 @@ def run_node(directory: Path, number: int, ports: Sequence[int], size: int, coun
     addresses = [f"127.0.0.1:{port}" for port in ports]
     directory.mkdir(parents=True, exist_ok=True)
     conf = SyncObjConf(journalFile=str(directory / f"journal-{number}"), appendEntriesUseBatch=not one_by_one)
-    node = Taker(addresses[number], [item for item in addresses if item != addresses[number]], conf=conf)
-    over = threading.Event()
+    node = EntryCounter(addresses[number], [item for item in addresses if item != addresses[number]], conf=conf)
+    stopped = threading.Event()
 
     def wait_for_the_end() -> None:
         sys.stdin.read()
-        over.set()
+        stopped.set()
 
     threading.Thread(target=wait_for_the_end, daemon=True).start()
-    while not over.wait(0.05):
+    while not stopped.wait(0.05):
         status = node.getStatus()
         if status["leader"] == status["self"] and node.isReady() and not node.count:
             print(json.dumps(_measure(node, size, count, one_by_one=one_by_one)), flush=True)
     node.destroy()
 
 
-def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[float]:
+def _measure(node: EntryCounter, size: int, count: int, *, one_by_one: bool) -> list[float]:
     """Return the seconds for each entry if `one_by_one`, otherwise for all together."""
     data, took = bytes([1]) * size, []
     if one_by_one:
@@ -74,7 +74,7 @@ def _measure(node: Taker, size: int, count: int, *, one_by_one: bool) -> list[fl
     return [time.perf_counter() - started]
 
 
-def measured(directory: Path, size: int, count: int, *, one_by_one: bool) -> list[float]:
+def measure(directory: Path, size: int, count: int, *, one_by_one: bool) -> list[float]:
     """Start three new nodes, and return the leader's measurement."""
     reserved = [ReservedPort() for _ in range(NODES)]
     ports = [str(item.number) for item in reserved]

@@ -78,7 +78,7 @@ def commits(port: int, clients: int) -> float:
         return (ledger.evidence["OK"] - before) / (time.monotonic() - started)
 
 
-def beside(binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> Server:
+def start_baseline(binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> Server:
     """Start the baseline: a source that waits for a MySQL semi-sync replica."""
     options = {_SEMI_SYNC: "semisync_source.so;semisync_replica.so", "loose-rpl-semi-sync-replica-enabled": "ON"}
     source, replica = (
@@ -95,15 +95,15 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=50)
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    chosen = parser.parse_args()
-    release = "mysql-9.7" if chosen.flavor is Flavor.MYSQL else "mariadb-10.11"
+    args = parser.parse_args()
+    release = "mysql-9.7" if args.flavor is Flavor.MYSQL else "mariadb-10.11"
     with tempfile.TemporaryDirectory(prefix="kingbus-bench-") as name, ExitStack() as cleanup:
         directory, binaries = Path(name), ensure(release)
         managed = FailoverTopology(binaries, directory, "manual", cleanup)
         Ledger.create(managed.servers[0])
-        promotions(managed, chosen.rounds)
-        if chosen.flavor is Flavor.MYSQL:
-            other = beside(binaries, directory, cleanup)
+        promotions(managed, args.rounds)
+        if args.flavor is Flavor.MYSQL:
+            other = start_baseline(binaries, directory, cleanup)
             Ledger.create(other)
             for clients in _CLIENTS:
                 source = managed.source()

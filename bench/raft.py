@@ -157,7 +157,7 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
     print(f"  processor time  {per_entry} µs an entry on the leader and the followers")
     print(f"  without Raft    {count * size / alone / 1e6:8.1f} MB/s (three processes write and sync as much)")
     if not big:
-        (theirs,) = peer.measured(directory / "pysyncobj-many", size, count, one_by_one=False)
+        (theirs,) = peer.measure(directory / "pysyncobj-many", size, count, one_by_one=False)
         speed = count * size / theirs
         print(f"  pysyncobj       {speed / 1e6:8.1f} MB/s {count / theirs:10.0f} entries/s (syncs nothing)")
         figure(
@@ -166,11 +166,11 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
             theirs / took,
             1,
             "x",
-            least=True,
+            at_least=True,
         )
     if big:
         name = f"quorum append, {size >> 10} KiB entries, beside three processes without Raft"
-        figure(name, f"{speed / 1e6:.0f} MB/s", alone / took, 0.6, "x", least=True)
+        figure(name, f"{speed / 1e6:.0f} MB/s", alone / took, 0.6, "x", at_least=True)
 
 
 def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
@@ -187,15 +187,15 @@ def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
         p50, p99 = percentile(syncs, 0.5), percentile(syncs, 0.99)
         print(f"  {who}: p50 {p50:.2f} ms, p99 {p99:.2f} ms")
         value = f"p99 {percentile(commits, 0.99):.2f} ms"
-        figure(f"1 KiB one by one, beside {who}", value, percentile(commits, 0.99) / p99, 3, "x", least=False)
-    theirs = peer.measured(directory / "pysyncobj", size, count, one_by_one=True)
+        figure(f"1 KiB one by one, beside {who}", value, percentile(commits, 0.99) / p99, 3, "x", at_least=False)
+    theirs = peer.measure(directory / "pysyncobj", size, count, one_by_one=True)
     print(f"  pysyncobj, nothing synced: p50 {percentile(theirs, 0.5):.2f} ms, p99 {percentile(theirs, 0.99):.2f} ms")
     (led, _), *followed = nodes.stats()
     last = max(led)
     late = [max(0.0, seen[i] - led[i]) for seen, _ in followed for i in led if i > last - count and i in seen]
     print(f"  followers see it p50 {percentile(late, 0.5):.2f} ms, p99 {percentile(late, 0.99):.2f} ms later")
     value = f"p50 {percentile(late, 0.5):.2f} ms"
-    figure("followers see a commit later than the leader, p99", value, percentile(late, 0.99), 5, "ms", least=False)
+    figure("followers see a commit later than the leader, p99", value, percentile(late, 0.99), 5, "ms", at_least=False)
 
 
 def report(directory: Path, megabytes: int, entries: int) -> None:
@@ -225,20 +225,20 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--directory", type=Path, help="where to put the logs (default: a temporary directory)")
     parser.add_argument("--alone", type=int, nargs=2, help=argparse.SUPPRESS)
     parser.add_argument("--syncing", type=int, nargs=2, help=argparse.SUPPRESS)
-    given = parser.parse_args(arguments)
-    if given.alone is not None:
-        print(write_alone(given.directory, *given.alone))
+    args = parser.parse_args(arguments)
+    if args.alone is not None:
+        print(write_alone(args.directory, *args.alone))
         return 0
-    if given.syncing is not None:
-        print(json.dumps(sync_alone(given.directory, *given.syncing)))
+    if args.syncing is not None:
+        print(json.dumps(sync_alone(args.directory, *args.syncing)))
         return 0
-    directory = Path(tempfile.mkdtemp(prefix="kingbus-bench-", dir=given.directory))
+    directory = Path(tempfile.mkdtemp(prefix="kingbus-bench-", dir=args.directory))
     print(f"{platform.machine()}, {os.cpu_count()} cores, Python {platform.python_version()}, {directory}")
     print(f"load average before: {os.getloadavg()[0]:.1f}")
     try:
-        if given.megabytes or given.one_by_one:
-            report(directory, given.megabytes, given.one_by_one)
-        for workload, megabytes in (("small", given.small), ("rows", given.rows)):
+        if args.megabytes or args.one_by_one:
+            report(directory, args.megabytes, args.one_by_one)
+        for workload, megabytes in (("small", args.small), ("rows", args.rows)):
             if megabytes:
                 catchup.report(workload, megabytes, directory)
     finally:

@@ -104,15 +104,15 @@ def requests(server: Server) -> Iterator[Request]:
 
 def _half(everything: GtidSet) -> GtidSet:
     """Return the first half of the GTIDs, and random runs that make up half of the rest."""
-    choose = random.Random(1)
+    rng = random.Random(1)
     out = GtidSet()
     for (uuid, tag), intervals in everything.sources():
         last = intervals.last or 0
         out.add_range(uuid, 1, last // 2, tag)
         at = last // 2 + 1
         while at < last:
-            length = choose.randint(1, 1000)
-            if choose.random() < 0.5:
+            length = rng.randint(1, 1000)
+            if rng.random() < 0.5:
                 out.add_range(uuid, at, min(at + length, last + 1), tag)
             at += length
     return out
@@ -182,7 +182,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
                 print(result, flush=True)
                 if workload == "small":
                     name = f"serving one raw reader, {workload} {result.mode}, beside the source"
-                    figure(name, f"{result.speed:.0f} MB/s", result.ratio, 1.0, "x", least=True)
+                    figure(name, f"{result.speed:.0f} MB/s", result.ratio, 1.0, "x", at_least=True)
     return 0
 
 

@@ -20,10 +20,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.semi_sync import OPTIONS, variable, wait_without_replicas
-from support.sites.router import Line
+from support.sites.router import Link
 from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
@@ -36,7 +36,7 @@ NAMES = ("near", "next", "far")
 PRIORITIES = {"near": 10, "next": 5, "far": -1}
 """The far one is a witness."""
 ROUND_TRIPS = {("near", "next"): 0.060, ("near", "far"): 0.150, ("next", "far"): 0.150}
-LINE = Line(jitter=0.002, loss=0.001, rate=12.5e6)
+LINE = Link(jitter=0.002, loss=0.001, rate=12.5e6)
 """100 Mbit/s; the delay is half a round trip."""
 _BLOB = 1_000_000
 _PORT = 5000
@@ -45,7 +45,7 @@ _NEED_NOT_WAIT = "SET GLOBAL rpl_semi_sync_source_wait_no_replica = OFF"
 
 
 @contextmanager
-def far_apart() -> Iterator[Sites]:
+def distant_sites() -> Iterator[Sites]:
     """Create the three sites and the links between them."""
     with Sites(NAMES) as sites:
         for (one, other), seconds in ROUND_TRIPS.items():
@@ -53,7 +53,7 @@ def far_apart() -> Iterator[Sites]:
         yield sites
 
 
-def ensemble(pool: Pool, sites: Sites) -> Ensemble:
+def ensemble(pool: Pool, sites: Sites) -> ClusterChain:
     """Start a semi-sync source and a node in each site. The election timeout is too short for these distances, so the
     nodes must raise it themselves.
     """
@@ -63,13 +63,13 @@ def ensemble(pool: Pool, sites: Sites) -> Ensemble:
         "raft": {"election_timeout": "300ms"},
         "source": {"semi_sync": True},
     }
-    made = Ensemble.start(pool, Flavor.MYSQL, options=options, settings=settings, places=places)
+    made = ClusterChain.start(pool, Flavor.MYSQL, options=options, settings=settings, places=places)
     near = made.cluster.nodes[0]
     wait_until(lambda: made.cluster.leader() is near, _TIMEOUT, "the preferred site to lead", found=near.log_tail)
     return made
 
 
-def commit_seconds(ensemble: Ensemble, count: int = 20) -> list[float]:
+def commit_seconds(ensemble: ClusterChain, count: int = 20) -> list[float]:
     """Return the durations of consecutive semi-sync commits. This also works during a change of leader."""
     took = []
     source = ensemble.source
@@ -99,7 +99,7 @@ class Speed:
         return self.cluster / self.plain
 
 
-def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
+def catch_up(ensemble: ClusterChain, sites: Sites, megabytes: int) -> list[Speed]:
     """Measure the catch-up speed from the preferred site, which leads, to the other two."""
     near = ensemble.cluster.nodes[0]
     source = ensemble.source
@@ -123,7 +123,7 @@ def catch_up(ensemble: Ensemble, sites: Sites, megabytes: int) -> list[Speed]:
 
     wait_until(arrived, _TIMEOUT, "the other sites to have it all", interval=0.05, found=lambda: str(took))
     return [
-        Speed(name, count / seconds, plain(sites, NAMES[0], name, count), in_flight[name])
+        Speed(name, count / seconds, tcp_speed(sites, NAMES[0], name, count), in_flight[name])
         for name, seconds in took.items()
     ]
 
@@ -136,12 +136,12 @@ def members(node: NodeProcess) -> dict[str, dict[str, object]]:
     return {sites[member["name"]]: member for member in found if member["name"] in sites}
 
 
-def size(ensemble: Ensemble) -> int:
+def size(ensemble: ClusterChain) -> int:
     """Return the total size of the source's binary logs in bytes."""
     return sum(int(text(row[1])) for row in ensemble.source.sql("SHOW BINARY LOGS"))
 
 
-def plain(sites: Sites, source: str, target: str, count: int) -> float:
+def tcp_speed(sites: Sites, source: str, target: str, count: int) -> float:
     """Return the bytes per second of one TCP connection that carries `count` bytes."""
 
     def command(site: str, *arguments: str) -> list[str]:
@@ -181,24 +181,24 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=100)
     parser.add_argument("--receive", action="store_true")
     parser.add_argument("--send", nargs=2, metavar=("WHERE", "BYTES"))
-    chosen = parser.parse_args()
-    if chosen.receive:
+    args = parser.parse_args()
+    if args.receive:
         _receive()
         return
-    if chosen.send:
-        _send(chosen.send[0], int(chosen.send[1]))
+    if args.send:
+        _send(args.send[0], int(args.send[1]))
         return
     control = Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
     print(f"100 Mbit/s, round trips of 60 ms (next) and 150 ms (far), 0.1 % loss, 2 ms jitter, TCP with {control}")
-    with tempfile.TemporaryDirectory(prefix="kingbus-sites-") as directory, far_apart() as sites:
+    with tempfile.TemporaryDirectory(prefix="kingbus-sites-") as directory, distant_sites() as sites:
         pool = Pool(Path(directory))
         try:
             made = ensemble(pool, sites)
             took = sorted(commit_seconds(made, 50))
             print(f"a commit that waits for the cluster: median {statistics.median(took) * 1000:.0f} ms, "
                   f"at most {took[-1] * 1000:.0f} ms")  # fmt: skip
-            for speed in catch_up(made, sites, chosen.megabytes):
-                print(f"{chosen.megabytes} MB to {speed.site}: {speed.cluster / 1e6:.1f} MB/s, "
+            for speed in catch_up(made, sites, args.megabytes):
+                print(f"{args.megabytes} MB to {speed.site}: {speed.cluster / 1e6:.1f} MB/s, "
                       f"a plain connection {speed.plain / 1e6:.1f} MB/s, {speed.ratio:.2f} of it")  # fmt: skip
         finally:
             pool.close()

@@ -14,7 +14,7 @@ import tempfile
 from pathlib import Path
 
 from bench.figures import figure
-from support.servers.processes import children, processor_seconds
+from support.servers.processes import children, cpu_seconds
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
@@ -35,7 +35,7 @@ def baseline() -> float:
 def start(node: NodeProcess) -> float:
     """Start the node, stop it when it is ready, and return the CPU seconds that it had used by then."""
     node.start()
-    used = sum(processor_seconds(pid) for pid in (node.pid, *children(node.pid)))
+    used = sum(cpu_seconds(pid) for pid in (node.pid, *children(node.pid)))
     node.stop()
     return used
 
@@ -56,7 +56,7 @@ def main() -> None:
     print(f"baseline: {base:.2f} s of CPU for `python -c '{BASELINE}'`, median of {rounds}")
     for title, times in (("restart", restarts), ("first start, which generates three RSA keys", first_starts)):
         used = statistics.median(times)
-        figure(title, f"{used:.2f} s of CPU", used / base, GOAL, "x the baseline", least=False)
+        figure(title, f"{used:.2f} s of CPU", used / base, GOAL, "x the baseline", at_least=False)
 
 
 if __name__ == "__main__":

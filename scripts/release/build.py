@@ -20,19 +20,19 @@ import tempfile
 from pathlib import Path
 
 from scripts.release.image import EPOCH, ROOT, VERSION, Buildah
-from scripts.release.sbom import bill
+from scripts.release.sbom import build_sbom
 from support.tools import ToolMissing
 
 NAME = f"kingbus-{VERSION}"
 _MACHINES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
-def distributions(directory: Path) -> None:
+def build_distributions(directory: Path) -> None:
     """Build the wheel and the source distribution."""
     code = "from setuptools import build_meta as b; b.build_sdist('../made'); b.build_wheel('../made')"
-    with tempfile.TemporaryDirectory() as new:
+    with tempfile.TemporaryDirectory() as temporary:
         # Build in a copy: setuptools includes leftovers of earlier builds, and keeps file modes.
-        tree, made = Path(new, "tree"), Path(new, "made")
+        tree, made = Path(temporary, "tree"), Path(temporary, "made")
         tree.mkdir()
         for name in ("LICENSE", "README.md", "pyproject.toml"):
             shutil.copyfile(ROOT / name, tree / name)
@@ -51,10 +51,10 @@ def distributions(directory: Path) -> None:
         pack(made / NAME, NAME, directory / f"{NAME}.tar.gz")
 
 
-def manifests(directory: Path, repository: str) -> None:
+def write_manifests(directory: Path, repository: str) -> None:
     """Write the chart, the manifest for `kubectl apply`, the CRD, and this version's changelog."""
-    with tempfile.TemporaryDirectory() as new:
-        chart = Path(new, "kingbus")
+    with tempfile.TemporaryDirectory() as temporary:
+        chart = Path(temporary, "kingbus")
         shutil.copytree(ROOT / "deploy/helm/kingbus", chart)
         values = chart / "values.yaml"
         values.write_text(_replaced(values.read_text(), "repository: kingbus", f"repository: {repository}", 1))
@@ -77,22 +77,22 @@ def changes() -> str:
     raise ToolMissing(f"expected a section `## {VERSION}` in CHANGELOG.md: write what has changed")
 
 
-def image(directory: Path, repository: str, base: str | None) -> None:
+def write_image(directory: Path, repository: str, base: str | None) -> None:
     """Write the image as an OCI archive, and its SBOM."""
     buildah = Buildah()
     buildah.build(base)
     name = f"{NAME}-image-{_MACHINES.get(platform.machine(), platform.machine())}"
-    with tempfile.TemporaryDirectory(dir=directory) as new:
-        layout = Path(new, "image")
+    with tempfile.TemporaryDirectory(dir=directory) as temporary:
+        layout = Path(temporary, "image")
         buildah.layout(layout, f"{repository}:{VERSION}")
-        (directory / f"{name}.cdx.json").write_text(materials(layout, repository))
+        (directory / f"{name}.cdx.json").write_text(image_sbom(layout, repository))
         pack(layout, "", directory / f"{name}.tar")
 
 
-def materials(layout: Path, repository: str) -> str:
+def image_sbom(layout: Path, repository: str) -> str:
     """Return the image's SBOM, with the package hashes from the lock files."""
     locks = "\n".join((ROOT / "requirements" / f"{lock}.txt").read_text() for lock in ("node", "operator"))
-    return bill(layout, repository, VERSION, locks)
+    return build_sbom(layout, repository, VERSION, locks)
 
 
 def pack(source: Path, inside: str, file: Path) -> None:
@@ -111,7 +111,7 @@ def pack(source: Path, inside: str, file: Path) -> None:
         file.write_bytes(gzip.compress(file.read_bytes(), mtime=0))
 
 
-def sums(directory: Path) -> None:
+def write_checksums(directory: Path) -> None:
     """Write SHA256SUMS for all release files, for `sha256sum -c`."""
     lines = []
     for path in sorted(directory.glob(f"{NAME}*")):
@@ -120,9 +120,9 @@ def sums(directory: Path) -> None:
     (directory / "SHA256SUMS").write_text("".join(lines))
 
 
-def _replaced(text: str, old: str, new: str, times: int) -> str:
+def _replaced(text: str, old: str, temporary: str, times: int) -> str:
     assert text.count(old) == times, f"expected {old!r} {times} times"
-    return text.replace(old, new)
+    return text.replace(old, temporary)
 
 
 def main() -> int:
@@ -137,11 +137,11 @@ def main() -> int:
     for old in (*directory.glob("kingbus-*"), *directory.glob("SHA256SUMS")):
         old.unlink()
     try:
-        distributions(directory)
+        build_distributions(directory)
         if not options.only_python:
-            manifests(directory, repository)
-            image(directory, repository, options.base)
-            sums(directory)
+            write_manifests(directory, repository)
+            write_image(directory, repository, options.base)
+            write_checksums(directory)
     except ToolMissing as error:
         print(error, file=sys.stderr)
         return 1

@@ -74,8 +74,8 @@ class Buildah:
 
     def command(self, *arguments: str) -> list[str]:
         """Return a command line that runs buildah in its own mount namespace."""
-        lay = f'mount -t overlay overlay -o lowerdir="$0{_LIBRARIES}:{_LIBRARIES}" {_LIBRARIES} && exec "$@"'
-        return ["unshare", "--mount", "sh", "-c", lay, str(self._tools), *self._program(), *arguments]
+        overlay = f'mount -t overlay overlay -o lowerdir="$0{_LIBRARIES}:{_LIBRARIES}" {_LIBRARIES} && exec "$@"'
+        return ["unshare", "--mount", "sh", "-c", overlay, str(self._tools), *self._program(), *arguments]
 
     def _program(self) -> list[str]:
         program = [str(self._tools / "usr/bin/buildah"), "--root", str(self._storage / "root")]
@@ -114,10 +114,10 @@ class Buildah:
         _log(f"making a base image of Debian {_BASE_SUITE}")
         subprocess.run(command, check=True, stdout=subprocess.DEVNULL, env=environment)
         (directory / "usr/bin/python").symlink_to("python3")
-        wastes = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
-        wastes += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # these describe the build machine
-        for waste in (file for pattern in wastes for file in directory.glob(pattern)):
-            waste.unlink()
+        leftovers = ["var/cache/apt/archives/*.deb", "var/lib/apt/lists/*_*"]
+        leftovers += ["etc/hostname", "etc/resolv.conf", "var/log/*.log"]  # these describe the build machine
+        for leftover in (file for pattern in leftovers for file in directory.glob(pattern)):
+            leftover.unlink()
         container = self.run("from", "scratch")
         try:
             self.run("add", "--quiet", container, str(directory), "/")
@@ -135,10 +135,10 @@ class Buildah:
         arguments += ["--timestamp", str(EPOCH), *options]
         arguments += ["--build-arg", f"BASE_IMAGE={base or self.base()}", "--tag", name]
         # A mount point leaves an empty file in the image. Always mount something, so that all machines agree.
-        nothing = self._storage / "empty"
-        nothing.touch()
+        empty = self._storage / "empty"
+        empty.touch()
         settings = Path("/etc/pip.conf")
-        arguments += ["--volume", f"{settings if settings.is_file() else nothing}:{settings}:ro"]
+        arguments += ["--volume", f"{settings if settings.is_file() else empty}:{settings}:ro"]
         if _CERTIFICATES.is_file():
             arguments += ["--volume", f"{_CERTIFICATES}:{_CERTIFICATES}:ro"]
         if index := os.environ.get("PIP_INDEX_URL"):
@@ -168,11 +168,11 @@ class Buildah:
         """
         # The container must be mounted in the mount namespace of the command.
         mount = [*self._program(), "mount", self.run("from", "--pull-never", *self.policy(), NAME)]
-        places = {"TOOLS": str(self._tools), "LIBRARIES": _LIBRARIES, "MOUNT": shlex.join(mount)}
+        variables = {"TOOLS": str(self._tools), "LIBRARIES": _LIBRARIES, "MOUNT": shlex.join(mount)}
         return subprocess.Popen(
             ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-ec", _RUN, "sh", *command],
             stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
-            env=self._environment() | places | {"CONFIG": str(config or ""), "ID": str(USER)},
+            env=self._environment() | variables | {"CONFIG": str(config or ""), "ID": str(USER)},
         )  # fmt: skip
 
     def remove_containers(self) -> None:

@@ -22,7 +22,7 @@ _METADATA = re.compile(r"\.dist-info/METADATA$")
 Component = dict[str, object]
 
 
-def bill(layout: Path, name: str, version: str, locks: str) -> str:
+def build_sbom(layout: Path, name: str, version: str, locks: str) -> str:
     """Return the SBOM of an OCI layout's only image, as JSON. `locks` is the lock files' text, for package hashes."""
     configuration, files = _read(layout)
     system = dict(re.findall(r'^(\w+)="?([^"\n]*)', files.get(_SYSTEM, ""), re.MULTILINE))
@@ -76,11 +76,11 @@ def _python(files: Mapping[str, str], hashes: Mapping[str, list[str]]) -> Iterat
         if _METADATA.search(path):
             package = HeaderParser().parsestr(text)
             name = re.sub(r"[-_.]+", "-", package["Name"]).lower()
-            made = _component("pypi", name, package["Version"])
+            component = _component("pypi", name, package["Version"])
             if licence := _licence(package):
-                made["licenses"] = [licence]
+                component["licenses"] = [licence]
             if accepted := hashes.get(f"{name}=={package['Version']}"):
-                made["externalReferences"] = [
+                component["externalReferences"] = [
                     {
                         "type": "distribution",
                         "url": f"https://pypi.org/project/{name}/{package['Version']}/",
@@ -88,7 +88,7 @@ def _python(files: Mapping[str, str], hashes: Mapping[str, list[str]]) -> Iterat
                         "hashes": [{"alg": "SHA-256", "content": digest} for digest in accepted],
                     }
                 ]
-            yield made
+            yield component
 
 
 def _licence(package: Message) -> Component | None:

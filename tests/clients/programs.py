@@ -47,7 +47,7 @@ def python_mysql_replication() -> Program:
 
 def go_mysql(program: str) -> Program:
     """Return the reader that uses go-mysql's `syncer` (replication.BinlogSyncer) or `canal`."""
-    directory = _built("go", _build_go)
+    directory = _ensure_built("go", _build_go)
     module = re.search(r"go-mysql (v\S+)", (_HERE / "go" / "go.mod").read_text())
     assert module is not None
     name = {"syncer": "go-mysql syncer", "canal": "go-mysql's canal package"}[program]
@@ -58,21 +58,21 @@ def go_mysql(program: str) -> Program:
 
 def mysql_binlog_connector_java() -> Program:
     """Return the reader that uses osheroff/mysql-binlog-connector-java, as Maxwell does."""
-    directory = _built("java/binlog", _build_java)
+    directory = _ensure_built("java/binlog", _build_java)
     found = _version_in_pom("binlog", r"<artifactId>mysql-binlog-connector-java</artifactId>\s*<version>([^<]+)<")
     return Program("mysql-binlog-connector-java", found, _java(directory, "kingbus.clients.BinlogReader"), _properties)
 
 
 def debezium() -> Program:
     """Return the reader that uses Debezium's embedded engine with its MySQL connector."""
-    directory = _built("java/debezium", _build_java)
+    directory = _ensure_built("java/debezium", _build_java)
     found = _version_in_pom("debezium", r"<debezium.version>([^<]+)<")
     return Program("Debezium MySQL connector", found, _java(directory, "kingbus.clients.DebeziumReader"), _properties)
 
 
 def java_tool(project: str, main: str, version_property: str) -> tuple[tuple[str, ...], str]:
     """Build a Maven project; return the command that runs its class `main`, and a version from its pom.xml."""
-    directory = _built(f"java/{project}", _build_java)
+    directory = _ensure_built(f"java/{project}", _build_java)
     return _java(directory, main), _version_in_pom(project, rf"<{version_property}.version>([^<]+)<")
 
 
@@ -104,7 +104,7 @@ def _properties(settings: ReaderSettings) -> str:
     return "".join(f"{key}={shown(value)}\n" for key, value in settings.items())
 
 
-def _built(project: str, build: Callable[[Path], None]) -> Path:
+def _ensure_built(project: str, build: Callable[[Path], None]) -> Path:
     """Return the build directory of `project`, building it if its sources have changed."""
     source = _HERE / project
     files = sorted(path for path in source.rglob("*") if path.is_file())

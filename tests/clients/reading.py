@@ -30,20 +30,20 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.replication import executed
 
-SECONDS = 240
+TIMEOUT = 240
 """The timeout for a program. A JVM starts slowly on a busy machine."""
 
 Row = tuple[str | None, ...]
 
 
 @dataclass(slots=True)
-class Read:
+class ReaderOutput:
     """A program's output so far: the final rows by table and key, and the GTIDs in order."""
 
     tables: dict[str, dict[str | None, Row]] = field(default_factory=lambda: {"rows_": {}, "blobs": {}})
     gtids: list[str] = field(default_factory=list)
 
-    def take(self, line: str) -> bool:
+    def apply(self, line: str) -> bool:
         """Apply one line of output. Return True for the last line."""
         item = json.loads(line)
         if "end" in item:
@@ -73,21 +73,21 @@ class ReaderFailed(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class RunningReader:
     """A running program."""
 
     process: subprocess.Popen[bytes]
     output: Path
     errors: Path
-    read: Read
+    read: ReaderOutput
 
-    def finish(self, seconds: float = SECONDS) -> Read:
+    def finish(self, seconds: float = TIMEOUT) -> ReaderOutput:
         """Wait until the program has read the marker, and return its output."""
         try:
             self.process.wait(seconds)
         except subprocess.TimeoutExpired:
             raise ReaderFailed(f"the marker was not read in {seconds} s; {self.stderr_tail()}") from None
-        ended = [self.read.take(line) for line in self.output.read_text().splitlines()]
+        ended = [self.read.apply(line) for line in self.output.read_text().splitlines()]
         if self.process.returncode != 0 or not ended or not ended[-1]:
             raise ReaderFailed(self.stderr_tail())
         return self.read
@@ -98,7 +98,9 @@ class Running:
 
 
 @contextmanager
-def reading(program: Program, settings: ReaderSettings, directory: Path, read: Read | None = None) -> Iterator[Running]:
+def run_reader(
+    program: Program, settings: ReaderSettings, directory: Path, read: ReaderOutput | None = None
+) -> Iterator[RunningReader]:
     """Run a program inside the context. To resume, pass the output of its previous run as `read`."""
     name = uuid4().hex[:8]
     output, errors = directory / f"{name}.out", directory / f"{name}.err"
@@ -108,7 +110,7 @@ def reading(program: Program, settings: ReaderSettings, directory: Path, read: R
         assert process.stdin is not None
         process.stdin.write(program.encode(settings).encode())
         process.stdin.close()
-        yield Running(process, output, errors, Read() if read is None else read)
+        yield RunningReader(process, output, errors, ReaderOutput() if read is None else read)
     finally:
         process.kill()
         process.wait()
@@ -134,13 +136,13 @@ def reader_settings(port: int, source: Server, until: str, **more: str | int | b
     return {**defaults, **more}
 
 
-def mark(workload: Workload, marker: str) -> str:
+def write_marker(workload: Workload, marker: str) -> str:
     """Write the row that makes a program exit, and return the source's executed GTID set."""
     workload.source.sql(f"INSERT INTO w.rows_ VALUES ({uuid4().int >> 65}, NULL, '{marker}', NULL)")
     return executed(workload.source)
 
 
-def assert_equal(source: Server, read: Read, *, gtids: bool = True) -> None:
+def assert_equal(source: Server, read: ReaderOutput, *, gtids: bool = True) -> None:
     """Assert that the tables equal the source's, and with `gtids` that each GTID was read exactly once."""
     for table, columns in (("rows_", "id, n, t"), ("blobs", "id, SHA2(b, 256)")):
         rows: list[Row] = [

@@ -7,7 +7,7 @@ from uuid import uuid4
 
 import pymysql
 import pytest
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Stage
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
 from support.servers.compatibility import name_of
 
 from clients.cdc_tools import (
@@ -120,7 +120,7 @@ def add_user(nodes):
 )
 def test_tool_with_one_address_survives_leader_loss_switchover_and_failover(case, pool, tmp_path, works):
     kind, release = CASES[case]
-    with closing(Stage.start(pool, release, tmp_path / "stage")) as stage:
+    with closing(FailoverEnv.start(pool, release, tmp_path / "stage")) as stage:
         first, second = stage.servers
         shop = Shop(first)
         create_source_account(first)

@@ -7,12 +7,12 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from support.servers.cdc_workload import source_name, write
+from support.servers.cdc_workload import source_name, write_common_kinds
 from support.servers.compatibility import Works
 
 from clients.conftest import Chains
 from clients.programs import ReaderSettings, debezium
-from clients.reading import assert_equal, mark, reading
+from clients.reading import assert_equal, run_reader, write_marker
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
@@ -48,17 +48,17 @@ def test_the_snapshot_is_from_the_source_and_the_changes_are_from_a_node(
     release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     chain, program = chains(release), debezium()
-    write(chain)
-    mark(chain.workload, "in the snapshot")
+    write_common_kinds(chain)
+    write_marker(chain.workload, "in the snapshot")
     root = {"database_user": "root", "database_password": ""}
-    with reading(program, connector(tmp_path, chain.source.port, "in the snapshot", **root), tmp_path) as running:
+    with run_reader(program, connector(tmp_path, chain.source.port, "in the snapshot", **root), tmp_path) as running:
         read = running.finish()
     stored = (tmp_path / "offsets").read_bytes()
     assert b'"pos"' in stored
     assert b'"snapshot"' not in stored, "the snapshot is not complete: it would be taken again, at the node"
-    write(chain)
-    mark(chain.workload, "from a node")
-    with reading(program, connector(tmp_path, chain.node.port, "from a node"), tmp_path, read) as running:
+    write_common_kinds(chain)
+    write_marker(chain.workload, "from a node")
+    with run_reader(program, connector(tmp_path, chain.node.port, "from a node"), tmp_path, read) as running:
         read = running.finish()
         assert_equal(chain.source, read, gtids=False)
     assert read.gtids
@@ -71,10 +71,10 @@ def test_without_a_snapshot_it_learns_the_tables_from_the_log(
 ) -> None:
     """The log goes back to the making of the tables."""
     chain, program = chains(release), debezium()
-    write(chain)
-    mark(chain.workload, "without a snapshot")
+    write_common_kinds(chain)
+    write_marker(chain.workload, "without a snapshot")
     never = {"snapshot_mode": "never"}
-    with reading(program, connector(tmp_path, chain.node.port, "without a snapshot", **never), tmp_path) as running:
+    with run_reader(program, connector(tmp_path, chain.node.port, "without a snapshot", **never), tmp_path) as running:
         assert_equal(chain.source, running.finish(), gtids=False)
     works(str(program), "without snapshot", source_name(chain))
 
@@ -82,9 +82,9 @@ def test_without_a_snapshot_it_learns_the_tables_from_the_log(
 @every_release
 def test_it_reads_over_tls(release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     chain, program = chains(release), debezium()
-    write(chain)
-    mark(chain.workload, "over TLS")
+    write_common_kinds(chain)
+    write_marker(chain.workload, "over TLS")
     tls = {"snapshot_mode": "never", "database_ssl_mode": "required"}
-    with reading(program, connector(tmp_path, chain.node.port, "over TLS", **tls), tmp_path) as running:
+    with run_reader(program, connector(tmp_path, chain.node.port, "over TLS", **tls), tmp_path) as running:
         assert_equal(chain.source, running.finish(), gtids=False)
     works(str(program), "TLS", source_name(chain))

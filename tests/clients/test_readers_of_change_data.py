@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from support.servers.cdc_workload import source_name, write
+from support.servers.cdc_workload import source_name, write_common_kinds
 from support.servers.chain import Chain
 from support.servers.compatibility import OTHER_MYSQL, Limit, Works
 from support.servers.fixtures import Pool
@@ -17,7 +17,7 @@ from support.servers.workload import Workload
 
 from clients.conftest import Chains
 from clients.programs import Program, ReaderSettings, go_mysql, mysql_binlog_connector_java, python_mysql_replication
-from clients.reading import Read, ReaderFailed, assert_equal, mark, reader_settings, reading
+from clients.reading import ReaderFailed, ReaderOutput, assert_equal, reader_settings, run_reader, write_marker
 from kingbus_node.binlog.constants import Flavor
 
 RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
@@ -48,9 +48,9 @@ def test_it_reads_by_file_and_position_while_the_source_writes(
 ) -> None:
     chain, program = chains(release), READERS[reader]()
     marker = f"file {reader}"
-    with reading(program, reader_settings(chain.node.port, chain.source, marker), tmp_path) as running:
-        write(chain)
-        mark(chain.workload, marker)
+    with run_reader(program, reader_settings(chain.node.port, chain.source, marker), tmp_path) as running:
+        write_common_kinds(chain)
+        write_marker(chain.workload, marker)
         assert_equal(chain.source, running.finish(), gtids=not _knows_no_gtids(reader, chain))
     works(str(program), "file and position", source_name(chain))
 
@@ -62,17 +62,17 @@ def test_it_goes_on_by_gtid_where_it_was(
 ) -> None:
     """First up to a marker, then, after more was written, by the GTIDs that the source had then."""
     chain, program = chains(release), READERS[reader]()
-    write(chain)
+    write_common_kinds(chain)
     first, second = f"first {reader}", f"second {reader}"
-    held = mark(chain.workload, first)
+    held = write_marker(chain.workload, first)
     mysql = chain.source.flavor is Flavor.MYSQL
     by_gtid: ReaderSettings = {"by_gtid": True, "gtids": NOTHING} if mysql else {}
-    with reading(program, reader_settings(chain.node.port, chain.source, first, **by_gtid), tmp_path) as running:
+    with run_reader(program, reader_settings(chain.node.port, chain.source, first, **by_gtid), tmp_path) as running:
         read = running.finish()
-    write(chain)
-    mark(chain.workload, second)
+    write_common_kinds(chain)
+    write_marker(chain.workload, second)
     again = reader_settings(chain.node.port, chain.source, second, by_gtid=True, gtids=held)
-    with reading(program, again, tmp_path, read) as running:
+    with run_reader(program, again, tmp_path, read) as running:
         assert_equal(chain.source, running.finish())
     works(str(program), "GTID", source_name(chain))
 
@@ -89,8 +89,8 @@ def _knows_no_gtids(reader: str, chain: Chain) -> bool:
 def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     chain, program = chains(release), READERS[reader]()
     marker = f"tls {reader}"
-    mark(chain.workload, marker)
-    with reading(program, reader_settings(chain.node.port, chain.source, marker, tls=True), tmp_path) as running:
+    write_marker(chain.workload, marker)
+    with run_reader(program, reader_settings(chain.node.port, chain.source, marker, tls=True), tmp_path) as running:
         assert_equal(chain.source, running.finish(), gtids=not _knows_no_gtids(reader, chain))
     works(str(program), "TLS", source_name(chain))
 
@@ -115,13 +115,13 @@ def test_it_reads_from_a_node_what_it_reads_from_the_source(
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     chain.workload.kinds()[kind]()
     chain.workload.flush_logs()
-    mark(chain.workload, "the end")
+    write_marker(chain.workload, "the end")
     chain.wait_node()
     program = READERS[reader]()
     outcomes: list[str] = []
-    read: list[Read] = []
+    read: list[ReaderOutput] = []
     for port in (chain.source.port, chain.node.port):
-        with reading(program, reader_settings(port, chain.source, "the end"), tmp_path) as running:
+        with run_reader(program, reader_settings(port, chain.source, "the end"), tmp_path) as running:
             try:
                 read.append(running.finish())
                 if kind != "xa":

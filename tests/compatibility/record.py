@@ -17,10 +17,10 @@ from pathlib import Path
 
 from support.paths import ROOT
 from support.servers import semi_sync
-from support.servers.archives import wait_stored
+from support.servers.archives import wait_archived
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
-from support.servers.running import own_pool
+from support.servers.running import temporary_pool
 from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, binlog_digests, call, local_status, query, verify_log
@@ -71,8 +71,8 @@ def record(pool: Pool) -> Manifest:
         for write in writes:
             write()
         workload.flush_logs()
-        wait_stored(cluster.wait_leader())
-        wait_stored(encrypting)
+        wait_archived(cluster.wait_leader())
+        wait_archived(encrypting)
         call(cluster.wait_leader(), "POST", "/v1/leader/transfer", {})  # entries of several terms
     workload.small()
 
@@ -80,8 +80,8 @@ def record(pool: Pool) -> Manifest:
         node.check_version()
         Chain(pool, workload, node).wait_node()
     leader = cluster.wait_leader()
-    wait_stored(leader)
-    wait_stored(encrypting)
+    wait_archived(leader)
+    wait_archived(encrypting)
     call(leader, "POST", "/v1/source/stop")  # the tests have no source
 
     cluster_id = local_status(leader)["cluster_id"]
@@ -127,7 +127,7 @@ def _without_owner(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 
 def main() -> None:
-    with own_pool("recording") as pool:
+    with temporary_pool("recording") as pool:
         manifest = record(pool)
         pack(pool.directory)
     MANIFEST.write_text(json.dumps(asdict(manifest), indent=2) + "\n")

@@ -123,7 +123,7 @@ def test_the_same_sources_make_the_same_image_and_its_bill_says_what_is_in_it(bu
         file.chmod(mode)
     assert digests[0] == digests[1]
 
-    components = json.loads(build.materials(tmp_path / "once", "kingbus"))["components"]
+    components = json.loads(build.image_sbom(tmp_path / "once", "kingbus"))["components"]
     python = {one["name"]: one for one in components if str(one.get("purl")).startswith("pkg:pypi/")}
     assert {"kingbus", "aiohttp", "kopf"} <= set(python)
     assert [name for name, one in python.items() if not one.get("licenses")] == []

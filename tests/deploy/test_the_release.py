@@ -11,7 +11,7 @@ from pathlib import Path
 import yaml
 from scripts.release import build
 from scripts.release.image import VERSION
-from scripts.release.sbom import bill
+from scripts.release.sbom import build_sbom
 from support.manifests import containers, find, mappings, pod_spec
 from support.tools import helm
 
@@ -24,9 +24,9 @@ def test_the_same_sources_make_the_same_bytes_and_manifests_that_pull_the_image(
         directory.mkdir()
         before = os.umask(mask)
         try:
-            build.distributions(directory)
-            build.manifests(directory, IMAGE.rpartition(":")[0])
-            build.sums(directory)
+            build.build_distributions(directory)
+            build.write_manifests(directory, IMAGE.rpartition(":")[0])
+            build.write_checksums(directory)
         finally:
             os.umask(before)
     once, again = ((directory / "SHA256SUMS").read_text() for directory in made)
@@ -79,7 +79,7 @@ def test_the_bill_of_materials_is_what_the_uppermost_layers_say(tmp_path: Path) 
     lock = "other==1 \\\n    --hash=sha256:00\n"
     lock += "some-thing==2.0 ; python_version < '4' \\\n    --hash=sha256:bb \\\n    --hash=sha256:aa\n"
 
-    made = json.loads(bill(tmp_path, "kingbus", "1", lock))
+    made = json.loads(build_sbom(tmp_path, "kingbus", "1", lock))
 
     found = {one.get("purl", one["name"]): one for one in made["components"]}
     libc, thing = "pkg:deb/debian/libc6@2%3A2.41%2Bx?arch=amd64&distro=debian-13", "pkg:pypi/some-thing@2.0"

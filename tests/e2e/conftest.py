@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 from support.servers.fixtures import Pool
 
-from e2e.world import Machine, Refused, Release, Stage, environment, kubectl
+from e2e.world import KubectlError, Machine, Release, Sandbox, environment, kubectl
 
 collect_ignore_glob = [] if os.environ.get("KINGBUS_E2E") else ["test_*.py"]
 """The tests need a Kubernetes cluster; `make e2e` finds or creates one."""
 
 _numbers = itertools.count(1)
-_STAGES = pytest.StashKey[list[Stage]]()
+_STAGES = pytest.StashKey[list[Sandbox]]()
 
 
 @pytest.fixture(scope="session")
@@ -41,7 +41,7 @@ def mirror(request: pytest.FixtureRequest, image: str) -> Iterator[str]:
     text = (Path(__file__).parent / "platform.yaml").read_text().replace("IMAGE", image).replace("MIRROR", name)
     try:
         kubectl("apply", "-f", "-", text=text)
-    except Refused as error:
+    except KubectlError as error:
         if "no matches for kind" not in str(error):
             raise
         capture = request.config.pluginmanager.get_plugin("capturemanager")
@@ -69,18 +69,18 @@ def neighbour(release: Release, next_image: str) -> Iterator[Release]:
     yield from _installed(Release("other", "other-kingbus-operator", "kingbus-other", options), next_image)
 
 
-def _installed(made: Release, image: str) -> Iterator[Release]:
-    made.install(image)
-    yield made
+def _installed(chart: Release, image: str) -> Iterator[Release]:
+    chart.install(image)
+    yield chart
     if os.environ.get("KINGBUS_E2E_KEEP") != "1":
-        made.uninstall()
+        chart.uninstall()
 
 
 @pytest.fixture
-def stage(request: pytest.FixtureRequest, neighbour: Release, pool: Pool) -> Iterator[Stage]:
+def stage(request: pytest.FixtureRequest, neighbour: Release, pool: Pool) -> Iterator[Sandbox]:
     """A namespace with Secrets and a source, but no cluster yet."""
     del neighbour
-    created = Stage(f"e2e-{os.getpid()}-{next(_numbers)}", pool)
+    created = Sandbox(f"e2e-{os.getpid()}-{next(_numbers)}", pool)
     stages = request.config.stash.setdefault(_STAGES, [])
     stages.append(created)
     try:
@@ -92,12 +92,12 @@ def stage(request: pytest.FixtureRequest, neighbour: Release, pool: Pool) -> Ite
 
 
 @pytest.fixture
-def running(stage: Stage) -> Stage:
+def running(stage: Sandbox) -> Sandbox:
     """A running cluster of three nodes, and a replica that connects through the leader Service."""
     stage.apply(stage.manifest())
     stage.wait_settled(3)
-    stage.replica()
-    stage.converges()
+    stage.add_replica()
+    stage.assert_converges()
     return stage
 
 
@@ -113,5 +113,5 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     report = yield
     if report.failed:
         for stage in item.config.stash.get(_STAGES, []):
-            report.sections.append((f"namespace {stage.where}", stage.story()))
+            report.sections.append((f"namespace {stage.namespace}", stage.diagnostics()))
     return report

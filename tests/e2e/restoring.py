@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import yaml
 from support.servers.documents import ROOT
 
-from e2e.world import Stage, environment, items, kubectl, try_kubectl
+from e2e.world import Sandbox, environment, items, kubectl, try_kubectl
 from kingbus_operator.planning.observed import dig
 
 # What the entrypoint of the official image does with MYSQL_ALLOW_EMPTY_PASSWORD, reduced to what the drill needs.
@@ -28,16 +28,16 @@ def manifest(name):
     return yaml.safe_load((ROOT / "deploy" / "restore" / f"{name}.yaml").read_text())
 
 
-def run_restore_pod(stage: Stage, until: str) -> None:
+def run_restore_pod(stage: Sandbox, until: str) -> None:
     """Apply pod.yaml with the test's image and this restore target."""
     pod = manifest("pod")
     (container,) = pod["spec"]["containers"]
     container["image"] = environment("E2E_IMAGE")
     container["args"] = [f"--until={until}" if item.startswith("--until=") else item for item in container["args"]]
-    kubectl("apply", "-n", stage.where, "-f", "-", text=json.dumps(pod))
+    kubectl("apply", "-n", stage.namespace, "-f", "-", text=json.dumps(pod))
 
 
-def store_backup(stage: Stage, dump: str) -> None:
+def store_backup(stage: Sandbox, dump: str) -> None:
     """Create the claim that the drill reads, with the dump on it."""
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
     _claim(stage, "orders-backup", spec)
@@ -50,14 +50,14 @@ def store_backup(stage: Stage, dump: str) -> None:
     pod["spec"]["volumes"] = [{"name": "backup", "persistentVolumeClaim": {"claimName": "orders-backup"}}]
     container["command"] = ["sleep", "infinity"]
     pod["spec"]["terminationGracePeriodSeconds"] = 1
-    kubectl("apply", "-n", stage.where, "-f", "-", text=json.dumps(pod))
-    kubectl("wait", "-n", stage.where, "--for=condition=Ready", "--timeout=170s", "pod/backup")
-    kubectl("exec", "-i", "-n", stage.where, "backup", "--", "sh", "-c", "cat > /backup/backup.sql", text=dump)
-    kubectl("delete", "pod", "-n", stage.where, "backup")
+    kubectl("apply", "-n", stage.namespace, "-f", "-", text=json.dumps(pod))
+    kubectl("wait", "-n", stage.namespace, "--for=condition=Ready", "--timeout=170s", "pod/backup")
+    kubectl("exec", "-i", "-n", stage.namespace, "backup", "--", "sh", "-c", "cat > /backup/backup.sql", text=dump)
+    kubectl("delete", "pod", "-n", stage.namespace, "backup")
 
 
 @contextmanager
-def drill(stage: Stage, query: str) -> Iterator[None]:
+def drill(stage: Sandbox, query: str) -> Iterator[None]:
     """Apply drill.yaml with these images and this query, and start one job of it."""
     cron = manifest("drill")
     cron["spec"]["suspend"] = True
@@ -66,18 +66,18 @@ def drill(stage: Stage, query: str) -> Iterator[None]:
     binlogs["image"] = environment("E2E_IMAGE")
     server["image"] = client["image"] = "mysql:8.4"
     client["env"] = [{"name": "QUERY", "value": query}]
-    volume = f"{stage.where}-mysql"
+    volume = f"{stage.namespace}-mysql"
     try:
         if environment("KINGBUS_E2E") == "local":
             _without_registry(stage, volume, pod, server, client)
-        kubectl("apply", "-n", stage.where, "-f", "-", text=json.dumps(cron))
-        kubectl("create", "job", "-n", stage.where, "drill", "--from=cronjob/orders-drill")
+        kubectl("apply", "-n", stage.namespace, "-f", "-", text=json.dumps(cron))
+        kubectl("create", "job", "-n", stage.namespace, "drill", "--from=cronjob/orders-drill")
         yield
     finally:
         kubectl("delete", "pv", volume, "--ignore-not-found", "--wait=false")
 
 
-def drill_output(stage: Stage) -> str:
+def drill_output(stage: Sandbox) -> str:
     """Wait for the job to end, assert that it succeeded, and return what its query printed."""
 
     def outcome():
@@ -85,23 +85,23 @@ def drill_output(stage: Stage) -> str:
         return {item["type"] for item in conditions if item["status"] == "True"} & {"Complete", "Failed"}
 
     ended = stage.wait(outcome, "the drill to end")
-    (pod,) = items("pods", stage.where, "job-name=drill")
+    (pod,) = items("pods", stage.namespace, "job-name=drill")
     name = str(dig(pod, "metadata", "name"))
-    assert ended == {"Complete"}, try_kubectl("logs", name, "-n", stage.where, "--all-containers", "--prefix")
+    assert ended == {"Complete"}, try_kubectl("logs", name, "-n", stage.namespace, "--all-containers", "--prefix")
     return stage.log(name, "-c", "drill")
 
 
-def shell(script: str, stage: Stage, port: int, text: str = "") -> None:
+def shell(script: str, stage: Sandbox, port: int, text: str = "") -> None:
     """Run documented commands in the stage's namespace, against the server on this port."""
     client = stage.source.binaries.server.with_name("mysql")
     prelude = f"""
-        kubectl() {{ command kubectl -n {stage.where} "$@"; }}
+        kubectl() {{ command kubectl -n {stage.namespace} "$@"; }}
         mysql() {{ shift 2; {client} --no-defaults -h 127.0.0.1 -P {port} -u root "$@"; }}
     """
     command = ["bash", "-ec", prelude + script]
     result = subprocess.run(command, input=text, capture_output=True, text=True, timeout=240, check=False)
     assert result.returncode == 0, (
-        result.stdout + result.stderr + try_kubectl("logs", "orders-restore", "-n", stage.where)
+        result.stdout + result.stderr + try_kubectl("logs", "orders-restore", "-n", stage.namespace)
     )
 
 
@@ -121,5 +121,5 @@ def _without_registry(stage, volume, pod, server, client):
 
 
 def _claim(stage, name, spec):
-    metadata = {"name": name, "namespace": stage.where}
+    metadata = {"name": name, "namespace": stage.namespace}
     stage.apply({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec})

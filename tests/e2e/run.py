@@ -50,23 +50,23 @@ exec "$@"
 """
 
 
-class Unusable(Exception):
+class NoClusterError(Exception):
     """No Kubernetes cluster is available. The message says what to do."""
 
 
 def _local() -> Cluster:
     if os.geteuid() != 0:
-        raise Unusable("expected root, or Docker and kind, or E2E_USE_KUBECONFIG=1 and KUBECONFIG")
+        raise NoClusterError("expected root, or Docker and kind, or E2E_USE_KUBECONFIG=1 and KUBECONFIG")
     return Cluster(cluster_directory(), programs.ensure())
 
 
-def _kind() -> bool:
+def _has_kind() -> bool:
     return shutil.which("kind") is not None and docker_available()
 
 
 def up() -> None:
     """Create a cluster."""
-    if _kind():
+    if _has_kind():
         _kind_up()
         return
     cluster = _local()
@@ -85,7 +85,7 @@ def up() -> None:
 
 def down() -> None:
     """Remove the cluster."""
-    if _kind():
+    if _has_kind():
         subprocess.run(["kind", "delete", "cluster", "--name", KIND], check=True)
     else:
         _local().down()
@@ -113,20 +113,20 @@ def test(arguments: Sequence[str]) -> int:
     if os.environ.get("E2E_USE_KUBECONFIG") == "1":
         missing = [name for name in ("KUBECONFIG", "E2E_IMAGE", "E2E_IMAGE_NEXT") if not os.environ.get(name)]
         if missing:
-            raise Unusable(f"E2E_USE_KUBECONFIG=1 needs {', '.join(missing)} too")
+            raise NoClusterError(f"E2E_USE_KUBECONFIG=1 needs {', '.join(missing)} too")
         return _pytest([], {"KINGBUS_E2E": "given"}, arguments)
-    kept = _there()
-    if not kept:
+    existed = _cluster_exists()
+    if not existed:
         up()
     try:
-        return _kind_test(arguments) if _kind() else _local_test(arguments)
+        return _kind_test(arguments) if _has_kind() else _local_test(arguments)
     finally:
-        if not kept:
+        if not existed:
             down()
 
 
-def _there() -> bool:
-    if _kind():
+def _cluster_exists() -> bool:
+    if _has_kind():
         result = subprocess.run(["kind", "get", "clusters"], capture_output=True, text=True, check=True)
         return KIND in result.stdout.split()
     return _local().running
@@ -143,12 +143,12 @@ def _local_test(arguments: Sequence[str]) -> int:
         "E2E_ADDRESS": CONTROL_PLANE,
         "PATH": cluster.nodes[0].environment()["PATH"],
     }
-    return _pytest([f"--net=/proc/{cluster.nodes[0].first}/ns/net"], environment, arguments)
+    return _pytest([f"--net=/proc/{cluster.nodes[0].init_pid}/ns/net"], environment, arguments)
 
 
 def _kind_test(arguments: Sequence[str]) -> int:
-    def docker(form: str, name: str) -> str:
-        command = ["docker", "inspect", "--format", form, name]
+    def docker(template: str, name: str) -> str:
+        command = ["docker", "inspect", "--format", template, name]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
     server = f"{KIND}-control-plane"
@@ -169,9 +169,9 @@ def _kind_test(arguments: Sequence[str]) -> int:
         return _pytest([f"--net=/proc/{docker('{{.State.Pid}}', server)}/ns/net"], environment, arguments)
 
 
-def _pytest(network: Sequence[str], more: dict[str, str], arguments: Sequence[str]) -> int:
+def _pytest(network: Sequence[str], variables: dict[str, str], arguments: Sequence[str]) -> int:
     """Run pytest in a network namespace, with the cluster's DNS server as the resolver."""
-    environment = {**os.environ, **more}
+    environment = {**os.environ, **variables}
     tests = str(ROOT / "tests" / "e2e")
     paths = [] if any(argument.startswith("tests/e2e/") for argument in arguments) else [tests]
     command = [sys.executable, "-m", "pytest", "--timeout=900", *paths, *arguments]
@@ -192,10 +192,10 @@ def _pytest(network: Sequence[str], more: dict[str, str], arguments: Sequence[st
 
 def kubectl(arguments: Sequence[str]) -> int:
     """Run kubectl on the local cluster, for debugging."""
-    first = _local().nodes[0]
+    node = _local().nodes[0]
     config = _local().kubeconfig
-    command = ["nsenter", f"--net=/proc/{first.first}/ns/net", "kubectl", f"--kubeconfig={config}", *arguments]
-    return subprocess.run(command, env=first.environment(), check=False).returncode
+    command = ["nsenter", f"--net=/proc/{node.init_pid}/ns/net", "kubectl", f"--kubeconfig={config}", *arguments]
+    return subprocess.run(command, env=node.environment(), check=False).returncode
 
 
 def main() -> int:
@@ -213,7 +213,7 @@ def main() -> int:
         else:
             print(__doc__, file=sys.stderr)
             return 2
-    except (Unusable, NodeFailed, ToolMissing) as error:
+    except (NoClusterError, NodeFailed, ToolMissing) as error:
         print(error, file=sys.stderr)
         return 1
     return 0

@@ -6,13 +6,13 @@ import os
 
 import pytest
 
-from e2e.world import Release, Stage, kubectl, local
+from e2e.world import Release, Sandbox, kubectl, local_cluster
 from kingbus_operator.planning.observed import dig
 
 
-def _start_operators(stage: Stage, release: Release, node: str) -> None:
+def _start_operators(stage: Sandbox, release: Release, node: str) -> None:
     """Two, of which the one that works is there."""
-    others = [one.name for one in local().nodes if one.name != node]
+    others = [one.name for one in local_cluster().nodes if one.name != node]
     release.scale(0)
     kubectl("cordon", *others)
     try:
@@ -24,17 +24,17 @@ def _start_operators(stage: Stage, release: Release, node: str) -> None:
     assert release.node_of(release.leader()) == node
 
 
-def _move(stage: Stage, pod: str, away_from: str) -> None:
+def _move(stage: Sandbox, pod: str, away_from: str) -> None:
     """Makes a pod anew on the other node."""
     kubectl("cordon", away_from)
     try:
-        kubectl("delete", "pod", pod, "-n", stage.where)
-        stage.all_ready(3)
+        kubectl("delete", "pod", pod, "-n", stage.namespace)
+        stage.wait_ready(3)
     finally:
         kubectl("uncordon", away_from)
 
 
-def _lead_from(stage: Stage, node: str, other: str) -> str:
+def _lead_from(stage: Sandbox, node: str, other: str) -> str:
     """A leader on that node, and no other pod of the cluster there; its name."""
     there, *rest = sorted(stage.pod_names(), key=lambda pod: stage.node_of(pod) != node)
     for pod in rest:
@@ -50,8 +50,8 @@ def _lead_from(stage: Stage, node: str, other: str) -> str:
 
 
 @pytest.mark.skipif(os.environ.get("KINGBUS_E2E") != "local", reason="only a node made here can be switched off")
-def test_leader_and_operator_die_with_their_node(running: Stage, release: Release) -> None:
-    cluster = local()
+def test_leader_and_operator_die_with_their_node(running: Sandbox, release: Release) -> None:
+    cluster = local_cluster()
     other, dying = cluster.nodes
     leader = _lead_from(running, dying.name, other.name)
     _start_operators(running, release, dying.name)
@@ -61,10 +61,10 @@ def test_leader_and_operator_die_with_their_node(running: Stage, release: Releas
         dying.kill()
         try:
             running.wait(lambda: running.term() > term, "the Service to name a leader on the other node")
-            assert running.served() != leader
+            assert running.selected_pod() != leader
             running.catch_up()
             now = running.term()
-            assert (running.named(now) - running.elected(now)).total_seconds() < 1
+            assert (running.selected_at(now) - running.elected_at(now)).total_seconds() < 1
         finally:
             cluster.restart_node(dying)
         running.wait_settled(3)

@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from e2e.world import TIMEOUT, Refused, Release, Stage, kubectl
+from e2e.world import TIMEOUT, KubectlError, Release, Sandbox, kubectl
 from kingbus_operator.planning.observed import dig
 
 
@@ -21,11 +21,11 @@ def drained(node: str) -> Iterator[None]:
         kubectl("uncordon", node)
 
 
-def test_a_node_is_drained(running: Stage, release: Release) -> None:
+def test_a_node_is_drained(running: Sandbox, release: Release) -> None:
     leader = running.wait_settled(3)
     node = running.node_of(leader)
 
-    with running.load(), running.counting() as pods:
+    with running.load(), running.count_pods() as pods:
         with drained(node):
             assert all(dig(pod, "spec", "nodeName") != node for pod in running.pods())
             running.wait_settled(3)
@@ -37,25 +37,25 @@ def test_a_node_is_drained(running: Stage, release: Release) -> None:
     release.scale(2)
 
 
-def test_an_eviction_that_would_cost_the_quorum_is_refused(running: Stage) -> None:
+def test_an_eviction_that_would_cost_the_quorum_is_refused(running: Sandbox) -> None:
     """One pod cannot run; so no other may be evicted."""
     leader = running.wait_settled(3)
     away, other = [pod for pod in running.pod_names() if pod != leader]
     nodes = [str(name) for name in kubectl("get", "nodes", "-o", "jsonpath={.items[*].metadata.name}").split()]
     kubectl("cordon", *nodes)
     try:
-        kubectl("delete", "pod", away, "-n", running.where)
+        kubectl("delete", "pod", away, "-n", running.namespace)
         running.wait(lambda: running.allowed_disruptions() == 0, "the budget to be spent")
 
         for name in (other, leader):
-            with pytest.raises(Refused, match="disruption budget"):
+            with pytest.raises(KubectlError, match="disruption budget"):
                 running.evict(name)
 
-        running.converges()
+        running.assert_converges()
     finally:
         kubectl("uncordon", *nodes)
     running.wait_settled(3)
     running.wait(lambda: running.allowed_disruptions() == 1, "the budget to be whole again")
     running.evict(other)
     running.wait_settled(3)
-    running.converges()
+    running.assert_converges()

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from support.kube.api import changed
+from support.kube.api import with_field
 
-from e2e.world import Release, Stage
+from e2e.world import Release, Sandbox
 from kingbus_operator.planning.observed import dig
 
 
 def test_the_documented_manifest_makes_a_cluster_that_a_replica_reads_from(
-    stage: Stage, release: Release, mirror: str
+    stage: Sandbox, release: Release, mirror: str
 ) -> None:
     stage.apply(stage.manifest())
 
@@ -20,21 +20,21 @@ def test_the_documented_manifest_makes_a_cluster_that_a_replica_reads_from(
     # The phase "Running" speaks of pods: the leader may be on its way to the source yet.
     stage.wait(lambda: stage.condition("SourceConnected").get("status") == "True", "the source to be connected")
     assert leader in stage.pod_names()
-    stage.replica()
-    stage.replica("orders-replicas")
+    stage.add_replica()
+    stage.add_replica("orders-replicas")
     stage.workload.everything()
-    stage.converges()
+    stage.assert_converges()
     assert "Phase:          Succeeded" in release.test()
     policies = stage.get("networkpolicy", stage.name)
     assert dig(policies, "spec", "policyTypes") == ["Ingress"]
 
 
-def test_another_release_looks_after_clusters_of_its_own_class(stage: Stage, next_image: str) -> None:
+def test_another_release_looks_after_clusters_of_its_own_class(stage: Sandbox, next_image: str) -> None:
     """What every other test shows is that it leaves theirs alone."""
-    stage.apply(changed(stage.manifest(replicas=1), "spec.operatorClass", "other"))
+    stage.apply(with_field(stage.manifest(replicas=1), "spec.operatorClass", "other"))
 
     stage.wait_settled(1)
 
     assert stage.images() == {next_image}
-    stage.replica()
-    stage.converges()
+    stage.add_replica()
+    stage.assert_converges()

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from e2e.world import Stage
+from e2e.world import Sandbox
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
 
@@ -11,11 +11,11 @@ def _ids(pods: list[Json]) -> set[str]:
     return {str(dig(pod, "metadata", "uid")) for pod in pods}
 
 
-def test_another_image(running: Stage, next_image: str) -> None:
-    running.replica("orders-replicas")
+def test_another_image(running: Sandbox, next_image: str) -> None:
+    running.add_replica("orders-replicas")
     before = _ids(running.pods())
 
-    with running.load(), running.counting() as pods:
+    with running.load(), running.count_pods() as pods:
         running.patch(image=next_image)
         running.wait(lambda: running.images() == {next_image}, "every pod to run the other image")
         running.wait_settled(3)
@@ -25,10 +25,10 @@ def test_another_image(running: Stage, next_image: str) -> None:
     assert running.status()["currentImage"] == next_image
 
 
-def test_another_configuration(running: Stage) -> None:
+def test_another_configuration(running: Sandbox) -> None:
     before = _ids(running.pods())
 
-    with running.load(), running.counting() as pods:
+    with running.load(), running.count_pods() as pods:
         running.patch(storage={"retention": {"maxAge": "3d", "maxBytes": "20Gi"}})
         running.wait(lambda: len(_ids(running.pods()) - before) == 3, "every pod to be new")
         running.wait_settled(3)

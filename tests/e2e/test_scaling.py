@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from e2e.world import Stage, kubectl
+from e2e.world import Sandbox, kubectl
 
 
-def test_one_three_five_and_three_nodes(stage: Stage) -> None:
+def test_one_three_five_and_three_nodes(stage: Sandbox) -> None:
     stage.apply(stage.manifest(replicas=1))
     stage.wait_settled(1)
-    stage.replica()
-    stage.converges()
+    stage.add_replica()
+    stage.assert_converges()
 
-    stage.allow(5)
+    stage.set_quota(5)
     with stage.load():
         for replicas in (3, 5, 3):
-            kubectl("scale", "blc", stage.name, "-n", stage.where, f"--replicas={replicas}")
+            kubectl("scale", "blc", stage.name, "-n", stage.namespace, f"--replicas={replicas}")
             stage.wait_settled(replicas)
 
     assert stage.pod_names() == ["orders-0", "orders-1", "orders-2"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pymysql
 from support.servers.account import credentials
 
-from e2e.world import PASSWORD, READER, Stage, connected, kubectl
+from e2e.world import PASSWORD, READER, Sandbox, connect_times, kubectl
 from kingbus_node.demo.servers.instance import REPLICATION_USER
 from kingbus_node.demo.servers.replication import status
 from kingbus_node.demo.waiting import wait_until
@@ -13,11 +13,11 @@ from kingbus_node.demo.waiting import wait_until
 _ACCESS_DENIED = 1045
 
 
-def _may_log_in(stage: Stage, user: str, password: str) -> bool:
+def _may_log_in(stage: Sandbox, user: str, password: str) -> bool:
     """Whether the leader Service lets somebody in."""
     try:
         pymysql.connect(
-            host=f"{stage.name}.{stage.where}", user=user, password=password, ssl={"check_hostname": False}
+            host=f"{stage.name}.{stage.namespace}", user=user, password=password, ssl={"check_hostname": False}
         ).close()
     except pymysql.err.OperationalError as error:
         if error.args[0] == _ACCESS_DENIED:
@@ -26,9 +26,9 @@ def _may_log_in(stage: Stage, user: str, password: str) -> bool:
     return True
 
 
-def test_the_password_of_replicas_changes(running: Stage) -> None:
+def test_the_password_of_replicas_changes(running: Sandbox) -> None:
     restarts = running.restarts()
-    connections = len(connected(running.replicas[0]))
+    connections = len(connect_times(running.replicas[0]))
 
     with running.load():
         running.secret("orders-replicas", **{READER: "another"})
@@ -36,13 +36,13 @@ def test_the_password_of_replicas_changes(running: Stage) -> None:
         # Each serve process looks at the users once a second, for itself.
         running.wait(lambda: not _may_log_in(running, READER, PASSWORD), "the old password to be refused")
         running.catch_up()
-        assert len(connected(running.replicas[0])) == connections, "the connection that is fine stays"
+        assert len(connect_times(running.replicas[0])) == connections, "the connection that is fine stays"
     running.replicas[0].sql("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = 'another'", "START REPLICA")
-    running.converges()
+    running.assert_converges()
     assert running.restarts() == restarts, "no pod was restarted"
 
 
-def test_another_user_of_the_source(running: Stage) -> None:
+def test_another_user_of_the_source(running: Sandbox) -> None:
     restarts = running.restarts()
     running.source.sql(
         "CREATE USER other IDENTIFIED BY 'different'", "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO other"
@@ -53,14 +53,14 @@ def test_another_user_of_the_source(running: Stage) -> None:
         # The connection that is there stays; the next one is made with what is in the Secret then.
         assert set(running.dumps().values()) == {REPLICATION_USER}
         running.source.sql(f"ALTER USER {REPLICATION_USER} ACCOUNT LOCK")
-        running.drop_dumps()
+        running.kill_dumps()
         running.wait(lambda: "other" in running.dumps().values(), "the leader to connect as another user")
 
     assert running.restarts() == restarts, "no pod was restarted"
     running.wait(lambda: running.condition("SourceConnected").get("status") == "True", "the operator to say so")
 
 
-def test_a_wrong_password_of_the_source_is_told_and_put_right(stage: Stage) -> None:
+def test_a_wrong_password_of_the_source_is_told_and_put_right(stage: Sandbox) -> None:
     stage.secret("orders-source", **credentials(stage.source, password="wrong"))
     stage.apply(stage.manifest())
 
@@ -72,12 +72,12 @@ def test_a_wrong_password_of_the_source_is_told_and_put_right(stage: Stage) -> N
 
     stage.wait_settled(3)
     stage.wait(lambda: stage.condition("SourceConnected").get("status") == "True", "the source to be connected")
-    stage.replica()
-    stage.converges()
+    stage.add_replica()
+    stage.assert_converges()
 
 
-def test_a_missing_secret_and_a_missing_key_are_named(stage: Stage) -> None:
-    kubectl("delete", "secret", "orders-source", "-n", stage.where)
+def test_a_missing_secret_and_a_missing_key_are_named(stage: Sandbox) -> None:
+    kubectl("delete", "secret", "orders-source", "-n", stage.namespace)
     stage.apply(stage.manifest())
 
     stage.wait(lambda: "orders-source" in str(stage.condition("Degraded").get("message")), "the Secret to be named")
@@ -89,12 +89,12 @@ def test_a_missing_secret_and_a_missing_key_are_named(stage: Stage) -> None:
     stage.secret("orders-source", **credentials(stage.source))
 
     stage.wait_settled(3)
-    stage.replica()
-    stage.converges()
+    stage.add_replica()
+    stage.assert_converges()
 
 
-def test_a_replica_with_a_wrong_password_stays_outside(running: Stage) -> None:
-    stranger = running.replica()
+def test_a_replica_with_a_wrong_password_stays_outside(running: Sandbox) -> None:
+    stranger = running.add_replica()
     stranger.sql("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = 'wrong'", "START REPLICA")
 
     def refused() -> bool:
@@ -103,4 +103,4 @@ def test_a_replica_with_a_wrong_password_stays_outside(running: Stage) -> None:
 
     wait_until(refused, 60, "the refusal")
     running.replicas.remove(stranger)
-    running.converges()
+    running.assert_converges()

@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.kube.api import changed
+from support.kube.api import with_field
 from support.servers.documents import blocks
 from support.servers.object_store import ObjectStore
 
 from e2e import restoring
-from e2e.world import Stage, environment, items, kubectl
+from e2e.world import Sandbox, environment, items, kubectl
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.replication import executed
 from kingbus_operator.api.types import Json
@@ -31,7 +31,7 @@ def store(tmp_path: Path) -> Iterator[ObjectStore]:
 
 
 @pytest.fixture
-def manifest(stage: Stage, store: ObjectStore) -> Json:
+def manifest(stage: Sandbox, store: ObjectStore) -> Json:
     """Start a cluster that archives to the store, and return its manifest."""
     address, settings = environment("E2E_ADDRESS"), store.settings()
     stage.secret("orders-archive", credentials=Path(str(settings["credentials_file"])).read_text())
@@ -41,7 +41,7 @@ def manifest(stage: Stage, store: ObjectStore) -> Json:
         "credentialsSecretRef": {"name": "orders-archive"},
         "interval": "1s",
     }
-    manifest = changed(stage.manifest(), "spec.archive", archive)
+    manifest = with_field(stage.manifest(), "spec.archive", archive)
     stage.apply(manifest)
     stage.wait_settled(3)
     return manifest
@@ -51,13 +51,13 @@ def now() -> str:
     return f"{datetime.now(UTC):%Y-%m-%dT%H:%M:%SZ}"
 
 
-def next_second(stage: Stage) -> str:
+def next_second(stage: Sandbox) -> str:
     """Wait for the next whole second, and return it."""
     before = now()
     return stage.wait(lambda: now() > before and now(), "the next second")
 
 
-def dump(stage: Stage) -> str:
+def dump(stage: Sandbox) -> str:
     """Dump the source with the documented options."""
     options = shlex.split(blocks("docs/restore.md", "### From mysqldump")[0].partition(">")[0])[3:]
     program = stage.source.binaries.server.with_name("mysqldump")
@@ -65,10 +65,10 @@ def dump(stage: Stage) -> str:
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-def test_the_archive_restores_a_server_and_a_cluster_that_lost_all_volumes(stage: Stage, manifest: Json) -> None:
+def test_the_archive_restores_a_server_and_a_cluster_that_lost_all_volumes(stage: Sandbox, manifest: Json) -> None:
     """One test for both, because a cluster takes a minute to start and another to report its archive."""
-    stage.allow(10)  # the drill asks for as much memory as six nodes
-    stage.replica()
+    stage.set_quota(10)  # the drill asks for as much memory as six nodes
+    stage.add_replica()
     stage.source.sql(
         "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)", "CREATE TABLE shop.log (id SERIAL)"
     )
@@ -79,7 +79,7 @@ def test_the_archive_restores_a_server_and_a_cluster_that_lost_all_volumes(stage
     until = next_second(stage)
     next_second(stage)
     stage.source.sql("DROP TABLE shop.log", "INSERT INTO shop.orders VALUES ()")
-    stage.converges()
+    stage.assert_converges()
     written = now()
     restoring.store_backup(stage, backup)
     restored = stage.server()
@@ -99,15 +99,15 @@ def test_the_archive_restores_a_server_and_a_cluster_that_lost_all_volumes(stage
     lost = stage.status()["clusterId"]
 
     for line in blocks(*SECTION)[0].splitlines():
-        kubectl(*shlex.split(line)[1:], "-n", stage.where)
-    assert not items("pvc", stage.where, "app.kubernetes.io/instance=orders")
+        kubectl(*shlex.split(line)[1:], "-n", stage.namespace)
+    assert not items("pvc", stage.namespace, "app.kubernetes.io/instance=orders")
     stage.workload.small()
     bootstrap = yaml.safe_load(blocks(*SECTION, "yaml")[0])["spec"]["bootstrap"]
-    stage.apply(changed(manifest, "spec.bootstrap", bootstrap))
+    stage.apply(with_field(manifest, "spec.bootstrap", bootstrap))
 
     stage.wait_settled(3)
     assert stage.status()["clusterId"] != lost
     assert "the archive ends at" in stage.log("orders-0")
-    stage.replica()
-    stage.converges()
+    stage.add_replica()
+    stage.assert_converges()
     stage.wait(lambda: stage.condition("Archived").get("status") == "True", "the new cluster to store")

@@ -6,15 +6,15 @@ import subprocess
 import sys
 from pathlib import Path
 
-from e2e.world import TIMEOUT, Stage, environment
+from e2e.world import TIMEOUT, Sandbox, environment
 from kingbus_operator.planning.observed import dig
 
 PROGRAM = str(Path(sys.executable).with_name("kubectl-kingbus"))
 
 
-def test_a_cluster_is_asked_and_ordered_about(running: Stage) -> None:
+def test_a_cluster_is_asked_and_ordered_about(running: Sandbox) -> None:
     def plugin(*words: str, code: int = 0) -> str:
-        command = [PROGRAM, "-n", running.where, *words]
+        command = [PROGRAM, "-n", running.namespace, *words]
         done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
         assert done.returncode == code, done.stderr
         return done.stdout
@@ -36,4 +36,4 @@ def test_a_cluster_is_asked_and_ordered_about(running: Stage) -> None:
     assert dig(running.cluster(), "spec", "source", "endpoints") == [{"host": address, "port": 3306}]
     running.wait_settled(3)
     assert dig(running.status(), "source", "endpoint") == f"{address}:3306", "the operator has not gone back"
-    running.converges()
+    running.assert_converges()

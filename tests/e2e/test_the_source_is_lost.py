@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from support.kube.api import changed
+from support.kube.api import with_field
 
-from e2e.world import PASSWORD, READER, Refused, Stage, delete_namespace, environment, kubectl
+from e2e.world import PASSWORD, READER, KubectlError, Sandbox, delete_namespace, environment, kubectl
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.managed import (
@@ -103,7 +103,7 @@ class Databases:
         return self.run(number, str(self._client), "-h127.0.0.1", "-uroot", "-N", "-e", text)
 
     def run(self, number: int, *command: str) -> str:
-        """Run a command in a server's container. Raises Refused."""
+        """Run a command in a server's container. Raises KubectlError."""
         return kubectl("exec", f"mysql-{number}", "-n", self.where, "--", *command)
 
     def resolves(self, number: int) -> bool:
@@ -117,45 +117,45 @@ class Databases:
     def answers(self, number: int) -> bool:
         try:
             return self.sql(number, "SELECT 1").strip() == "1"
-        except Refused:
+        except KubectlError:
             return False
 
 
 @pytest.fixture
-def databases(stage: Stage) -> Iterator[Databases]:
+def databases(stage: Sandbox) -> Iterator[Databases]:
     if os.environ.get("E2E_USE_KUBECONFIG") == "1":
         pytest.skip("the servers' programs are on this machine, and not on that cluster's")
-    made = Databases(f"{stage.where}-databases", ensure("mysql-8.4"))
+    made = Databases(f"{stage.namespace}-databases", ensure("mysql-8.4"))
     try:
         yield made
     finally:
         delete_namespace(made.where)
 
 
-def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Stage, databases: Databases) -> None:
+def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Sandbox, databases: Databases) -> None:
     stage.wait(lambda: databases.answers(0) and databases.answers(1), "two servers")
     databases.sql(1, *accounts(ensure("mysql-8.4")), "CREATE DATABASE ledger")
     databases.sql(1, f"CREATE TABLE {TABLE} (list INT, entry BIGINT, PRIMARY KEY (list, entry))")
     stage.secret("orders-source", username=REPLICATION_USER, password=REPLICATION_PASSWORD, publicKey=databases.key)
     stage.secret("orders-source-admin", username=ADMIN_USER, password=ADMIN_PASSWORD)
-    manifest = changed(stage.manifest(), "spec.source.endpoints", [{"host": databases.host(1)}])
+    manifest = with_field(stage.manifest(), "spec.source.endpoints", [{"host": databases.host(1)}])
     failover = {
         "mode": "Automatic",
         "after": "3s",
         "candidates": [{"host": databases.host(0)}],
         "adminSecretRef": {"name": "orders-source-admin"},
     }
-    stage.apply(changed(manifest, "spec.source.failover", failover))
+    stage.apply(with_field(manifest, "spec.source.failover", failover))
     stage.wait_settled(3)
     upstream = (
-        f"SOURCE_HOST = '{stage.name}.{stage.where}.svc', SOURCE_USER = '{READER}', SOURCE_PASSWORD = '{PASSWORD}'"
+        f"SOURCE_HOST = '{stage.name}.{stage.namespace}.svc', SOURCE_USER = '{READER}', SOURCE_PASSWORD = '{PASSWORD}'"
     )
     follow = f"CHANGE REPLICATION SOURCE TO {upstream}, SOURCE_SSL = 1, SOURCE_AUTO_POSITION = 1"
     databases.sql(0, "SET GLOBAL read_only = 1", follow, "START REPLICA")
     stage.wait(lambda: stage.condition("Protected").get("status") == "True", "the source to be protected")
     assert stage.condition("SourceRoutable")["status"] == "True"
 
-    with Ledger(3306, APPLICATION, host=f"{stage.name}-source.{stage.where}.svc") as ledger:
+    with Ledger(3306, APPLICATION, host=f"{stage.name}-source.{stage.namespace}.svc") as ledger:
         stage.wait(lambda: ledger.progress > 3, "an application to write")
         kubectl("scale", "statefulset", "mysql", "-n", databases.where, "--replicas=1")  # mysql-1 goes, for good
         gone = "get", "pods", "-n", databases.where, "-o", "name"
@@ -170,23 +170,23 @@ def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Stage, data
     restart_behind_a_service_that_hides_fenced_servers(stage, databases)
 
 
-def restart_behind_a_service_that_hides_fenced_servers(stage: Stage, databases: Databases) -> None:
+def restart_behind_a_service_that_hides_fenced_servers(stage: Sandbox, databases: Databases) -> None:
     """Show that the source stays fenced without `publishNotReadyAddresses`, and follow the condition's advice."""
     hide = json.dumps({"spec": {"publishNotReadyAddresses": False}})
     kubectl("patch", "service", "mysql", "-n", databases.where, "-p", hide)
     databases.run(0, "touch", "/data/hold")  # or the server is back before its name has left the DNS cache
-    with suppress(Refused):  # the client ends with the container
+    with suppress(KubectlError):  # the client ends with the container
         databases.sql(0, CLOSE, "SHUTDOWN")
     stage.wait(lambda: not databases.resolves(0), "the server to lose its name")
 
     def released() -> bool:
-        with suppress(Refused):
+        with suppress(KubectlError):
             databases.run(0, "rm", "-f", "/data/hold")
         return databases.answers(0)
 
     stage.wait(released, "the server to start")
     stage.wait(lambda: stage.condition("SourceRoutable")["status"] == "False", "the Service to be reported")
-    with pytest.raises(Refused, match="offline mode"):
+    with pytest.raises(KubectlError, match="offline mode"):
         databases.run(0, *databases.probe)
     databases.run(0, f"{databases.probe[0]}admin", "-h127.0.0.1", f"-u{APPLICATION}", "ping")  # the liveness probe
     assert not databases.resolves(0)

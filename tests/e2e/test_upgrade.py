@@ -7,13 +7,13 @@ import subprocess
 from collections.abc import Iterator
 
 import pytest
-from support.kube.api import changed
+from support.kube.api import with_field
 from support.servers.account import credentials
 from support.servers.documents import ROOT, blocks
 from support.tools import helm
 
 from e2e import earlier
-from e2e.world import CHART, SYSTEM, Release, Stage, kubectl
+from e2e.world import CHART, SYSTEM_NAMESPACE, Release, Sandbox, kubectl
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
 CRD = "binlogclusters.kingbus.io"
@@ -25,13 +25,13 @@ def former(release: Release, neighbour: Release, image: str, next_image: str) ->
     if os.environ["KINGBUS_E2E"] == "given" or (sources := earlier.sources()) is None:
         pytest.skip("there is no image of the earlier release: git's history and a cluster made here are needed")
     repository = f"image.repository={image.rpartition(':')[0]}"
-    options = ("--namespace", SYSTEM, "--wait", "--timeout", "115s", "--set", repository)
+    options = ("--namespace", SYSTEM_NAMESPACE, "--wait", "--timeout", "115s", "--set", repository)
     for each in (neighbour, release):
         each.uninstall()
     try:
         kubectl("delete", "crd", CRD)
         done = helm.run("install", release.name, sources / earlier.CHART, *options)
-        assert done.returncode == 0, done.stderr + release.story()
+        assert done.returncode == 0, done.stderr + release.diagnostics()
         yield
     finally:
         kubectl("apply", "--server-side", "--force-conflicts", "-f", str(CHART / "crds"))
@@ -45,20 +45,20 @@ def _type(commands: str) -> None:
     subprocess.run(["sh", "-exc", commands], cwd=ROOT, env={**os.environ, "PATH": path}, check=True, timeout=180)
 
 
-def test_from_the_release_before(former: None, stage: Stage, image: str) -> None:
+def test_from_the_release_before(former: None, stage: Sandbox, image: str) -> None:
     del former
     # That release could not bear what is changed on admission, and its pods had no requests.
-    kubectl("label", "namespace", stage.where, "platform-")
-    kubectl("delete", "resourcequota", "team", "-n", stage.where)
-    kubectl("delete", "secret", "orders-source", "-n", stage.where)
+    kubectl("label", "namespace", stage.namespace, "platform-")
+    kubectl("delete", "resourcequota", "team", "-n", stage.namespace)
+    kubectl("delete", "secret", "orders-source", "-n", stage.namespace)
     stage.secret("orders-source", username=REPLICATION_USER, password=REPLICATION_PASSWORD)  # it knew no publicKey
     access = {"usersSecretRef": {"name": "orders-replicas"}}  # nor any list of users
-    stage.apply(changed(stage.manifest(), "spec.access", access))
+    stage.apply(with_field(stage.manifest(), "spec.access", access))
     stage.wait_settled(3)
-    stage.replica()
+    stage.add_replica()
     stage.workload.everything()
     stage.source.sql("FLUSH BINARY LOGS")
-    stage.converges()
+    stage.assert_converges()
     # Only the cluster has the past from now on.
     stage.source.sql(f"PURGE BINARY LOGS TO '{stage.source.binary_logs()[-1]}'")
 
@@ -68,12 +68,12 @@ def test_from_the_release_before(former: None, stage: Stage, image: str) -> None
         stage.wait(lambda: stage.images() == {image}, "every pod to run this release")
         stage.wait_settled(3)
 
-    stage.replica()
-    stage.converges()
+    stage.add_replica()
+    stage.assert_converges()
     _give_the_key(stage)
 
 
-def _give_the_key(stage: Stage) -> None:
+def _give_the_key(stage: Sandbox) -> None:
     """The source remembers the account until it starts again. What to do before that is told."""
     stage.wait(lambda: "as publicKey" in str(stage.condition("SourceConnected").get("message")), "the advice")
     pods = set(stage.restarts())
@@ -82,4 +82,4 @@ def _give_the_key(stage: Stage) -> None:
     stage.wait_settled(3)
     stage.source.stop()
     stage.source.start()
-    stage.converges()
+    stage.assert_converges()

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TypeVar
 
 import yaml
-from support.kube.api import changed
+from support.kube.api import with_field
 from support.paths import ROOT
 from support.servers.account import credentials
 from support.servers.fixtures import Pool
@@ -35,34 +35,34 @@ from kingbus_operator.planning.observed import dig, number
 
 CHART = ROOT / "deploy" / "helm" / "kingbus"
 DOCUMENT = ROOT / "docs" / "kubernetes.md"
-SYSTEM = "kingbus-system"
+SYSTEM_NAMESPACE = "kingbus-system"
 READER, PASSWORD = "reader", "reading"
 T = TypeVar("T")
 
 TIMEOUT = 240.0
 """Generous, for busy machines. Tests measure promised durations separately."""
 
-STRICT = {"pod-security.kubernetes.io/enforce": "restricted", "platform": "strict"}
+STRICT_LABELS = {"pod-security.kubernetes.io/enforce": "restricted", "platform": "strict"}
 """Namespace labels that enforce the restricted Pod Security Standard and the policies of platform.yaml."""
 
 
-class Refused(Exception):
+class KubectlError(Exception):
     """A kubectl failure, with its output as the message."""
 
 
 def kubectl(*arguments: str, text: str | None = None, timeout: float = 180.0) -> str:
-    """Run kubectl and return its output. Raises `Refused`."""
+    """Run kubectl and return its output. Raises `KubectlError`."""
     result = subprocess.run(
         ["kubectl", *arguments], input=text, capture_output=True, text=True, timeout=timeout, check=False
     )
     if result.returncode:
-        raise Refused(result.stderr.strip() or result.stdout.strip())
+        raise KubectlError(result.stderr.strip() or result.stdout.strip())
     return result.stdout
 
 
-def namespace(name: str) -> None:
-    """Create a namespace with the labels of `STRICT`."""
-    metadata = {"name": name, "labels": STRICT}
+def create_namespace(name: str) -> None:
+    """Create a namespace with the labels of `STRICT_LABELS`."""
+    metadata = {"name": name, "labels": STRICT_LABELS}
     kubectl("apply", "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata}))
 
 
@@ -72,7 +72,7 @@ def delete_namespace(name: str) -> None:
     kubectl("delete", "namespace", name, "--ignore-not-found", "--wait=false")
 
 
-def readme_manifest() -> Json:
+def documented_manifest() -> Json:
     """Return the BinlogCluster manifest of docs/kubernetes.md."""
     for block in re.findall(r"```yaml\n(.*?)```", DOCUMENT.read_text(), re.DOTALL):
         found = yaml.safe_load(block)
@@ -87,55 +87,55 @@ class Release:
 
     name: str = "kingbus"
     deployment: str = "kingbus-operator"
-    where: str = SYSTEM
+    namespace: str = SYSTEM_NAMESPACE
     options: tuple[str, ...] = ()
 
     def install(self, image: str) -> None:
-        namespace(self.where)
+        create_namespace(self.namespace)
         repository, _, tag = image.rpartition(":")
         result = helm.run(
-            "upgrade", "--install", self.name, CHART, "--namespace", self.where, "--wait", "--timeout", "115s",
+            "upgrade", "--install", self.name, CHART, "--namespace", self.namespace, "--wait", "--timeout", "115s",
             "--set", f"image.repository={repository}", "--set", f"image.tag={tag}", *self.options,
         )  # fmt: skip
-        assert result.returncode == 0, result.stderr + "\n" + self.story()
+        assert result.returncode == 0, result.stderr + "\n" + self.diagnostics()
 
     def test(self) -> str:
-        result = helm.run("test", self.name, "--namespace", self.where, "--timeout", "115s")
+        result = helm.run("test", self.name, "--namespace", self.namespace, "--timeout", "115s")
         assert result.returncode == 0, result.stdout + result.stderr
         return result.stdout
 
     def uninstall(self) -> None:
-        result = helm.run("uninstall", self.name, "--namespace", self.where, "--wait", "--timeout", "115s")
+        result = helm.run("uninstall", self.name, "--namespace", self.namespace, "--wait", "--timeout", "115s")
         assert result.returncode == 0, result.stderr
 
     def pods(self) -> list[Json]:
-        return items("pods", self.where, "app.kubernetes.io/component=operator")
+        return items("pods", self.namespace, "app.kubernetes.io/component=operator")
 
     def leader(self) -> str:
         """Return the pod that holds the Lease."""
-        lease = json.loads(kubectl("get", "lease", "kingbus-operator", "-n", self.where, "-o", "json"))
+        lease = json.loads(kubectl("get", "lease", "kingbus-operator", "-n", self.namespace, "-o", "json"))
         return str(dig(lease, "spec", "holderIdentity")).partition("_")[0]
 
     def node_of(self, pod: str) -> str:
-        return kubectl("get", "pod", pod, "-n", self.where, "-o", "jsonpath={.spec.nodeName}")
+        return kubectl("get", "pod", pod, "-n", self.namespace, "-o", "jsonpath={.spec.nodeName}")
 
     def scale(self, replicas: int) -> None:
         """Scale the operator's Deployment and wait for the result."""
-        kubectl("scale", "deployment", self.deployment, "-n", self.where, f"--replicas={replicas}")
+        kubectl("scale", "deployment", self.deployment, "-n", self.namespace, f"--replicas={replicas}")
         if replicas == 0:
             wait_until(lambda: not self.pods(), TIMEOUT, "the operator to be gone", interval=0.3)
         else:
-            kubectl("rollout", "status", f"deployment/{self.deployment}", "-n", self.where, "--timeout=170s")
+            kubectl("rollout", "status", f"deployment/{self.deployment}", "-n", self.namespace, "--timeout=170s")
 
-    def story(self) -> str:
-        return try_kubectl("logs", "-n", self.where, "-l", "app.kubernetes.io/name=kingbus", "--tail=60") + try_kubectl(
-            "describe", "pods", "-n", self.where
-        )
+    def diagnostics(self) -> str:
+        return try_kubectl(
+            "logs", "-n", self.namespace, "-l", "app.kubernetes.io/name=kingbus", "--tail=60"
+        ) + try_kubectl("describe", "pods", "-n", self.namespace)
 
 
-def items(kind: str, where: str, selector: str = "") -> list[Json]:
+def items(kind: str, namespace: str, selector: str = "") -> list[Json]:
     """Return the objects of a kind in a namespace."""
-    found = json.loads(kubectl("get", kind, "-n", where, "-l", selector, "-o", "json"))["items"]
+    found = json.loads(kubectl("get", kind, "-n", namespace, "-l", selector, "-o", "json"))["items"]
     return list(found)
 
 
@@ -151,15 +151,15 @@ def try_kubectl(*arguments: str) -> str:
     """Return kubectl's output or error under a heading, for failure reports."""
     try:
         return f"--- kubectl {' '.join(arguments)}\n{kubectl(*arguments)}\n"
-    except (Refused, subprocess.TimeoutExpired) as error:
+    except (KubectlError, subprocess.TimeoutExpired) as error:
         return f"--- kubectl {' '.join(arguments)}: {error}\n"
 
 
 @dataclass(slots=True)
-class Stage:
+class Sandbox:
     """A namespace with one BinlogCluster, the source it reads from, and replicas that follow it by name."""
 
-    where: str
+    namespace: str
     """The namespace."""
     pool: Pool
     name: str = "orders"
@@ -168,34 +168,34 @@ class Stage:
     replicas: list[Server] = field(default_factory=list)
 
     def open(self) -> None:
-        namespace(self.where)
-        self.allow(3)
+        create_namespace(self.namespace)
+        self.set_quota(3)
         self.source = self.server(port=3306)
-        self._name_source()
+        self._publish_source()
         self.workload = Workload(self.source).create()
         self.secret("orders-source", **credentials(self.source))
         self.secret("orders-replicas", **{READER: PASSWORD})
 
     def close(self) -> None:
-        delete_namespace(self.where)
+        delete_namespace(self.namespace)
 
-    def allow(self, pods: int) -> None:
+    def set_quota(self, pods: int) -> None:
         """Set a quota for exactly this many node pods. It rejects pods without resource requests."""
         requests = {"requests.cpu": f"{pods * 100}m", "requests.memory": f"{pods * 256}Mi"}
         hard = {"pods": pods, "persistentvolumeclaims": pods, **requests}
         limit = {"type": "Container", "default": {"memory": "1Gi"}, "defaultRequest": {"memory": "1Gi"}}
         for kind, spec in (("ResourceQuota", {"hard": hard}), ("LimitRange", {"limits": [limit]})):
-            metadata = {"name": "team", "namespace": self.where}
+            metadata = {"name": "team", "namespace": self.namespace}
             self.apply({"apiVersion": "v1", "kind": kind, "metadata": metadata, "spec": spec})
 
     def server(self, port: int | None = None) -> Server:
         """Start another server that pods can reach."""
         return self.pool.server("mysql-8.4", {"bind-address": "*", "replica-net-timeout": 6}, port)
 
-    def _name_source(self) -> None:
+    def _publish_source(self) -> None:
         """Publish the source as `mysql-0.mysql`, like a pod of a StatefulSet `mysql`."""
         ports = [{"name": "mysql", "port": self.source.port}]
-        metadata = {"name": "mysql", "namespace": self.where}
+        metadata = {"name": "mysql", "namespace": self.namespace}
         labels = {"kubernetes.io/service-name": "mysql"}
         service = {"apiVersion": "v1", "kind": "Service", "metadata": metadata}
         endpoints = {
@@ -213,8 +213,8 @@ class Stage:
 
     def manifest(self, replicas: int | None = None) -> Json:
         """Return the documented manifest, in this namespace."""
-        body = changed(readme_manifest(), "metadata.namespace", self.where)
-        return body if replicas is None else changed(body, "spec.replicas", replicas)
+        body = with_field(documented_manifest(), "metadata.namespace", self.namespace)
+        return body if replicas is None else with_field(body, "spec.replicas", replicas)
 
     def apply(self, body: Json) -> None:
         """Run `kubectl apply`."""
@@ -222,18 +222,18 @@ class Stage:
 
     def patch(self, **spec: object) -> None:
         """Change fields of the spec."""
-        kubectl("patch", "blc", self.name, "-n", self.where, "--type=merge", "-p", json.dumps({"spec": spec}))
+        kubectl("patch", "blc", self.name, "-n", self.namespace, "--type=merge", "-p", json.dumps({"spec": spec}))
 
     def secret(self, name: str, **values: str) -> None:
         """Create or replace a Secret."""
-        metadata = {"name": name, "namespace": self.where}
+        metadata = {"name": name, "namespace": self.namespace}
         body = {"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "stringData": values}
         kubectl("apply", "-f", "-", text=json.dumps(body))
 
     # Current state
 
     def get(self, kind: str, name: str) -> Json:
-        found: Json = json.loads(kubectl("get", kind, name, "-n", self.where, "-o", "json"))
+        found: Json = json.loads(kubectl("get", kind, name, "-n", self.namespace, "-o", "json"))
         return found
 
     def cluster(self) -> Json:
@@ -245,11 +245,11 @@ class Stage:
 
     def condition(self, kind: str) -> Json:
         found = self.status().get("conditions")
-        held = [item for item in found if dig(item, "type") == kind] if isinstance(found, list) else []
-        return held[0] if held else {}
+        matches = [item for item in found if dig(item, "type") == kind] if isinstance(found, list) else []
+        return matches[0] if matches else {}
 
     def pods(self) -> list[Json]:
-        return items("pods", self.where, f"app.kubernetes.io/instance={self.name},app.kubernetes.io/component=node")
+        return items("pods", self.namespace, f"app.kubernetes.io/instance={self.name},app.kubernetes.io/component=node")
 
     def pod_names(self) -> list[str]:
         return sorted(str(dig(pod, "metadata", "name")) for pod in self.pods())
@@ -258,34 +258,34 @@ class Stage:
         """Return the pods' images."""
         return {str(dig(pod, "spec", "containers", 0, "image")) for pod in self.pods()}
 
-    def served(self) -> str | None:
+    def selected_pod(self) -> str | None:
         """Return the pod that the leader Service selects."""
         found = dig(self.get("service", self.name), "spec", "selector", "statefulset.kubernetes.io/pod-name")
         return None if found is None else str(found)
 
-    def elected(self, term: int) -> datetime:
+    def elected_at(self, term: int) -> datetime:
         """Return when the leader of a term logged its election."""
         return self._logged_at(
             lambda entry: str(entry["message"]).endswith(f" became leader in term {term}"),
             f"became leader in term {term}",
         )
 
-    def named(self, term: int) -> datetime:
+    def selected_at(self, term: int) -> datetime:
         """Return when the leader of a term logged that the leader Service selects it."""
         message = "the leader Service now selects this pod"
         return self._logged_at(
             lambda entry: entry["message"] == message and entry.get("term") == term, f"{message}, {term}"
         )
 
-    def _logged_at(self, is_it: Callable[[Json], bool], what: str) -> datetime:
+    def _logged_at(self, matches: Callable[[Json], bool], what: str) -> datetime:
         """Wait for a matching log line, which may appear after the event's effects, and return its time."""
 
         def found() -> datetime | None:
             for pod in self.pod_names():
                 for options in ([], ["--previous"]):
-                    for line in try_kubectl("logs", pod, "-n", self.where, *options).splitlines():
+                    for line in try_kubectl("logs", pod, "-n", self.namespace, *options).splitlines():
                         entry: Json = json.loads(line) if line.startswith("{") else {"message": line}
-                        if is_it(entry):
+                        if matches(entry):
                             return datetime.fromisoformat(str(entry["time"]).replace("Z", "+00:00"))
             return None
 
@@ -297,17 +297,17 @@ class Stage:
 
     def kingbus(self, pod: str, *arguments: str) -> str:
         """Run `kingbus` in a pod and return its output."""
-        return kubectl("exec", pod, "-n", self.where, "--", "kingbus", *arguments)
+        return kubectl("exec", pod, "-n", self.namespace, "--", "kingbus", *arguments)
 
     def members(self, pod: str) -> list[str]:
         """Return the member names that a pod reports."""
         return sorted(str(member["name"]) for member in json.loads(self.kingbus(pod, "members", "list", "-o", "json")))
 
     def log(self, pod: str, *options: str) -> str:
-        return kubectl("logs", pod, "-n", self.where, *options)
+        return kubectl("logs", pod, "-n", self.namespace, *options)
 
     def events(self) -> list[Json]:
-        return items("events", self.where)
+        return items("events", self.namespace)
 
     def node_of(self, pod: str) -> str:
         return str(dig(self.get("pod", pod), "spec", "nodeName"))
@@ -324,7 +324,7 @@ class Stage:
         rows = self.source.table("SHOW PROCESSLIST")
         return {int(str(row["Id"])): str(row["User"]) for row in rows if str(row["Command"]).startswith("Binlog Dump")}
 
-    def drop_dumps(self) -> None:
+    def kill_dumps(self) -> None:
         """Kill the binlog dumps on the source."""
         for connection in self.dumps():
             self.source.sql(f"KILL {connection}")
@@ -334,19 +334,19 @@ class Stage:
         return number(dig(self.get("pdb", self.name), "status", "disruptionsAllowed"))
 
     def evict(self, pod: str) -> None:
-        """Evict a pod as a drain does. Raises `Refused`."""
-        metadata = {"name": pod, "namespace": self.where}
+        """Evict a pod as a drain does. Raises `KubectlError`."""
+        metadata = {"name": pod, "namespace": self.namespace}
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata}
-        url = f"/api/v1/namespaces/{self.where}/pods/{pod}/eviction"
+        url = f"/api/v1/namespaces/{self.namespace}/pods/{pod}/eviction"
         kubectl("create", "--raw", url, "-f", "-", text=json.dumps(body))
 
-    def story(self) -> str:
+    def diagnostics(self) -> str:
         """Return the objects, events and logs for a failure report."""
-        parts = [try_kubectl("get", "blc,pods,pvc,svc", "-n", self.where, "-o", "wide")]
-        parts.append(try_kubectl("describe", "blc", "-n", self.where))
-        parts.append(try_kubectl("get", "events", "-n", self.where, "--sort-by=.lastTimestamp"))
-        parts += [try_kubectl("logs", pod, "-n", self.where, "--tail=40") for pod in self.pod_names()]
-        parts.append(try_kubectl("logs", "-n", SYSTEM, "-l", "app.kubernetes.io/name=kingbus", "--tail=40"))
+        parts = [try_kubectl("get", "blc,pods,pvc,svc", "-n", self.namespace, "-o", "wide")]
+        parts.append(try_kubectl("describe", "blc", "-n", self.namespace))
+        parts.append(try_kubectl("get", "events", "-n", self.namespace, "--sort-by=.lastTimestamp"))
+        parts += [try_kubectl("logs", pod, "-n", self.namespace, "--tail=40") for pod in self.pod_names()]
+        parts.append(try_kubectl("logs", "-n", SYSTEM_NAMESPACE, "-l", "app.kubernetes.io/name=kingbus", "--tail=40"))
         return "\n".join(parts)
 
     # Waiting
@@ -362,13 +362,13 @@ class Stage:
         if state.get("phase") != "Running" or roles != ["follower"] * (replicas - 1) + ["leader"]:
             return None
         leader = str(state["leader"])
-        return leader if self.served() == leader else None
+        return leader if self.selected_pod() == leader else None
 
     def wait_settled(self, replicas: int) -> str:
         """Wait until the cluster is reconciled and the leader Service selects the leader. Return its pod."""
         return self.wait(lambda: self.leader(replicas), f"{replicas} pods to run as the spec says")
 
-    def all_ready(self, replicas: int) -> None:
+    def wait_ready(self, replicas: int) -> None:
         """Wait until this many pods are ready. Does not need the operator."""
         self.wait(lambda: self.ready() == replicas, f"{replicas} ready pods")
 
@@ -377,18 +377,18 @@ class Stage:
         return sum(_is_ready(pod) for pod in self.pods())
 
     def wait(self, condition: Callable[[], T | None], what: str) -> T:
-        return wait_until(condition, TIMEOUT, what, interval=0.3, found=self.story)
+        return wait_until(condition, TIMEOUT, what, interval=0.3, found=self.diagnostics)
 
     # Replicas
 
-    def replica(self, service: str | None = None) -> Server:
+    def add_replica(self, service: str | None = None) -> Server:
         """Start a replica that connects to a Service by name, with TLS, as documented."""
-        made = self.server()
-        host = f"{service or self.name}.{self.where}"
+        server = self.server()
+        host = f"{service or self.name}.{self.namespace}"
         upstream = Upstream(3306, READER, PASSWORD)
-        replicate(made, upstream, options=f", SOURCE_HOST = '{host}', SOURCE_SSL = 1")
-        self.replicas.append(made)
-        return made
+        replicate(server, upstream, options=f", SOURCE_HOST = '{host}', SOURCE_SSL = 1")
+        self.replicas.append(server)
+        return server
 
     def catch_up(self) -> None:
         """Wait until every replica has the source's current transactions. Works under load."""
@@ -397,10 +397,10 @@ class Stage:
             try:
                 wait_caught_up(self.source, replica, TIMEOUT)
             except Exception as error:
-                error.add_note(self.story())
+                error.add_note(self.diagnostics())
                 raise
 
-    def converges(self) -> None:
+    def assert_converges(self) -> None:
         """Assert that every replica gets the source's rows and GTIDs. The source must be idle."""
         self.catch_up()
         for replica in self.replicas:
@@ -409,9 +409,9 @@ class Stage:
         assert sum(found.rows for found in table_sums(self.source).values()) > 0
 
     @contextmanager
-    def counting(self) -> Iterator[Count]:
+    def count_pods(self) -> Iterator[PodCount]:
         """Track the lowest number of pods that are not terminating. A new pod counts once it has been ready."""
-        count = Count()
+        count = PodCount()
 
         # Count pods that were ever ready, because a probe may time out on a busy machine.
         been_ready: set[str] = set()
@@ -427,32 +427,32 @@ class Stage:
             yield count
 
     @contextmanager
-    def load(self) -> Iterator[Watch]:
+    def load(self) -> Iterator[ReplicaMonitor]:
         """Run transactions in the background. Assert that no replica stops with an error, and that all converge."""
-        watch = Watch(self.replicas)
+        monitor = ReplicaMonitor(self.replicas)
         before = executed(self.source)
-        with self.workload.in_background(), repeating(watch.poll, 0.1):
-            yield watch
+        with self.workload.in_background(), repeating(monitor.poll, 0.1):
+            yield monitor
         assert executed(self.source) != before, "there was no load"
-        assert watch.errors == [], "a replica stopped"
-        self.converges()
+        assert monitor.errors == [], "a replica stopped"
+        self.assert_converges()
 
 
-def connected(replica: Server) -> list[datetime]:
+def connect_times(replica: Server) -> list[datetime]:
     """Return the times at which a replica logged a connection to its source."""
     lines = [line for line in replica.error_log.read_text().splitlines() if "connected to source" in line]
     return [datetime.fromisoformat(line.split(" ", 1)[0].replace("Z", "+00:00")) for line in lines]
 
 
 @dataclass(slots=True)
-class Count:
+class PodCount:
     """The smallest number of pods that was seen."""
 
     fewest: int = 99
 
 
 @dataclass(slots=True)
-class Watch:
+class ReplicaMonitor:
     """A collector of replication errors."""
 
     replicas: list[Server]
@@ -460,15 +460,15 @@ class Watch:
 
     def poll(self) -> None:
         for replica in self.replicas:
-            now = status(replica)
-            if now is None or now.broken:
-                self.errors.append(f"{replica!r}: {now.broken if now else 'is no replica'}")
+            state = status(replica)
+            if state is None or state.broken:
+                self.errors.append(f"{replica!r}: {state.broken if state else 'is no replica'}")
 
 
 def _is_ready(pod: Json) -> bool:
     found = dig(pod, "status", "conditions")
-    held = found if isinstance(found, list) else []
-    return any(dig(item, "type") == "Ready" and dig(item, "status") == "True" for item in held)
+    matches = found if isinstance(found, list) else []
+    return any(dig(item, "type") == "Ready" and dig(item, "status") == "True" for item in matches)
 
 
 @dataclass(frozen=True, slots=True)
@@ -483,16 +483,16 @@ class Machine:
 
     def _processes(self, pod: Json) -> list[int]:
         uid = str(dig(pod, "metadata", "uid"))
-        written = (uid, uid.replace("-", "_"))  # systemd's cgroups have no hyphens in names
+        forms = (uid, uid.replace("-", "_"))  # systemd's cgroups have no hyphens in names
         found: list[tuple[int, int]] = []
         for entry in Path("/proc").iterdir():
             if not entry.name.isdecimal():
                 continue
             try:
                 groups, program = (entry / "cgroup").read_text(), (entry / "comm").read_text().strip()
-                if any(form in groups for form in written) and program != "pause":
-                    began = (entry / "stat").read_text().rpartition(")")[2].split()[19]
-                    found.append((int(began), int(entry.name)))
+                if any(form in groups for form in forms) and program != "pause":
+                    start = (entry / "stat").read_text().rpartition(")")[2].split()[19]
+                    found.append((int(start), int(entry.name)))
             except (FileNotFoundError, ProcessLookupError):
                 continue
         return [pid for _, pid in sorted(found)]
@@ -501,7 +501,7 @@ class Machine:
     def without_api_server(self) -> Iterator[None]:
         """Kill the API server of a local cluster, or pause any other, for the duration of the context."""
         if environment("KINGBUS_E2E") == "local":
-            cluster = local()
+            cluster = local_cluster()
             cluster.stop_apiserver()
             try:
                 yield
@@ -522,7 +522,7 @@ class Machine:
             for pid in servers:
                 os.kill(pid, signal.SIGCONT)
 
-    def runs(self, pod: Json) -> bool:
+    def is_running(self, pod: Json) -> bool:
         """Return whether a container of the pod has a process."""
         return bool(self._processes(pod))
 
@@ -533,7 +533,7 @@ class Machine:
                 os.kill(pid, number)
 
 
-def local() -> Cluster:
+def local_cluster() -> Cluster:
     """Return the `e2e.local` cluster on which the tests run."""
     program = shutil.which("kube-apiserver")
     assert program is not None, "the programs are on the PATH that `e2e.run` sets"
@@ -546,8 +546,8 @@ def environment(name: str, variables: Mapping[str, str] = os.environ) -> str:
     return variables[name]
 
 
-def seconds(what: Callable[[], object]) -> float:
+def timed(call: Callable[[], object]) -> float:
     """Return how long a call takes."""
-    began = time.monotonic()
-    what()
-    return time.monotonic() - began
+    start = time.monotonic()
+    call()
+    return time.monotonic() - start

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, Stage
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv
 
 from kingbus_node.demo.workload.ledger import Ledger
 
@@ -25,7 +25,7 @@ def begin(pool, tmp_path):
     made = []
 
     def start(release, **arguments):
-        made.append(Stage.start(pool, release, tmp_path / "stage", **arguments))
+        made.append(FailoverEnv.start(pool, release, tmp_path / "stage", **arguments))
         Ledger.create(made[-1].servers[0])
         return made[-1]
 

@@ -6,8 +6,16 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from support.failover.faults import promoted
-from support.failover.testbed import MYSQL, MYSQL_8_0, Refusal, Stage, quietly, send_command, wait_unprotected_reason
+from support.failover.faults import promote_with_retry
+from support.failover.testbed import (
+    MYSQL,
+    MYSQL_8_0,
+    CommandRefused,
+    FailoverEnv,
+    execute_quietly,
+    send_command,
+    wait_unprotected_reason,
+)
 
 from kingbus_node.demo.servers.instance import connect
 from kingbus_node.demo.servers.managed import APPLICATION
@@ -19,7 +27,7 @@ from kingbus_node.demo.workload.ledger import TABLE, Ledger
 @pytest.fixture(scope="module", params=[MYSQL, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
 def shared_stage(request, module_pool, tmp_path_factory):
     directory = tmp_path_factory.mktemp("stage")
-    stage = Stage.start(module_pool, request.param, directory, nodes=1, options={"performance-schema": "ON"})
+    stage = FailoverEnv.start(module_pool, request.param, directory, nodes=1, options={"performance-schema": "ON"})
     Ledger.create(stage.servers[0])
     stage.servers[0].sql(f"INSERT INTO {TABLE} VALUES (0, 0)")
     yield stage
@@ -43,7 +51,7 @@ def application(server):
 
 def test_a_retried_promotion_reports_the_finished_one(stage):
     source, candidate = roles(stage)
-    promoted(stage, candidate)
+    promote_with_retry(stage, candidate)
     stage.wait_protected()
     for retry in (stage.promote(), stage.promote(candidate), stage.promote(dry_run=True)):
         assert (retry["already_done"], retry["to"], retry["former"]) == (True, *map(stage.name, (candidate, source)))
@@ -72,7 +80,7 @@ def test_a_candidate_under_a_backup_lock_is_not_able_and_the_session_is_named(st
         backup.query("LOCK INSTANCE FOR BACKUP")
         reason = f"while session {backup.thread_id()} (root@127.0.0.1) holds LOCK INSTANCE FOR BACKUP"
         wait_unprotected_reason(stage, reason)
-        with pytest.raises(Refusal) as refused:
+        with pytest.raises(CommandRefused) as refused:
             stage.promote(candidate)
         assert reason in str(refused.value)
     assert stage.source() is source
@@ -84,7 +92,7 @@ def test_a_blocked_switchover_names_the_session_and_keeps_the_route(stage, block
     node, path = stage.cluster.running[0], f"/v1/source/primary/{stage.name(source)}"
     with closing(source.connect()) as session, ThreadPoolExecutor() as threads:
         number = session.thread_id()
-        blocking = threads.submit(quietly, session, blocker)
+        blocking = threads.submit(execute_quietly, session, blocker)
         try:
             wait_until(lambda: blocking.done() or "User sleep" in str(source.sql("SHOW PROCESSLIST")), 30, "the lock")
             promotion, answers = threads.submit(stage.promote, candidate), set()
@@ -93,7 +101,7 @@ def test_a_blocked_switchover_names_the_session_and_keeps_the_route(stage, block
             )
         finally:
             source.sql(f"KILL {number}")
-    with pytest.raises(Refusal, match=rf"cannot be made read-only because of session {number} \(root@"):
+    with pytest.raises(CommandRefused, match=rf"cannot be made read-only because of session {number} \(root@"):
         promotion.result()
     assert answers | {node.http_status(path)} == {200}
     assert source.value("SELECT @@read_only") == 0
@@ -107,7 +115,7 @@ def test_source_switch_is_refused_before_it_interrupts_the_stream(stage):
         return [row[0] for row in source.sql("SHOW PROCESSLIST") if str(row[4]).startswith("Binlog Dump")]
 
     before = dumps()
-    with pytest.raises(Refusal, match=f"Use `kingbus source promote {stage.name(candidate)}`"):
+    with pytest.raises(CommandRefused, match=f"Use `kingbus source promote {stage.name(candidate)}`"):
         send_command(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(candidate)], "force": True})
     assert dumps() == before
     send_command(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(source)]})
@@ -117,11 +125,11 @@ def test_readmit_restores_lost_replication_settings_and_keeps_the_readers(stage)
     source, candidate = roles(stage)
     candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
     source.sql(f"INSERT INTO {TABLE} VALUES (3, UNIX_TIMESTAMP())")
-    wait_until(lambda: stage.readmitted(candidate), 60, "the server to rejoin")
+    wait_until(lambda: stage.try_rejoin(candidate), 60, "the server to rejoin")
     wait_caught_up(source, candidate)
     stage.wait_protected()
     with application(candidate) as reader:
-        assert stage.readmitted(candidate)  # again
+        assert stage.try_rejoin(candidate)  # again
         reader.query("SELECT 1")
 
 
@@ -146,7 +154,7 @@ def test_a_refused_readmit_leaves_a_replica_online(begin):
     (stage.cluster.nodes[0].directory / "users.yaml").write_text("- {user: someone_else, password: other}\n")
     candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
     with application(candidate) as reader:
-        with pytest.raises(Refusal, match="Make it a replica yourself"):
-            stage.readmitted(candidate)
+        with pytest.raises(CommandRefused, match="Make it a replica yourself"):
+            stage.try_rejoin(candidate)
         reader.query("SELECT 1")
     assert candidate.value("SELECT @@offline_mode") == 0

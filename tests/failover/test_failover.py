@@ -13,18 +13,18 @@ from pathlib import Path
 
 import pymysql
 import pytest
-from stress.failovers import play
-from support.failover.faults import acknowledges, promoted
+from stress.failovers import run_round
+from support.failover.faults import acknowledges, promote_with_retry
 from support.failover.testbed import (
     MARIADB,
     MYSQL,
     MYSQL_8_0,
-    Refusal,
-    Stage,
-    quietly,
+    CommandRefused,
+    FailoverEnv,
+    execute_quietly,
+    has_waiting_commit,
     send_command,
     wait_unprotected_reason,
-    waits,
 )
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
@@ -62,11 +62,11 @@ def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_see
         stage.app_proxy.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02
     ) as ledger:
         for fault in faults:
-            play(stage, ledger, fault, dice)
+            run_round(stage, ledger, fault, dice)
     assert ledger.missing(stage.wait_source()) == []
 
 
-def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., Stage], mysql: str) -> None:
+def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     stage = begin(mysql, mode="automatic")
     source, other = stage.servers
     with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
@@ -77,22 +77,24 @@ def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., Stage]
 
 
 def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(
-    begin: Callable[..., Stage], mysql: str
+    begin: Callable[..., FailoverEnv], mysql: str
 ) -> None:
     """The nodes are partitioned from the source but the candidate is not, so the fault is in the network."""
     stage = begin(mysql, mode="automatic")
     source = stage.servers[0]
-    stage.line(source).admits = b"kingbus_probe"
-    stage.line(source).cut_now()
+    stage.proxy(source).admits = b"kingbus_probe"
+    stage.proxy(source).cut_now()
     wait_unprotected_reason(stage, "reaches it: check the network")
     wait_until(lambda: stage.view().get("open", True) is None, 60, "it to be called neither open nor closed")
     assert source.value("SELECT @@read_only") == 0
-    stage.line(source).admits = b""
+    stage.proxy(source).admits = b""
     stage.wait_protected()
     assert stage.source() is source
 
 
-def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Callable[..., Stage], mysql: str) -> None:
+def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(
+    begin: Callable[..., FailoverEnv], mysql: str
+) -> None:
     """An administrator has changed a password."""
     stage = begin(mysql, mode="automatic")
     source = stage.servers[0]
@@ -100,7 +102,7 @@ def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Call
         [f"ALTER USER {one}@'%' ACCOUNT {how}" for one in (ADMIN_USER, REPLICATION_USER)] for how in ("LOCK", "UNLOCK")
     )
     source.sql("SET sql_log_bin = 0", *lock)
-    stage.line(source).cut_now()
+    stage.proxy(source).cut_now()
     wait_unprotected_reason(stage, "refuses the login")
     source.sql("SET sql_log_bin = 0", *unlock)
     stage.wait_protected()
@@ -109,7 +111,7 @@ def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(begin: Call
 
 @pytest.mark.long(but=MYSQL)
 def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_one(
-    begin: Callable[..., Stage], release: str
+    begin: Callable[..., FailoverEnv], release: str
 ) -> None:
     """There is no further traffic that could prompt the next leader to acknowledge it."""
     stage = begin(release)
@@ -124,7 +126,7 @@ def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_on
 
     writing = threading.Thread(target=write, daemon=True)
     writing.start()
-    wait_until(lambda: waits(source), 30, "the commit to wait")
+    wait_until(lambda: has_waiting_commit(source), 30, "the commit to wait")
     stage.cluster.wait_leader().kill()
     assert not told
     stage.heal()
@@ -133,7 +135,7 @@ def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_on
 
 
 def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accepts_a_loss(
-    begin: Callable[..., Stage],
+    begin: Callable[..., FailoverEnv],
     mysql: str,
 ) -> None:
     stage = begin(mysql)
@@ -144,13 +146,13 @@ def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accept
         wait_unprotected_reason(stage, "other readers")
         source.kill()
     wait_unprotected_reason(stage, "cannot poll")
-    with pytest.raises(Refusal, match=r"may be lost permanently\. To promote \S+ anyway, use --accept-loss"):
+    with pytest.raises(CommandRefused, match=r"may be lost permanently\. To promote \S+ anyway, use --accept-loss"):
         stage.promote()
     assert stage.promote(accept_loss=True)["to"] == stage.name(other)
 
 
 def test_what_was_protected_before_failover_was_off_for_a_while_is_not_any_more(
-    begin: Callable[..., Stage], mysql: str
+    begin: Callable[..., FailoverEnv], mysql: str
 ) -> None:
     stage = begin(mysql)
     source, managed = stage.servers[0], dict(stage.settings)
@@ -168,27 +170,29 @@ def refusal(stage, server=None):
     """Return the message with which a promotion is refused."""
     try:
         stage.promote(server)
-    except (Refusal, OSError) as error:
+    except (CommandRefused, OSError) as error:
         return str(error)
     return ""
 
 
 @pytest.mark.long(but=MYSQL)
 def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
-    begin: Callable[..., Stage], release: str
+    begin: Callable[..., FailoverEnv], release: str
 ) -> None:
     stage = begin(release)
     source = stage.servers[0]
     stage.cut_off(source)
     with closing(connect(source.port, user=APPLICATION, password="")) as connection:
-        threading.Thread(target=lambda: quietly(connection, f"INSERT INTO {TABLE} VALUES (9, 9)"), daemon=True).start()
-        wait_until(lambda: waits(source), 30, "the commit to wait")
+        threading.Thread(
+            target=lambda: execute_quietly(connection, f"INSERT INTO {TABLE} VALUES (9, 9)"), daemon=True
+        ).start()
+        wait_until(lambda: has_waiting_commit(source), 30, "the commit to wait")
         source.kill()
     source.start()
-    promoted(stage)
+    promote_with_retry(stage)
     stage.heal()
-    with pytest.raises(Refusal, match="has errant transactions") as refused:
-        wait_until(lambda: stage.readmitted(source), 60, "an answer", interval=0.2)
+    with pytest.raises(CommandRefused, match="has errant transactions") as refused:
+        wait_until(lambda: stage.try_rejoin(source), 60, "an answer", interval=0.2)
     last = "0-1-" if source.flavor is Flavor.MARIADB else str(source.value("SELECT @@server_uuid"))
     assert last in str(refused.value)
     with pytest.raises(pymysql.err.OperationalError, match=r"offline mode|init_connect"):
@@ -196,7 +200,7 @@ def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
 
 
 def test_a_leader_that_wakes_up_late_opens_nothing(
-    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The leader is paused just before it makes a server writable, and resumes when that is a replica again."""
     assert not late_leader(begin, monkeypatch, tmp_path)
@@ -204,7 +208,7 @@ def test_a_leader_that_wakes_up_late_opens_nothing(
 
 @pytest.mark.long
 def test_without_an_end_to_its_statement_it_would(
-    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("FAILOVER_UNGUARDED", "lease")
     assert late_leader(begin, monkeypatch, tmp_path)
@@ -220,7 +224,7 @@ def pausing(monkeypatch: pytest.MonkeyPatch, directory: Path, at: str | None = N
     return pause
 
 
-def late_leader(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> bool:
+def late_leader(begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> bool:
     """Return whether two servers are writable at once, even briefly."""
     pause = pausing(monkeypatch, tmp_path)
     stage = begin(MYSQL, servers=3)
@@ -246,15 +250,15 @@ def late_leader(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tm
     return opened.is_set()
 
 
-def quiet_order(stage: Stage, node: object, server: Server) -> bool:
+def quiet_order(stage: FailoverEnv, node: object, server: Server) -> bool:
     """Request a promotion and ignore the response."""
-    with suppress(Refusal, OSError):
+    with suppress(CommandRefused, OSError):
         send_command(node, "POST", "/v1/source/promote", {"to": stage.name(server)})  # type: ignore[arg-type]
         return True
     return False
 
 
-def order_until(condition: Callable[[], bool], stage: Stage, node: object, server: Server, what: str) -> None:
+def order_until(condition: Callable[[], bool], stage: FailoverEnv, node: object, server: Server, what: str) -> None:
     """Request a promotion until it reaches a given point, retrying after a refusal."""
     ordering = threading.Thread()
 
@@ -282,7 +286,7 @@ def watch(server: Server, opened: threading.Event) -> None:
 
 @pytest.mark.parametrize("guard", ["begins closed", "closed before SIGTERM", "together", "nobody else may read"])
 @pytest.mark.long(but="closed before SIGTERM")
-def test_each_guard_is_needed(begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, guard: str) -> None:
+def test_each_guard_is_needed(begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, guard: str) -> None:
     """Without the guard, commits that clients saw succeed are lost. This shows that the ledger detects loss."""
     if guard == "together":
         monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
@@ -299,11 +303,11 @@ def test_each_guard_is_needed(begin: Callable[..., Stage], monkeypatch: pytest.M
     pytest.fail("nothing was missing")
 
 
-def lose_without(guard: str, stage: Stage, source: Server, ledger: Ledger) -> None:
+def lose_without(guard: str, stage: FailoverEnv, source: Server, ledger: Ledger) -> None:
     """Partition the source from the nodes, and fence it without that guard while commits wait."""
     wait_writing(ledger)
     stage.cut_off(source)
-    wait_until(lambda: waits(source), 30, "commits to wait")
+    wait_until(lambda: has_waiting_commit(source), 30, "commits to wait")
     time.sleep(0.5)
     if guard == "begins closed":
         source.kill()
@@ -312,7 +316,7 @@ def lose_without(guard: str, stage: Stage, source: Server, ledger: Ledger) -> No
         time.sleep(1)
     elif guard == "closed before SIGTERM":
         source.stop()
-    promoted(stage)
+    promote_with_retry(stage)
     if guard == "nobody else may read":
 
         def is_lost() -> bool:  # repeated: the first waiter may be in the log, with only its ACK cut off
@@ -332,7 +336,7 @@ def wait_writing(ledger: Ledger) -> None:
 
 
 def test_haproxy_leads_applications_to_the_source_as_the_document_says(
-    begin: Callable[..., Stage], mysql: str, tmp_path: Path
+    begin: Callable[..., FailoverEnv], mysql: str, tmp_path: Path
 ) -> None:
     stage = begin(mysql)
     (text,) = blocks("docs/failover.md", "## Lead applications to the source", "haproxy")
@@ -348,13 +352,13 @@ def test_haproxy_leads_applications_to_the_source_as_the_document_says(
     with haproxy.running(tmp_path / "haproxy.cfg"), Ledger(port.number, APPLICATION) as ledger:
         wait_until(lambda: ledger.progress > 3, 60, "clients to write", found=lambda: str(stage.view()))
         for _ in range(2):
-            promoted(stage)
+            promote_with_retry(stage)
             now = ledger.progress
             wait_until(lambda now=now: ledger.progress > now + 3, 60, "clients to write again")  # type: ignore[misc]
     assert ledger.missing(stage.wait_source()) == []
 
 
-def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., Stage], pool: Pool) -> None:
+def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., FailoverEnv], pool: Pool) -> None:
     """The server is listed by mistake, and has the same admin account."""
     stage, stranger = begin(MARIADB), pool.server("mariadb-10.11")
     stranger.sql(*accounts(stranger.binaries))
@@ -368,7 +372,7 @@ def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., St
 
 
 def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enables_them(
-    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     pause = pausing(monkeypatch, tmp_path, "ALTER DEFINER")
     stage = begin(MARIADB)
@@ -394,7 +398,7 @@ def test_the_document_grants_what_is_needed(flavor: Flavor, number: int) -> None
     assert f"GRANT {', '.join(SERVER_CLASSES[flavor].privileges)} ON *.* TO {ADMIN_USER}@'%'" in text
 
 
-def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[..., Stage], mysql: str) -> None:
+def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     """The candidate need not be up to date."""
     stage = begin(mysql)
     source, other = stage.servers
@@ -402,14 +406,14 @@ def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[...
     source.sql(*(f"INSERT INTO {TABLE} VALUES (5, {number})" for number in range(1, 200)))
     source.kill()
     other.sql("START REPLICA SQL_THREAD")
-    promoted(stage)
+    promote_with_retry(stage)
     assert other.value(f"SELECT COUNT(*) FROM {TABLE} WHERE list = 5") == 199
     stage.rejoin(source)
     wait_caught_up(other, source)
 
 
 def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
-    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch
+    begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
     monkeypatch.setenv("FAILOVER_UNGUARDED", "looks")
@@ -418,17 +422,19 @@ def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
 
 
 @pytest.mark.long(but=MARIADB)
-def test_an_event_that_was_disabled_stays_so(begin: Callable[..., Stage], release: str) -> None:
+def test_an_event_that_was_disabled_stays_so(begin: Callable[..., FailoverEnv], release: str) -> None:
     """A replica gives it the same status as the enabled events."""
     stage = begin(release)
     source, other = stage.servers
     event = f"CREATE EVENT ledger.{{}} ON SCHEDULE EVERY 1 DAY {{}} DO DELETE FROM {TABLE}"
     source.sql(event.format("runs", "ENABLE"), event.format("rests", "DISABLE"))
-    promoted(stage)
+    promote_with_retry(stage)
     assert other.sql("SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'") == [("runs",)]
 
 
-def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missing(begin: Callable[..., Stage]) -> None:
+def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missing(
+    begin: Callable[..., FailoverEnv],
+) -> None:
     """The source is lost together with the majority that has acknowledged its last commit."""
     stage = begin(MARIADB)
     source, other = stage.servers
@@ -448,7 +454,7 @@ def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missin
     assert "may be lost permanently" in refusal(stage)
 
 
-def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Callable[..., Stage]) -> None:
+def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Callable[..., FailoverEnv]) -> None:
     """Its binlog would still have their GTIDs after a crash, so it would be made writable again."""
     stage = begin(MARIADB)
     stage.servers[0].sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
@@ -456,7 +462,7 @@ def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Call
 
 
 def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
-    begin: Callable[..., Stage], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The leader is lost while the new source is still a replica, and a later request names the old source."""
     pause = pausing(monkeypatch, tmp_path, "RESET SLAVE")
@@ -476,7 +482,7 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
 
 
 def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(
-    begin: Callable[..., Stage], mysql: str
+    begin: Callable[..., FailoverEnv], mysql: str
 ) -> None:
     stage = begin(mysql)
     source, other = stage.servers
@@ -492,7 +498,7 @@ def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(
         wait_until(lambda: source.value("SELECT @@offline_mode") == 0, 60, "the source to be opened")
 
 
-def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begin: Callable[..., Stage]) -> None:
+def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begin: Callable[..., FailoverEnv]) -> None:
     """It would send that other source the password of this cluster's account."""
     stage = begin(MARIADB, servers=3)
     source, second, third = stage.servers
@@ -500,24 +506,26 @@ def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begi
     replicate(second, Upstream(source.port))
     third.sql("STOP SLAVE", "RESET SLAVE ALL")
     wait_until(lambda: "which is not this cluster" in str(stage.view()), 60, "it to be seen")
-    with suppress(Refusal):
-        stage.readmitted(third)
+    with suppress(CommandRefused):
+        stage.try_rejoin(third)
     assert source.port not in [row["Master_Port"] for row in third.table("SHOW SLAVE STATUS")]
 
 
 @pytest.mark.long(but=MYSQL)
-def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., Stage], release: str) -> None:
+def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., FailoverEnv], release: str) -> None:
     stage = begin(release)
     source = stage.servers[0]
     source.kill()
     source.options["binlog-ignore-db"] = "shop"
     source.start()
     wait_unprotected_reason(stage, "filters writes out of its binlog (binlog_ignore_db = shop)")
-    with pytest.raises(Refusal, match=r"the filtered writes are on no other server\. To promote .* --accept-loss"):
+    with pytest.raises(
+        CommandRefused, match=r"the filtered writes are on no other server\. To promote .* --accept-loss"
+    ):
         stage.promote()
 
 
-def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable[..., Stage]) -> None:
+def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable[..., FailoverEnv]) -> None:
     stage = begin(MARIADB, servers=3)
     leader = stage.cluster.wait_leader()
     with ThreadPoolExecutor() as people:
@@ -529,7 +537,7 @@ def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable
 
 @pytest.mark.long(but=MARIADB)
 def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
-    begin: Callable[..., Stage], release: str
+    begin: Callable[..., FailoverEnv], release: str
 ) -> None:
     """The scheduler cannot be turned on or off there, and MariaDB refuses to list its events."""
     stage = begin(release)
@@ -541,11 +549,11 @@ def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
     other.sql("START REPLICA")
     for server in (other, source):
         stage.wait_protected(30)
-        promoted(stage)
+        promote_with_retry(stage)
         assert stage.wait_source() is server
 
 
-def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Stage]) -> None:
+def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., FailoverEnv]) -> None:
     """This happens when mariadb-dump locks the event table while an event is due."""
     stage = begin(MARIADB)
     source = stage.servers[0]
@@ -556,7 +564,7 @@ def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Stag
 
 
 def test_a_server_that_is_lost_before_it_is_opened_is_replaced_by_itself(
-    begin: Callable[..., Stage], mysql: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    begin: Callable[..., FailoverEnv], mysql: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The metadata already names it as the source, so its promotion cannot be undone."""
     pause = pausing(monkeypatch, tmp_path)

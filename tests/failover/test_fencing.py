@@ -8,8 +8,8 @@ import threading
 from contextlib import closing
 
 import pytest
-from support.failover.faults import promoted
-from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, wait_unprotected_reason, waits
+from support.failover.faults import promote_with_retry
+from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, has_waiting_commit, wait_unprotected_reason
 from support.servers.documents import statements
 
 from kingbus_node.demo.servers.replication import executed, wait_caught_up
@@ -24,7 +24,7 @@ def test_an_old_source_that_wakes_from_a_hang_becomes_read_only_and_stops_its_ev
     source.sql("SET GLOBAL event_scheduler = ON")
     os.kill(source.pid, signal.SIGSTOP)
     try:
-        promoted(stage, candidate)
+        promote_with_retry(stage, candidate)
     finally:
         os.kill(source.pid, signal.SIGCONT)
     wait_until(lambda: source.sql("SELECT @@read_only, @@event_scheduler") == [(1, "OFF")], 60, "it to be fenced")
@@ -41,7 +41,7 @@ def test_an_old_source_that_wakes_from_a_hang_becomes_read_only_and_stops_its_ev
 def test_a_failover_soon_after_a_switchover_is_not_taken_for_a_retry(begin):
     stage = begin(MARIADB, nodes=1)
     source, candidate = stage.servers
-    promoted(stage, candidate)
+    promote_with_retry(stage, candidate)
     stage.wait_protected()
     candidate.kill()
     answer = stage.promote()
@@ -54,7 +54,7 @@ def test_the_old_semi_sync_plugin_protects_a_source(begin):
     plan = str(stage.promote(dry_run=True))
     assert "rpl_semi_sync_master_wait_no_slave" in plan
     assert "rpl_semi_sync_source" not in plan
-    promoted(stage, candidate)
+    promote_with_retry(stage, candidate)
     stage.wait_protected()
     candidate.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
     assert candidate.sql("SHOW STATUS LIKE 'Rpl_semi_sync_master_yes_tx'")[0][1] != "0"
@@ -87,7 +87,7 @@ def test_the_source_takes_writes_without_a_quorum_as_the_manual_says(begin, rele
         node.kill()
     writer = threading.Thread(target=source.sql, args=[f"INSERT INTO {TABLE} VALUES (1, 1)"], daemon=True)
     writer.start()
-    wait_until(lambda: waits(source), 30, "the commit to wait")
+    wait_until(lambda: has_waiting_commit(source), 30, "the commit to wait")
     wait_until(lambda: "commits are waiting" in survivor.status()["verdict"]["text"], 60, "status to say so")
 
     source.sql(*statements("docs/failover.md", "## Take writes while the cluster is down")[release == MARIADB])

@@ -5,7 +5,7 @@ some minutes, so it is no part of `make test`.
 from __future__ import annotations
 
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.processes import peak_memory
 
@@ -24,7 +24,7 @@ PATIENCE = 1500.0
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("flavor", list(Flavor), ids=str)
 def test_a_transaction_of_one_gibibyte_passes_in_bounded_memory(pool: Pool, flavor: Flavor) -> None:
-    ensemble = Ensemble.start(pool, flavor)
+    ensemble = ClusterChain.start(pool, flavor)
     leader = ensemble.leader
     replica = ensemble.replica(ensemble.follower)
     ensemble.converge(replica)

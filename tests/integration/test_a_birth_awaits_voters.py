@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, soon, until
+from support.clusters.lab import Lab, new_deadline, poll_until
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import ChangeRefusedError
@@ -24,15 +24,15 @@ def test_an_order_that_is_given_again_with_fewer_voters_is_obeyed(lab: Lab) -> N
     heard: list[LeaderTerm | None] = []
     cluster.add_term_listener(heard.append)
 
-    born = cluster.bootstrap(cluster_id="a-cluster", voters=3, deadline=soon())
+    born = cluster.bootstrap(cluster_id="a-cluster", voters=3, deadline=new_deadline())
     assert cluster.is_leader
     assert cluster.expected_voters == 3
-    assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=3, deadline=soon()) == born
+    assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=3, deadline=new_deadline()) == born
     with pytest.raises(ChangeRefusedError, match="was replaced"):
-        cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk + 1, voters=1, deadline=soon())
-    cluster.leader_term().barrier(soon())
+        cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk + 1, voters=1, deadline=new_deadline())
+    cluster.leader_term().barrier(new_deadline())
     assert heard == [None], "the work cannot begin yet"
 
-    assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=1, deadline=soon()) == born
+    assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=1, deadline=new_deadline()) == born
     assert cluster.expected_voters == 0
-    until(lambda: heard == [None, cluster.leader_term()], "who leads knows that the work can begin")
+    poll_until(lambda: heard == [None, cluster.leader_term()], "who leads knows that the work can begin")

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from support.servers.archives import LITTLE, kingbus, wait_stored
+from support.servers.archives import TINY_STORAGE, kingbus, wait_archived
 from support.servers.chain import SOURCE, Chain
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
@@ -65,14 +65,14 @@ def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectS
     to_store, to_source = pool.proxy(store.port), pool.proxy(source.port)
     archive = store.settings(to_store.port, url=f"s3://binlogs/lost-{flavor}")
     endpoints = {"endpoints": [f"127.0.0.1:{to_source.port}"]}
-    cluster = pool.cluster(source, 3, {"archive": archive, "storage": LITTLE, "source": endpoints})
+    cluster = pool.cluster(source, 3, {"archive": archive, "storage": TINY_STORAGE, "source": endpoints})
     first, second, third = (Chain(pool, workload, node) for node in cluster.nodes)
     replicas = [first.replica(), second.replica(FilePosition())]
     for _ in range(3):
         workload.flush_logs()
         workload.small()
         first.wait_node()
-        wait_stored(first.node)
+        wait_archived(first.node)
     stored = executed(source)
     to_store.target_port = 1  # nobody answers there
     to_store.cut_now()
@@ -101,7 +101,7 @@ def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectS
     _, files = third.node.request("GET", "/v1/binlogs")
     assert isinstance(files, list)
     assert [one["name"] for one in files] == source.binary_logs()
-    wait_stored(first.node)
+    wait_archived(first.node)
     found = kingbus(first.node, "archive", "verify")
     assert (found.returncode, "no problems" in found.stdout) == (0, True), found.stdout + found.stderr
 
@@ -129,7 +129,7 @@ def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
         assert primaries() == []
 
     wait_told("'protected'")
-    wait_stored(node)
+    wait_archived(node)
     assert "set raft.listen" in str(node.request("POST", "/v1/init", {"from_archive": True}))
     lose([node])
     begin_anew()
@@ -138,7 +138,7 @@ def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
     assert primaries() == [old]
 
     old.sql("CREATE DATABASE archived")  # the claim holds until binlogs go on
-    wait_stored(node)
+    wait_archived(node)
     to_store.target_port = 1
     to_store.cut_now()
     old.kill()

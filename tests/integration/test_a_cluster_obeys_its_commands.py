@@ -10,7 +10,7 @@ from contextlib import closing
 
 import pymysql
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -23,9 +23,9 @@ SETTINGS = {"raft": {"election_timeout": "4s"}}  # no other leader than the one 
 
 
 @pytest.fixture(scope="module")
-def shared(module_pool: Pool) -> Ensemble:
+def shared(module_pool: Pool) -> ClusterChain:
     """A MySQL source and three nodes."""
-    return Ensemble.start(module_pool, Flavor.MYSQL, settings=SETTINGS)
+    return ClusterChain.start(module_pool, Flavor.MYSQL, settings=SETTINGS)
 
 
 def run(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -59,7 +59,7 @@ def part(node: NodeProcess, name: str, *arguments: str) -> dict[str, object]:
     return inner
 
 
-def transfer(ensemble: Ensemble, asked: NodeProcess, *to: str) -> str:
+def transfer(ensemble: ClusterChain, asked: NodeProcess, *to: str) -> str:
     """What the command says, once every node knows the new leader: until then a follower may send orders to the old."""
     said = kingbus(asked, "leader", "transfer", *to)
 
@@ -74,7 +74,7 @@ def eventually(condition: Callable[[], bool], what: str, found: Callable[[], obj
     wait_until(condition, 90, what, interval=0.1, found=lambda: str(found()))
 
 
-def test_every_node_names_the_same_members_and_leader(shared: Ensemble) -> None:
+def test_every_node_names_the_same_members_and_leader(shared: ClusterChain) -> None:
     leader = shared.leader
     for node in shared.cluster.nodes:
 
@@ -106,7 +106,7 @@ def test_every_node_names_the_same_members_and_leader(shared: Ensemble) -> None:
         eventually(lambda source=source: source() == "connected", "the source to be connected", source)  # type: ignore[misc]
 
 
-def test_the_leadership_goes_where_a_follower_is_told_to_send_it(shared: Ensemble) -> None:
+def test_the_leadership_goes_where_a_follower_is_told_to_send_it(shared: ClusterChain) -> None:
     leader = shared.leader
     one, other = shared.cluster.followers(leader)
     assert transfer(shared, one, other.name) == f"{other.name} is the leader\n"
@@ -118,7 +118,7 @@ def test_the_leadership_goes_where_a_follower_is_told_to_send_it(shared: Ensembl
     shared.settle()
 
 
-def test_replicas_of_all_nodes_are_listed_and_killed_from_any(shared: Ensemble) -> None:
+def test_replicas_of_all_nodes_are_listed_and_killed_from_any(shared: ClusterChain) -> None:
     leader = shared.leader
     one, other = shared.cluster.followers(leader)
     replicas = {node.name: shared.replica(node) for node in (leader, one)}
@@ -159,7 +159,7 @@ def ask(node: NodeProcess, statement: str) -> list[tuple[object, ...]]:
         return list(cursor.fetchall())
 
 
-def test_binlogs_are_purged_by_sql_on_any_node(shared: Ensemble) -> None:
+def test_binlogs_are_purged_by_sql_on_any_node(shared: ClusterChain) -> None:
     """A DBA at a follower need not know which node leads, and gets the errors that the leader has."""
     for _ in range(4):
         shared.workload.small()
@@ -196,7 +196,7 @@ def source_status(node: NodeProcess) -> dict[str, object]:
         return dict(zip([column[0] for column in cursor.description], row, strict=True))
 
 
-def test_every_node_tells_by_sql_how_the_cluster_stands_with_its_source(shared: Ensemble) -> None:
+def test_every_node_tells_by_sql_how_the_cluster_stands_with_its_source(shared: ClusterChain) -> None:
     shared.settle()
     wanted = {
         "Replica_IO_Running": "Yes",
@@ -215,7 +215,7 @@ def test_every_node_tells_by_sql_how_the_cluster_stands_with_its_source(shared: 
         eventually(lambda tells=tells: tells() == wanted, f"{node.name} to tell {wanted}", tells)  # type: ignore[misc]
 
 
-def test_a_source_that_is_stopped_stays_so_under_the_next_leader(shared: Ensemble) -> None:
+def test_a_source_that_is_stopped_stays_so_under_the_next_leader(shared: ClusterChain) -> None:
     shared.settle()
     asked = shared.follower
     kingbus(asked, "source", "stop")
@@ -240,7 +240,7 @@ def test_a_source_that_is_stopped_stays_so_under_the_next_leader(shared: Ensembl
     shared.settle()
 
 
-def test_settings_are_those_of_the_cluster_and_outlive_the_leader(shared: Ensemble) -> None:
+def test_settings_are_those_of_the_cluster_and_outlive_the_leader(shared: ClusterChain) -> None:
     asked = shared.follower
     kingbus(asked, "source", "set", "--retry-max", "2s", "--no-semi-sync")
     transfer(shared, asked)
@@ -259,7 +259,7 @@ def test_settings_are_those_of_the_cluster_and_outlive_the_leader(shared: Ensemb
 
 
 def test_the_source_is_switched_to_a_replica_of_it_and_not_to_one_that_lacks_something(pool: Pool) -> None:
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, settings=SETTINGS)
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     second, stranger = pool.server("mysql-8.4", {"log-replica-updates": "ON"}), pool.server("mysql-8.4")
     replicate(second, Upstream(ensemble.source.port))
     wait_caught_up(ensemble.source, second)
@@ -284,7 +284,7 @@ def test_the_source_is_switched_to_a_replica_of_it_and_not_to_one_that_lacks_som
     promote(second)
     second.sql("CREATE DATABASE after_switch", "CREATE TABLE after_switch.t (a INT PRIMARY KEY)")
     second.sql("INSERT INTO after_switch.t VALUES (1)")
-    ensemble.wait_held(executed(second), *ensemble.cluster.nodes)
+    ensemble.wait_gtids(executed(second), *ensemble.cluster.nodes)
     there = f"127.0.0.1:{second.port}"
     for node in ensemble.cluster.nodes:
 
@@ -309,7 +309,7 @@ def promote(replica: Server) -> None:
 
 
 def test_a_node_is_added_and_removed_while_rows_flow(pool: Pool) -> None:
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, settings=SETTINGS)
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     leader = ensemble.leader
     with ensemble.workload.in_background():
         joining = NodeProcess(

@@ -8,7 +8,7 @@ import time
 from contextlib import ExitStack
 
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -25,7 +25,7 @@ STORAGE: dict[str, object] = {"segment_bytes": "1MiB", "min_free_bytes": 0}
 
 @pytest.mark.timeout(600)
 def test_a_node_alone_becomes_three_and_its_replica_notices_nothing(pool: Pool) -> None:
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, size=1, settings={"raft": RAFT, "storage": STORAGE})
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, size=1, settings={"raft": RAFT, "storage": STORAGE})
     (first,) = ensemble.cluster.nodes
     first.stop()
     first.standalone = False  # it lets others connect from now on
@@ -47,7 +47,7 @@ def test_a_node_alone_becomes_three_and_its_replica_notices_nothing(pool: Pool) 
         assert connections(first) == connection, "the replica has connected again"
 
 
-def join(ensemble: Ensemble, number: int, joined: ExitStack) -> None:
+def join(ensemble: ClusterChain, number: int, joined: ExitStack) -> None:
     """Adds a node, and looks at its copy of the log until it is complete. It lives as long as `joined` is open."""
     first = ensemble.cluster.nodes[0]
     name = f"node-{number}"
@@ -89,7 +89,7 @@ def votes(asked: NodeProcess, name: str) -> bool:
     return any(member["name"] == name and member["role"] == "follower" for member in members)
 
 
-def purges(ensemble: Ensemble, node: NodeProcess) -> bool:
+def purges(ensemble: ClusterChain, node: NodeProcess) -> bool:
     """Asks until it is done: the node keeps what it does not know yet that the replica has got."""
     node.command("POST", "/v1/binlogs/purge", {"to": ensemble.source.binary_logs()[2]})
     gtid = node.status(local=True)["gtid"]

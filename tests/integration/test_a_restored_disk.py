@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -17,7 +17,7 @@ from kingbus_node.store.install import IDENTITY_NAME
 
 @pytest.mark.timeout(600)
 def test_a_restored_node_begins_anew_by_itself_and_cleans_up(pool: Pool) -> None:
-    ensemble = Ensemble.start(pool, Flavor.MYSQL)
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL)
     ensemble.workload.small()
     ensemble.settle()
     node = ensemble.follower
@@ -36,7 +36,7 @@ def test_a_restored_node_begins_anew_by_itself_and_cleans_up(pool: Pool) -> None
 
 @pytest.mark.timeout(600)
 def test_so_does_one_that_has_lost_its_identity(pool: Pool) -> None:
-    ensemble = Ensemble.start(pool, Flavor.MYSQL)
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL)
     ensemble.workload.small()
     ensemble.settle()
     node = ensemble.follower
@@ -46,7 +46,7 @@ def test_so_does_one_that_has_lost_its_identity(pool: Pool) -> None:
     begins_anew(ensemble, node, disk)
 
 
-def begins_anew(ensemble: Ensemble, node: NodeProcess, disk: str) -> None:
+def begins_anew(ensemble: ClusterChain, node: NodeProcess, disk: str) -> None:
     """The node, whose disk had that number, gets another one and the log, and keeps up."""
     node.launch()
 

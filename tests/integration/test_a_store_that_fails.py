@@ -18,11 +18,18 @@ import pytest
 from stress import archive_uploads
 from stress.restores import wait_applied
 from support.servers import semi_sync
-from support.servers.archives import LITTLE, archived, kingbus, restoring, wait_gone, wait_stored
+from support.servers.archives import (
+    TINY_STORAGE,
+    archive_status,
+    kingbus,
+    restoring,
+    wait_archived,
+    wait_purged_locally,
+)
 from support.servers.chain import SOURCE, Chain
 from support.servers.files import assert_files_equal
 from support.servers.fixtures import Pool
-from support.servers.gate import Fate, Gate
+from support.servers.gate import Fault, S3Proxy
 from support.servers.object_store import ObjectStore
 from support.servers.raw import dump, file_command
 from support.servers.workload import Workload
@@ -41,21 +48,21 @@ CHECKSUMS = ["SET @source_binlog_checksum = 'CRC32'"]
 
 
 @pytest.fixture
-def gate(store: ObjectStore) -> Iterator[Gate]:
-    with closing(Gate(store.port)) as gate:
+def gate(store: ObjectStore) -> Iterator[S3Proxy]:
+    with closing(S3Proxy(store.port)) as gate:
         yield gate
 
 
 def with_history(pool: Pool, flavor: Flavor, archive: dict[str, object], options: Options | None = None) -> Chain:
     """Six files, each in objects of its own, of which the first five are in the archive alone."""
-    chain = Chain.start(pool, flavor, options=options, settings={"archive": archive, "storage": LITTLE})
+    chain = Chain.start(pool, flavor, options=options, settings={"archive": archive, "storage": TINY_STORAGE})
     chain.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
     for _ in range(5):
         chain.source.sql(f"INSERT INTO w.noise (data) VALUES (0x{os.urandom(250_000).hex()})")
         chain.workload.flush_logs()
         chain.wait_node()
-        wait_stored(chain.node)
-    wait_gone(chain.node)
+        wait_archived(chain.node)
+    wait_purged_locally(chain.node)
     return chain
 
 
@@ -74,24 +81,24 @@ def wait_verdict(node: NodeProcess, words: str) -> None:
 
 @pytest.mark.timeout(900)
 def test_each_entry_is_stored_once_whatever_happens_to_uploads_and_leaders(pool: Pool, store: ObjectStore) -> None:
-    archive_uploads.play(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
+    archive_uploads.run_leader_faults(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
 
 
-def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: Gate) -> None:
+def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: S3Proxy) -> None:
     bucket = Bucket(ArchiveSettings.model_validate(store.settings(gate.port)))
     bucket.probe()
-    gate.fate = lambda _: Fate.OVERWRITES
+    gate.choose_fault = lambda _: Fault.OVERWRITES
     with pytest.raises(BucketError, match="ignores conditional writes"):
         bucket.probe()
 
 
 @pytest.mark.long(but="mysql")
-def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, gate: Gate, flavor: Flavor) -> None:
+def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, gate: S3Proxy, flavor: Flavor) -> None:
     archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}")
     chain = with_history(pool, flavor, archive, semi_sync.OPTIONS[flavor])
     replica = chain.replica()
     chain.converge(replica)
-    gate.fate = lambda _: Fate.HANGS
+    gate.choose_fault = lambda _: Fault.HANGS
     chain.node.stop()
     shutil.rmtree(chain.node.data / "log" / "archived")
     chain.node.start()
@@ -101,7 +108,7 @@ def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, g
     chain.converge(replica)
 
     gate.heal()
-    gate.fate = lambda _: Fate.FULL
+    gate.choose_fault = lambda _: Fault.FULL
     chain.workload.small(1)
     wait_verdict(chain.node, "cannot archive binlogs")
     late = pool.server(chain.source.binaries.release.name)
@@ -109,7 +116,7 @@ def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, g
     wait_verdict(chain.node, "read all of the archive")
     gate.heal()
     chain.converge(replica, late)
-    wait_stored(chain.node)
+    wait_archived(chain.node)
     assert kingbus(chain.node, "archive", "verify").returncode == 0
 
 
@@ -132,12 +139,12 @@ def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: Objec
     assert stopped is not None
     assert "1236" in stopped.io_error
     assert stopped.source_file in files[:3]
-    assert bool(archived(chain.node)["hole"]) == (where == "amid")
+    assert bool(archive_status(chain.node)["hole"]) == (where == "amid")
     ours, theirs = (dump(port, file_command(files[3]), CHECKSUMS) for port in (chain.node.port, chain.source.port))
     assert [len(one.payload) for one in ours.events] == [len(one.payload) for one in theirs.events]
 
 
-def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: ObjectStore, gate: Gate) -> None:
+def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
     archive = store.settings(gate.port, url="s3://binlogs/copied")
     chain = with_history(pool, Flavor.MYSQL, archive)
     own = dict(archive)
@@ -150,7 +157,7 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
     for _ in range(3):  # an entry each; the copy gets them as one
         chain.workload.small(1)
         chain.wait_node()
-    wait_stored(chain.node)
+    wait_archived(chain.node)
     chain.node.stop()
     asked = len(gate.requests)
     with copy:
@@ -168,12 +175,14 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
         copy.start()
         for _ in range(3):
             chain.workload.small(1)
-            wait_stored(copy)
-        assert archived(copy)["trouble"] == ""
+            wait_archived(copy)
+        assert archive_status(copy)["trouble"] == ""
     assert kingbus(chain.node, "archive", "verify").returncode == 0
 
 
-def test_200_readers_of_an_old_file_have_each_object_fetched_once(pool: Pool, store: ObjectStore, gate: Gate) -> None:
+def test_200_readers_of_an_old_file_have_each_object_fetched_once(
+    pool: Pool, store: ObjectStore, gate: S3Proxy
+) -> None:
     archive = store.settings(gate.port, url="s3://binlogs/crowd")
     chain = with_history(pool, Flavor.MYSQL, archive)
     command = file_command(chain.source.binary_logs()[0])
@@ -202,7 +211,7 @@ def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: Obj
     for write in (chain.workload.flush_logs, chain.workload.flush_logs, chain.workload.plain):
         write()
         chain.wait_node()
-        wait_stored(chain.node)
+        wait_archived(chain.node)
     first, parcels = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
     for about in list(parcels.all(1))[:-1]:
         parcels.bucket.delete(object_name(parcels.parts[-1].name, about.first))
@@ -211,15 +220,17 @@ def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: Obj
     assert kept in names(chain.node)
 
 
-def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, store: ObjectStore, gate: Gate) -> None:
+def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(
+    pool: Pool, store: ObjectStore, gate: S3Proxy
+) -> None:
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(gate.port, url="s3://binlogs/late")})
     chain.wait_node()
-    wait_stored(chain.node)
-    before = archived(chain.node)["parcels"]
+    wait_archived(chain.node)
+    before = archive_status(chain.node)["parcels"]
     chain.node.command("POST", "/v1/source/stop")
-    wait_until(lambda: archived(chain.node)["parcels"] != before, 60, "the order to be stored")
+    wait_until(lambda: archive_status(chain.node)["parcels"] != before, 60, "the order to be stored")
     wait_until(lambda: "'state': 'stopped'" in str(chain.node.status()["source"]), 60, "it to be carried out")
-    gate.fate = lambda _: Fate.FULL
+    gate.choose_fault = lambda _: Fault.FULL
     chain.workload.small(1)
     committed = time.time()
     time.sleep(2)  # events have whole seconds
@@ -227,18 +238,18 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(pool: Pool, 
     chain.wait_node()
     wait_until(lambda: "'lag_seconds': 0.0," in str(chain.node.status()["source"]), 60, "the node to be level")
     time.sleep(3)  # for the moment to move on, which it must not
-    until = archived(chain.node)["recoverable"]
+    until = archive_status(chain.node)["recoverable"]
     assert isinstance(until, float)
     assert committed - 30 < until < committed
     gate.heal()
-    wait_stored(chain.node)
+    wait_archived(chain.node)
 
 
 def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
     (directory := tmp_path / "shared").mkdir()
     archive: dict[str, object] = {"url": f"file://{directory}", "interval": "200ms"}
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": archive})
-    wait_stored(chain.node)
+    wait_archived(chain.node)
     chain.node.stop()
     (newest := max(directory.glob("*/0*"))).unlink()
     os.mkfifo(newest)  # who opens it waits for ever, as on a mount whose server is gone
@@ -256,23 +267,25 @@ def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
 @pytest.mark.parametrize("way", ["copy", "snapshot"])
 @pytest.mark.long(but="snapshot")
 def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
-    pool: Pool, store: ObjectStore, gate: Gate, way: str
+    pool: Pool, store: ObjectStore, gate: S3Proxy, way: str
 ) -> None:
     """Of a log that has one segment left no files are copied."""
     workload = Workload(pool.server(SOURCE[Flavor.MARIADB])).create()
     workload.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
     archive = store.settings(gate.port, url=f"s3://binlogs/joined-{way}")
-    storage = LITTLE if way == "copy" else {**LITTLE, "segment_bytes": "1MiB", "retention": {"max_age": "1s"}}
+    storage = (
+        TINY_STORAGE if way == "copy" else {**TINY_STORAGE, "segment_bytes": "1MiB", "retention": {"max_age": "1s"}}
+    )
     cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": storage})
     for _ in range(6):
         workload.source.sql(f"INSERT INTO w.noise (data) VALUES (0x{os.urandom(250_000).hex()})")
         workload.flush_logs()
     for node in cluster.nodes:
         Chain(pool, workload, node).wait_node()
-        wait_stored(node)
-        wait_gone(node)
+        wait_archived(node)
+        wait_purged_locally(node)
     new = cluster.followers(cluster.wait_leader())[0]
-    gate.fate = lambda _: Fate.THROTTLED
+    gate.choose_fault = lambda _: Fault.THROTTLED
     new.kill()
     new.data.rename(new.directory / "lost")
     chain, files = Chain(pool, workload, new.start()), workload.source.binary_logs()
@@ -291,7 +304,7 @@ def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
 
 @pytest.mark.long(but="mysql")
 def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
-    pool: Pool, store: ObjectStore, gate: Gate, flavor: Flavor
+    pool: Pool, store: ObjectStore, gate: S3Proxy, flavor: Flavor
 ) -> None:
     archive = store.settings(gate.port, url=f"s3://binlogs/cold-{flavor}")
     chain = Chain.start(pool, flavor, settings={"archive": archive})
@@ -301,7 +314,7 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
         for _ in range(count):
             chain.workload.small(1)
             chain.wait_node()
-            wait_stored(chain.node)
+            wait_archived(chain.node)
 
     write(1)
     chain.workload.flush_logs()

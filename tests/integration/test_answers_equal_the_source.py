@@ -11,4 +11,4 @@ from kingbus_node.binlog.constants import Flavor
 
 @pytest.mark.long(but="mariadb")
 def test_whoever_asks_the_answers_are_those_of_the_source(pool: Pool, flavor: Flavor) -> None:
-    check(pool, flavor, 4, lambda _: None, chapters=1, requests=40)
+    check(pool, flavor, 4, lambda _: None, phases=1, requests=40)

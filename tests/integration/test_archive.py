@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.archives import LITTLE, kingbus
+from support.servers.archives import TINY_STORAGE, kingbus
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
@@ -16,7 +16,7 @@ from kingbus_node.demo.waiting import wait_until
 @pytest.mark.parametrize("flavor", Flavor)
 @pytest.mark.long(but="mysql")
 def test_what_has_left_the_disk_is_served_from_the_store(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
-    settings = {"archive": store.settings(url=f"s3://binlogs/served-{flavor}"), "storage": LITTLE}
+    settings = {"archive": store.settings(url=f"s3://binlogs/served-{flavor}"), "storage": TINY_STORAGE}
     chain = Chain.start(pool, flavor, settings=settings)
     for _ in range(3):
         chain.workload.everything()

@@ -9,9 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 from stress.chaos.clients import rows_of
-from stress.chaos.play import play
+from stress.chaos.play import run_round
 from stress.chaos.record import compare
-from stress.chaos.stage import Stage
+from stress.chaos.stage import ChaosTestbed
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -25,25 +25,25 @@ ROUNDS = (
 
 
 @pytest.fixture
-def stage(pool: Pool, flavor: Flavor) -> Iterator[Stage]:
+def stage(pool: Pool, flavor: Flavor) -> Iterator[ChaosTestbed]:
     """Of each flavour."""
-    stage = Stage(pool, flavor)
+    stage = ChaosTestbed(pool, flavor)
     yield stage
     stage.close()
 
 
 @pytest.mark.timeout(900)
 @pytest.mark.long(but="mariadb")
-def test_whatever_happens_nothing_is_lost_and_nothing_comes_twice(stage: Stage) -> None:
+def test_whatever_happens_nothing_is_lost_and_nothing_comes_twice(stage: ChaosTestbed) -> None:
     for number, faults in enumerate(ROUNDS, 1):
-        result = play(stage, faults, number, random.Random(number))
+        result = run_round(stage, faults, number, random.Random(number))
         assert result.failure == "", faults
         assert result.verdict.wrong == 0, (faults, result.verdict)
         assert result.verdict.acknowledged > 30
     _a_replica_that_lies_is_found_out(stage)
 
 
-def _a_replica_that_lies_is_found_out(stage: Stage) -> None:
+def _a_replica_that_lies_is_found_out(stage: ChaosTestbed) -> None:
     """One transaction of the last round is taken away, one is doubled, one changed, and there is one of nobody."""
     record, clients = stage.clients.record, stage.clients.numbers
     one, other, third = (

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pymysql
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -23,9 +23,9 @@ SERVER_SHUTDOWN = 1053
 
 
 @pytest.fixture(scope="module", params=list(Flavor), ids=str)
-def shared(request: pytest.FixtureRequest, module_pool: Pool) -> Ensemble:
+def shared(request: pytest.FixtureRequest, module_pool: Pool) -> ClusterChain:
     """A source and three nodes of each flavour."""
-    return Ensemble.start(module_pool, Flavor(request.param), settings={"raft": {"election_timeout": "500ms"}})
+    return ClusterChain.start(module_pool, Flavor(request.param), settings={"raft": {"election_timeout": "500ms"}})
 
 
 @contextmanager
@@ -55,7 +55,7 @@ def receives(replica: Server) -> bool:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_node_alone_is_not_ready_closes_its_dumps_and_serves_again(shared: Ensemble) -> None:
+def test_a_node_alone_is_not_ready_closes_its_dumps_and_serves_again(shared: ClusterChain) -> None:
     node = shared.follower
     replica = shared.replica(node)
     shared.converge(replica)
@@ -72,7 +72,7 @@ def test_a_node_alone_is_not_ready_closes_its_dumps_and_serves_again(shared: Ens
     wait_until(lambda: node.reasons() == "", 60, "the node to be ready", found=node.reasons)
 
 
-def test_a_leader_alone_steps_down_and_acknowledges_nothing(shared: Ensemble) -> None:
+def test_a_leader_alone_steps_down_and_acknowledges_nothing(shared: ClusterChain) -> None:
     shared.settle()
     leader = shared.leader
     others = shared.cluster.followers(leader)
@@ -85,7 +85,7 @@ def test_a_leader_alone_steps_down_and_acknowledges_nothing(shared: Ensemble) ->
     shared.settle()
 
 
-def test_replicas_of_a_node_whose_core_hangs_are_sent_away_by_its_workers(shared: Ensemble) -> None:
+def test_replicas_of_a_node_whose_core_hangs_are_sent_away_by_its_workers(shared: ClusterChain) -> None:
     node = shared.follower
     replica = shared.replica(node)
     shared.converge(replica)
@@ -99,7 +99,7 @@ def test_replicas_of_a_node_whose_core_hangs_are_sent_away_by_its_workers(shared
 
 
 @pytest.mark.long(but="mysql")
-def test_a_node_that_comes_back_serves_when_it_has_caught_up(shared: Ensemble) -> None:
+def test_a_node_that_comes_back_serves_when_it_has_caught_up(shared: ClusterChain) -> None:
     """Its replica is ahead of it, and has to be kept waiting instead of being told that it is wrong."""
     node = shared.follower
     replica = shared.replica(shared.leader)
@@ -107,7 +107,7 @@ def test_a_node_that_comes_back_serves_when_it_has_caught_up(shared: Ensemble) -
     shared.workload.blobs((8 << 20, 8 << 20))
     shared.workload.small()
     others = [one for one in shared.cluster.nodes if one is not node]
-    shared.wait_held(executed(shared.source), *others)
+    shared.wait_gtids(executed(shared.source), *others)
     node.launch()
     replicate(replica, Upstream(node.port))
     shared.workload.small()

@@ -7,7 +7,7 @@ no GTID of its own, and at the end the files of all nodes equal the source's byt
 from __future__ import annotations
 
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -22,19 +22,19 @@ SETTINGS = {"raft": {"election_timeout": "4s"}}
 
 
 @pytest.fixture(scope="module", params=list(Flavor), ids=str)
-def shared(request: pytest.FixtureRequest, module_pool: Pool) -> Ensemble:
+def shared(request: pytest.FixtureRequest, module_pool: Pool) -> ClusterChain:
     """A source and three nodes of each flavour for all stories."""
-    return Ensemble.start(module_pool, Flavor(request.param), settings=SETTINGS)
+    return ClusterChain.start(module_pool, Flavor(request.param), settings=SETTINGS)
 
 
 @pytest.fixture(scope="module")
-def replicas(shared: Ensemble) -> list[Server]:
+def replicas(shared: ClusterChain) -> list[Server]:
     """One on each node."""
     return [shared.replica(node) for node in shared.cluster.nodes]
 
 
 @pytest.mark.long(but="mysql")
-def test_the_leader_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
+def test_the_leader_is_killed(shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(ROUNDS):
             shared.workload.random_transactions(seed=round_, count=20)
@@ -47,7 +47,7 @@ def test_the_leader_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_follower_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
+def test_a_follower_is_killed(shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(2):
             follower = shared.follower
@@ -58,7 +58,7 @@ def test_a_follower_is_killed(shared: Ensemble, replicas: list[Server]) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_all_nodes_are_killed_at_once(shared: Ensemble, replicas: list[Server]) -> None:
+def test_all_nodes_are_killed_at_once(shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(2):
             shared.workload.random_transactions(seed=round_, count=20)
@@ -70,7 +70,7 @@ def test_all_nodes_are_killed_at_once(shared: Ensemble, replicas: list[Server]) 
 
 @pytest.mark.parametrize("all_processes", [True, False], ids=["all-processes", "core-only"])
 @pytest.mark.long(but="mysql-core-only")
-def test_a_leader_hangs_and_comes_back(all_processes: bool, shared: Ensemble, replicas: list[Server]) -> None:
+def test_a_leader_hangs_and_comes_back(all_processes: bool, shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         leader = shared.leader
         if all_processes:
@@ -88,7 +88,7 @@ def test_a_leader_hangs_and_comes_back(all_processes: bool, shared: Ensemble, re
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_leader_is_told_to_end(shared: Ensemble, replicas: list[Server]) -> None:
+def test_the_leader_is_told_to_end(shared: ClusterChain, replicas: list[Server]) -> None:
     """It hands over and ends with code 0."""
     with shared.workload.in_background():
         leader = shared.leader
@@ -101,7 +101,7 @@ def test_the_leader_is_told_to_end(shared: Ensemble, replicas: list[Server]) -> 
 
 
 @pytest.mark.long(but="mariadb")
-def test_leadership_is_handed_over_and_replicas_notice_nothing(shared: Ensemble, replicas: list[Server]) -> None:
+def test_leadership_is_handed_over_and_replicas_notice_nothing(shared: ClusterChain, replicas: list[Server]) -> None:
     shared.converge(*replicas)
 
     def one_each() -> list[list[object]] | None:
@@ -129,7 +129,9 @@ def connections(node: NodeProcess) -> list[object]:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_replica_moves_from_node_to_node_in_the_middle_of_its_work(shared: Ensemble, replicas: list[Server]) -> None:
+def test_a_replica_moves_from_node_to_node_in_the_middle_of_its_work(
+    shared: ClusterChain, replicas: list[Server]
+) -> None:
     replica = replicas[0]
     with shared.workload.in_background():
         for round_ in range(2):
@@ -147,6 +149,6 @@ def test_a_replica_moves_from_node_to_node_in_the_middle_of_its_work(shared: Ens
         shared.converge(*replicas)
 
 
-def test_the_files_of_all_nodes_equal_the_source(shared: Ensemble) -> None:
+def test_the_files_of_all_nodes_equal_the_source(shared: ClusterChain) -> None:
     shared.settle()
     shared.assert_files_equal()

@@ -7,8 +7,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 import pytest
-from bench.sites import LINE, NAMES, ROUND_TRIPS, catch_up, commit_seconds, ensemble, far_apart, members
-from support.servers.ensemble import Ensemble
+from bench.sites import LINE, NAMES, ROUND_TRIPS, catch_up, commit_seconds, distant_sites, ensemble, members
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 from support.sites.sites import Sites
 
@@ -23,12 +23,12 @@ MEGABYTES = 24
 
 @pytest.fixture(scope="module")
 def sites() -> Iterator[Sites]:
-    with far_apart() as sites:
+    with distant_sites() as sites:
         yield sites
 
 
 @pytest.fixture(scope="module")
-def apart(module_pool: Pool, sites: Sites) -> Ensemble:
+def apart(module_pool: Pool, sites: Sites) -> ClusterChain:
     """A source that waits for its cluster, and a node in each site."""
     return ensemble(module_pool, sites)
 
@@ -37,7 +37,7 @@ def term(node: NodeProcess) -> int:
     return int(str(node.status(local=True)["term"]))
 
 
-def test_the_leader_knows_how_far_the_others_are(apart: Ensemble) -> None:
+def test_the_leader_knows_how_far_the_others_are(apart: ClusterChain) -> None:
     near = apart.cluster.nodes[0]
 
     def measured() -> bool:
@@ -56,7 +56,7 @@ def test_the_leader_knows_how_far_the_others_are(apart: Ensemble) -> None:
     )
 
 
-def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: Ensemble) -> None:
+def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: ClusterChain) -> None:
     took: list[float] = []
 
     def quick() -> bool:
@@ -68,7 +68,7 @@ def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: Ensemble) -> None
     assert ROUND_TRIPS["near", "next"] <= min(took)
 
 
-def test_the_window_covers_what_the_line_holds_and_no_election_disturbs_it(apart: Ensemble, sites: Sites) -> None:
+def test_the_window_covers_what_the_line_holds_and_no_election_disturbs_it(apart: ClusterChain, sites: Sites) -> None:
     near = apart.cluster.nodes[0]
     wait_until(lambda: apart.cluster.leader() is near, PATIENCE, "the preferred site to lead", found=near.log_tail)
     before = term(near)
@@ -80,7 +80,7 @@ def test_the_window_covers_what_the_line_holds_and_no_election_disturbs_it(apart
     assert (now["role"], now["term"]) == ("leader", before), "lost packets are no reason to elect another leader"
 
 
-def test_the_next_best_site_takes_over_and_gives_back_under_load(apart: Ensemble) -> None:
+def test_the_next_best_site_takes_over_and_gives_back_under_load(apart: ClusterChain) -> None:
     near, following, _ = apart.cluster.nodes
     replicas = [apart.replica(node) for node in apart.cluster.nodes]
     with apart.workload.in_background():

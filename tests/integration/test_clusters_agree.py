@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, contents, note, notes, soon, until
+from support.clusters.lab import Lab, Node, contents, new_deadline, note, notes, poll_until
 from unit.store.samples import Source, executed
 
 from kingbus_node.cluster.journal import Draft
@@ -33,18 +33,18 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
     last = 0
     for text in texts:
         last = leader.cluster.leader_term().propose([note(text)])
-    assert leader.cluster.leader_term().wait_committed(last, soon())
+    assert leader.cluster.leader_term().wait_committed(last, new_deadline())
     lab.check_equal()
-    for node in lab.up():
+    for node in lab.running_nodes():
         assert notes(node.log) == texts
         assert node.cluster.term == leader.cluster.term
-        until(
+        poll_until(
             lambda told=node.cluster: told.leader == leader.name and told.has_quorum_contact,
             "it knows the leader by name",
         )  # type: ignore[misc]
         # The leader may write down a name meanwhile: it commits that by itself.
-        until(lambda log=node.log: log.visible_index == log.last_index, "all that is there can be read")  # type: ignore[misc]
-    follower = next(node for node in lab.up() if node is not leader)
+        poll_until(lambda log=node.log: log.visible_index == log.last_index, "all that is there can be read")  # type: ignore[misc]
+    follower = next(node for node in lab.running_nodes() if node is not leader)
     with pytest.raises(NotLeaderError) as refused:
         follower.cluster.leader_term().propose([note("not here")])
     assert refused.value.leader == leader.name
@@ -57,8 +57,10 @@ def test_one_node_commits_alone(lab: Lab) -> None:
     node.cluster.add_term_listener(seen.append)
     node.cluster.add_commit_listener(commits.append)
     lab.write("alone")
-    until(lambda: seen in ([node.cluster.leader_term()], [None, node.cluster.leader_term()]), "its reign is told, once")
-    until(lambda: commits[-1:] == [node.log.commit_index], "the commit is told")
+    poll_until(
+        lambda: seen in ([node.cluster.leader_term()], [None, node.cluster.leader_term()]), "its reign is told, once"
+    )
+    poll_until(lambda: commits[-1:] == [node.log.commit_index], "the commit is told")
     node.stop()
     assert seen[-1] is None
     with pytest.raises(ConsensusClosedError):
@@ -87,36 +89,36 @@ def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: 
     leader = lab.write("together")
     others = [node for node in nodes if node is not leader]
     leader_term = leader.cluster.leader_term()
-    lab.network.part([leader.address], [node.address for node in others])
+    lab.network.partition([leader.address], [node.address for node in others])
     lost = leader_term.propose([note("alone")])
     with pytest.raises(NotLeaderError):
-        leader_term.wait_committed(lost, soon())
+        leader_term.wait_committed(lost, new_deadline())
     assert not leader.cluster.is_leader
-    until(lambda: not leader.cluster.has_quorum_contact, "the loss of contact")
+    poll_until(lambda: not leader.cluster.has_quorum_contact, "the loss of contact")
     new = lab.leader(others)
     index = new.cluster.leader_term().propose([note("the others")])
-    assert new.cluster.leader_term().wait_committed(index, soon())
+    assert new.cluster.leader_term().wait_committed(index, new_deadline())
     with pytest.raises(NotLeaderError):
-        leader_term.wait_committed(lost, soon())  # however late it is asked
+        leader_term.wait_committed(lost, new_deadline())  # however late it is asked
     lab.network.heal()
     lab.write("together again")
     lab.check_equal()
     assert notes(leader.log) == ["together", "the others", "together again"]
     with pytest.raises(NotLeaderError):
-        leader_term.wait_committed(lost, soon())  # another entry is committed there
-    until(lambda: leader.cluster.has_quorum_contact, "contact")
+        leader_term.wait_committed(lost, new_deadline())  # another entry is committed there
+    poll_until(lambda: leader.cluster.has_quorum_contact, "contact")
 
 
 def test_a_node_that_comes_back_does_not_disturb_the_leader(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     leader = lab.write("before")
     outsider = next(node for node in nodes if node is not leader)
-    lab.network.part([outsider.address], [node.address for node in nodes if node is not outsider])
-    until(lambda: not outsider.cluster.has_quorum_contact, "the outsider notices")
+    lab.network.partition([outsider.address], [node.address for node in nodes if node is not outsider])
+    poll_until(lambda: not outsider.cluster.has_quorum_contact, "the outsider notices")
     lab.write("without it")
     term = leader.cluster.term
     lab.network.heal()
-    until(lambda: outsider.cluster.has_quorum_contact, "the outsider is back")
+    poll_until(lambda: outsider.cluster.has_quorum_contact, "the outsider is back")
     lab.settle()
     assert leader.cluster.is_leader
     assert leader.cluster.term == outsider.cluster.term == term
@@ -139,7 +141,7 @@ def test_connections_that_break_lose_nothing(lab: Lab) -> None:
     try:
         for number in range(30):
             goal = len(written) + 3
-            until(lambda goal=goal: len(written) >= goal or not worker.is_alive(), "writes go on")  # type: ignore[misc]
+            poll_until(lambda goal=goal: len(written) >= goal or not worker.is_alive(), "writes go on")  # type: ignore[misc]
             assert worker.is_alive()
             lab.network.cut(nodes[number % 3].address)
     finally:
@@ -155,14 +157,14 @@ def test_leadership_is_handed_over_at_once(lab: Lab) -> None:
     old = lab.write("before")
     lab.settle()
     target = next(node for node in nodes if node is not old)
-    assert old.cluster.transfer(target.name, soon()) == target.name
+    assert old.cluster.transfer(target.name, new_deadline()) == target.name
     assert lab.leader() is target
     assert not old.cluster.is_leader
     with pytest.raises(NotLeaderError):
-        old.cluster.transfer(None, soon())
+        old.cluster.transfer(None, new_deadline())
     with pytest.raises(ChangeRefusedError, match="there is no member nobody"):
-        target.cluster.transfer("nobody", soon())
-    again = target.cluster.transfer(None, soon())
+        target.cluster.transfer("nobody", new_deadline())
+    again = target.cluster.transfer(None, new_deadline())
     assert again in {node.name for node in nodes} - {target.name}
     lab.write("after")
     lab.check_equal()
@@ -175,10 +177,10 @@ def test_what_comes_late_from_a_reign_is_refused_also_when_its_node_leads_again(
     leader_term = leader.cluster.leader_term()
     other = next(node for node in nodes if node is not leader)
     lab.settle()
-    leader.cluster.transfer(other.name, soon())
-    until(lambda: other.ready, "the other one to lead")
-    other.cluster.transfer(leader.name, soon())
-    until(lambda: leader.cluster.is_leader, "the first to lead again")
+    leader.cluster.transfer(other.name, new_deadline())
+    poll_until(lambda: other.ready, "the other one to lead")
+    other.cluster.transfer(leader.name, new_deadline())
+    poll_until(lambda: leader.cluster.is_leader, "the first to lead again")
     with pytest.raises(NotLeaderError):
         leader_term.offer([Draft(note("late"))])
     lab.write("last")
@@ -189,17 +191,17 @@ def test_a_suspended_leader_hands_over_and_does_not_lead_until_it_may(lab: Lab) 
     lab.start_cluster(3)
     old = lab.write("before")
     old.cluster.suspend("its disk is full")
-    until(lambda: not old.cluster.is_leader, "it hands over")
+    poll_until(lambda: not old.cluster.is_leader, "it hands over")
     assert old.cluster.suspended == "its disk is full"
     new = lab.write("after")
     assert new is not old
     with pytest.raises((ChangeRefusedError, NotLeaderError)):
-        new.cluster.transfer(old.name, soon())
+        new.cluster.transfer(old.name, new_deadline())
     old.cluster.suspend(None)
-    until(lambda: old.cluster.suspended is None, "it may lead again")
+    poll_until(lambda: old.cluster.suspended is None, "it may lead again")
     leader = lab.write("ready")
     if leader is not old:
-        assert leader.cluster.transfer(old.name, soon()) == old.name
+        assert leader.cluster.transfer(old.name, new_deadline()) == old.name
 
 
 def test_priority_draws_leadership_and_a_witness_is_never_preferred(lab: Lab) -> None:
@@ -208,9 +210,9 @@ def test_priority_draws_leadership_and_a_witness_is_never_preferred(lab: Lab) ->
     for address in addresses:
         lab.add(address, addresses, priority=priorities[address], election_timeout=0.3).start()
     preferred = lab.nodes[addresses[0]]
-    until(lambda: preferred.cluster.is_leader, "leadership drifts to the highest priority")
+    poll_until(lambda: preferred.cluster.is_leader, "leadership drifts to the highest priority")
     lab.write("written down")
-    until(
+    poll_until(
         lambda: (
             {m.name: (m.role, m.priority) for m in lab.nodes[addresses[1]].cluster.members()}
             == {"node-1": ("voter", 5), "node-2": ("voter", 0), "node-3": ("witness", -1)}
@@ -218,7 +220,7 @@ def test_priority_draws_leadership_and_a_witness_is_never_preferred(lab: Lab) ->
         "everybody knows names and priorities",
     )
     preferred.stop()
-    until(lambda: lab.nodes[addresses[1]].cluster.is_leader, "a witness leads only until somebody else can")
+    poll_until(lambda: lab.nodes[addresses[1]].cluster.is_leader, "a witness leads only until somebody else can")
 
 
 def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
@@ -226,23 +228,23 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     lab.write(*(f"alone {number}" for number in range(50)), size=1000)
     joining = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     for node in joining:
-        first.cluster.add_member(node.name, node.address, deadline=soon())
-    until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
+        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
     lab.write("together")
     lab.check_equal()
     assert [m.role for m in joining[1].cluster.members()] == ["voter"] * 3
     with pytest.raises(ChangeRefusedError, match="is already a member"):
-        first.cluster.add_member(joining[0].name, joining[0].address, deadline=soon())
+        first.cluster.add_member(joining[0].name, joining[0].address, deadline=new_deadline())
     with pytest.raises(ChangeRefusedError, match="there is no member nobody"):
-        first.cluster.remove_member("nobody", soon())
+        first.cluster.remove_member("nobody", new_deadline())
     leader = lab.leader()
-    leader.cluster.remove_member(first.name, soon())  # perhaps the leader itself
+    leader.cluster.remove_member(first.name, new_deadline())  # perhaps the leader itself
     remaining = lab.leader(joining)
     assert {m.name for m in remaining.cluster.members()} == {node.name for node in joining}
     term = remaining.cluster.term
     index = remaining.cluster.leader_term().propose([note("without the first")])
-    assert remaining.cluster.leader_term().wait_committed(index, soon())
-    until(lambda: not first.cluster.has_quorum_contact, "the removed node notices")
+    assert remaining.cluster.leader_term().wait_committed(index, new_deadline())
+    poll_until(lambda: not first.cluster.has_quorum_contact, "the removed node notices")
     assert remaining.cluster.term == term, "the removed node disturbs nobody"
     first.stop()
     lab.check_equal()
@@ -262,7 +264,7 @@ def test_a_node_that_lost_its_disk_comes_back_as_a_learner_first(lab: Lab) -> No
         status = {m.address: m for m in lab.leader().cluster.members()}[victim.address]
         return bool(status.role == "voter" and status.admitted)
 
-    until(back, "it votes again")
+    poll_until(back, "it votes again")
     lab.write("after")
     lab.check_equal()
 
@@ -276,14 +278,14 @@ def test_a_node_that_joins_after_a_purge_begins_with_the_oldest_file(lab: Lab) -
     for _ in range(5):
         leader.cluster.leader_term().propose([source.file(), *(source.transaction((79, 2000, 31)) for _ in range(20))])
         last = leader.cluster.leader_term().propose([source.end_of_file()])
-        assert leader.cluster.leader_term().wait_committed(last, soon())
+        assert leader.cluster.leader_term().wait_committed(last, new_deadline())
     purge = leader.cluster.leader_term().propose([leader.log.purge_entry(4)])
-    assert leader.cluster.leader_term().wait_committed(purge, soon())
+    assert leader.cluster.leader_term().wait_committed(purge, new_deadline())
     assert leader.log.first_index > 1
     address = lab.network.add_proxy()
     node = lab.add(address).start()
-    leader.cluster.add_member(node.name, address, deadline=soon())
-    until(lambda: [m.match for m in leader.cluster.members()] == [leader.log.last_index] * 2, "it has caught up")
+    leader.cluster.add_member(node.name, address, deadline=new_deadline())
+    poll_until(lambda: [m.match for m in leader.cluster.members()] == [leader.log.last_index] * 2, "it has caught up")
     leader.cluster.leader_term().propose([source.file(), source.transaction()])
     lab.settle()
     assert str(node.log.state.executed) == executed(101) == str(leader.log.state.executed)
@@ -302,11 +304,11 @@ def test_a_slow_follower_holds_nobody_up(lab: Lab) -> None:
     nodes = lab.start_cluster(3, window_bytes=window, append_bytes=64 << 10)
     leader = lab.write("before")
     slow = next(node for node in nodes if node is not leader)
-    lab.network.slow(leader.address, slow.address, 100_000)
+    lab.network.throttle(leader.address, slow.address, 100_000)
     last = 0
     for number in range(100):
         last = leader.cluster.leader_term().propose([note(f"entry {number}", 50_000)])
-    assert leader.cluster.leader_term().wait_committed(last, soon())
+    assert leader.cluster.leader_term().wait_committed(last, new_deadline())
     status = {m.name: m for m in leader.cluster.members()}[slow.name]
     assert status.match is not None
     assert status.match < last, "the slow one is still on its way"
@@ -323,16 +325,16 @@ def test_a_follower_sees_a_commit_at_once(lab: Lab) -> None:
     for _ in range(2):
         address = lab.network.add_proxy()
         node = lab.add(address).start()
-        leader.cluster.add_member(node.name, address, role="learner", deadline=soon())
+        leader.cluster.add_member(node.name, address, role="learner", deadline=new_deadline())
     lab.write("start")
     lab.settle()
     delays = []
     for number in range(50):
         index = leader.cluster.leader_term().propose([note(f"entry {number}")])
-        assert leader.cluster.leader_term().wait_committed(index, soon())
+        assert leader.cluster.leader_term().wait_committed(index, new_deadline())
         begun = time.monotonic()
-        for node in lab.up():
-            assert node.cluster.wait_readable(index, soon())
+        for node in lab.running_nodes():
+            assert node.cluster.wait_readable(index, new_deadline())
         delays.append(time.monotonic() - begun)
     assert sorted(delays)[25] < 0.5
 
@@ -340,20 +342,20 @@ def test_a_follower_sees_a_commit_at_once(lab: Lab) -> None:
 def test_closing_ends_all_threads(lab: Lab) -> None:
     lab.start_cluster(3)
     lab.write("something")
-    for node in list(lab.up()):
+    for node in list(lab.running_nodes()):
         node.stop()
 
     def names() -> set[str]:
         return {t.name for t in threading.enumerate() if t.name.startswith(("raft", "log-sync"))}
 
-    until(lambda: names() == set(), "a thread that has nothing left to do is gone a moment later")
+    poll_until(lambda: names() == set(), "a thread that has nothing left to do is gone a moment later")
 
 
 def test_what_a_node_tells_of_itself_reaches_its_peers(lab: Lab) -> None:
     nodes = lab.start_cluster(2, info={"admin": "10.0.0.1:8080"})
     lab.write("start")
     first, second = nodes
-    until(lambda: first.cluster.info_of(second.name) == {"admin": "10.0.0.1:8080"}, "it is told")
+    poll_until(lambda: first.cluster.info_of(second.name) == {"admin": "10.0.0.1:8080"}, "it is told")
     assert first.cluster.address_of(second.name) == second.address
     assert first.cluster.info_of("nobody") == {}
 
@@ -361,11 +363,11 @@ def test_what_a_node_tells_of_itself_reaches_its_peers(lab: Lab) -> None:
 def test_streams_reach_who_serves_them(lab: Lab) -> None:
     first, second = lab.start_cluster(2)
     _serve_echo(second)
-    with first.cluster.open_stream(second.address, "echo", soon(), {"what": "ever"}) as connection:
+    with first.cluster.open_stream(second.address, "echo", new_deadline(), {"what": "ever"}) as connection:
         connection.sendall(b"hello")
         assert connection.recv(100) == b"ever: hello"
     with pytest.raises(Exception, match="serves no streams of kind 'other'"):  # noqa: SIM117
-        with first.cluster.open_stream(second.address, "other", soon()):
+        with first.cluster.open_stream(second.address, "other", new_deadline()):
             pass
 
 

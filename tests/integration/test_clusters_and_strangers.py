@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 from support.clusters.certificates import Authority
-from support.clusters.lab import Lab, Node, notes, soon, until
+from support.clusters.lab import Lab, Node, new_deadline, notes, poll_until
 from unit.store.samples import Source
 
 from kingbus_node.cluster import rpc
@@ -76,7 +76,7 @@ def greeting(node: Node, **changes: object) -> Hello:
 def say(node: Node, first: Hello) -> Hello | Refusal:
     with visit(node) as connection:
         connection.sendall(hello.encode(first))
-        return handshake.receive(connection, soon())
+        return handshake.receive(connection, new_deadline())
 
 
 def test_bytes_of_a_stranger_close_his_connection_and_nothing_else(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
@@ -92,7 +92,7 @@ def test_bytes_of_a_stranger_close_his_connection_and_nothing_else(lab: Lab, cap
                 connection.sendall(text)
                 assert ended(connection)
             # It is said after the connection was closed, and only of the first ones in a minute.
-            until(lambda told=told: complained(caplog, told), f"{told!r} in the log")  # type: ignore[misc]
+            poll_until(lambda told=told: complained(caplog, told), f"{told!r} in the log")  # type: ignore[misc]
         for _ in range(60):
             with visit(node) as connection, contextlib.suppress(OSError):  # it may be closed already
                 connection.sendall(dice.randbytes(dice.randint(0, 2000)))
@@ -117,7 +117,7 @@ def test_a_peer_that_breaks_the_protocol_loses_its_link_and_nothing_else(
         with visit(node) as control, visit(node) as bulk:
             for connection, purpose in ((control, Purpose.CONTROL), (bulk, Purpose.BULK)):
                 connection.sendall(hello.encode(greeting(node, purpose=purpose, link=number + 1)))
-                assert isinstance(handshake.receive(connection, soon()), Hello)
+                assert isinstance(handshake.receive(connection, new_deadline()), Hello)
             with caplog.at_level(logging.WARNING):
                 (control, bulk)[number % 2].sendall(frame)
                 assert ended(control)
@@ -149,18 +149,18 @@ def test_no_question_of_a_peer_ends_a_thread(
     entries = [source.flavor(), source.file()]
     for _ in range(30):
         entries += [source.transaction((79, 60_000, 31)), source.end_of_file(), source.file()]
-    assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), soon())
+    assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), new_deadline())
     rpc.register(node.cluster, "echo", lambda asked: asked)
     keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
     LeaderForwarder(node.cluster, "order", 10.0, {"purge": keeper.purge})
     with visit(node) as connection:
         first = greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
         connection.sendall(hello.encode(first))
-        assert isinstance(handshake.receive(connection, soon()), Hello)
+        assert isinstance(handshake.receive(connection, new_deadline()), Hello)
         connection.sendall(question)
         connection.shutdown(socket.SHUT_WR)
         assert ended(connection)
-    until(lambda: not any(one.name.startswith("raft-greet") for one in threading.enumerate()), "the answer")
+    poll_until(lambda: not any(one.name.startswith("raft-greet") for one in threading.enumerate()), "the answer")
     assert not crashed
 
 
@@ -302,7 +302,7 @@ def test_a_certificate_that_does_not_cover_the_address_is_refused(
             "certificate is for 10.9.9.9, node-3.example, expected one for 127.0.0.1" if fault == "another host" else ""
         )
         with pytest.raises(ChangeRefusedError, match=f"cannot add {stranger.address}: .*{why}"):
-            leader.cluster.add_member(stranger.name, stranger.address, role="learner", deadline=soon())
+            leader.cluster.add_member(stranger.name, stranger.address, role="learner", deadline=new_deadline())
     assert len(leader.cluster.members()) == 2
     assert stranger.log.last_index == 0
     stranger.stop()

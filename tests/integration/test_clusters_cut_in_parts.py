@@ -9,9 +9,9 @@ import random
 from collections.abc import Iterator
 
 import pytest
-from stress.chaos.faults import FAULTS, Scene, Touches
-from stress.chaos.play import play
-from stress.chaos.stage import TIMEOUT, Stage
+from stress.chaos.faults import FAULTS, Effect, RoundContext
+from stress.chaos.play import run_round
+from stress.chaos.stage import TIMEOUT, ChaosTestbed
 from support.servers.fixtures import Pool
 from support.sites.sites import Sites
 
@@ -23,21 +23,21 @@ pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]
 
 # No election but those that a test is about, on a busy machine; and not long until a node that is cut off says so.
 CALM = {"election_timeout": "3s", "isolation_timeout": "4s"}
-CUTS = [name for name, fault in FAULTS.items() if Touches.LINES in fault.touches]
+CUTS = [name for name, fault in FAULTS.items() if Effect.NETWORK in fault.effects]
 
 
 @pytest.fixture(scope="module")
-def stage(module_pool: Pool) -> Iterator[Stage]:
+def stage(module_pool: Pool) -> Iterator[ChaosTestbed]:
     """Three nodes, each in a namespace of its own."""
     with Sites("abc") as sites:
-        stage = Stage(module_pool, Flavor.MYSQL, sites=sites, raft=CALM)
+        stage = ChaosTestbed(module_pool, Flavor.MYSQL, sites=sites, raft=CALM)
         yield stage
         stage.close()
 
 
 @pytest.mark.parametrize("cut", CUTS)
-def test_nothing_is_lost_and_nothing_comes_twice(stage: Stage, cut: str) -> None:
-    result = play(stage, [cut], CUTS.index(cut) + 1, random.Random(cut))
+def test_nothing_is_lost_and_nothing_comes_twice(stage: ChaosTestbed, cut: str) -> None:
+    result = run_round(stage, [cut], CUTS.index(cut) + 1, random.Random(cut))
     assert result.failure == ""
     assert result.verdict.wrong == 0, result.verdict
     assert result.verdict.acknowledged > 20
@@ -57,18 +57,18 @@ def is_late_and_says_so(node: NodeProcess) -> None:
     "cut", ["the leader in a minority, cut off", "the leader hears nobody", "all cut off from all"]
 )
 @pytest.mark.long(but="the leader in a minority, cut off")
-def test_who_has_lost_touch_is_late_and_says_so(stage: Stage, cut: str) -> None:
-    scene = Scene.now(stage, random.Random(cut))
-    with FAULTS[cut].play(scene):
+def test_who_has_lost_touch_is_late_and_says_so(stage: ChaosTestbed, cut: str) -> None:
+    scene = RoundContext.capture(stage, random.Random(cut))
+    with FAULTS[cut].inject(scene):
         for node in scene.nodes if "all" in cut else [scene.leader]:
             is_late_and_says_so(node)
-    stage.wait_whole()
+    stage.wait_healthy()
 
 
-def test_a_follower_that_returns_deposes_nobody(stage: Stage) -> None:
-    scene = Scene.now(stage, random.Random(1))
+def test_a_follower_that_returns_deposes_nobody(stage: ChaosTestbed) -> None:
+    scene = RoundContext.capture(stage, random.Random(1))
     follower, term = scene.followers[0], scene.leader.status(local=True)["term"]
-    with FAULTS["a follower cut off"].play(scene):
+    with FAULTS["a follower cut off"].inject(scene):
         is_late_and_says_so(follower)
     wait_until(follower.is_ready, TIMEOUT, f"{follower!r} to be ready again", found=follower.log_tail)
     now = scene.leader.status(local=True)
@@ -77,8 +77,8 @@ def test_a_follower_that_returns_deposes_nobody(stage: Stage) -> None:
 
 def test_a_mariadb_too_tells_clients_nothing_that_a_leader_cut_off_has_alone(pool: Pool) -> None:
     with Sites("abc") as sites:
-        stage = Stage(pool, Flavor.MARIADB, sites=sites, raft=CALM)
-        result = play(stage, ["kill -9 of source and leader, cut off before"], 1, random.Random(1))
+        stage = ChaosTestbed(pool, Flavor.MARIADB, sites=sites, raft=CALM)
+        result = run_round(stage, ["kill -9 of source and leader, cut off before"], 1, random.Random(1))
         stage.close()
     assert result.failure == ""
     assert result.verdict.wrong == 0, result.verdict

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, until
+from support.clusters.lab import Lab, Node, poll_until
 
 from kingbus_node.cluster.transport.links import Link
 from kingbus_node.serve.read_lease import ReadLease
@@ -36,7 +36,7 @@ def fenced(node: Node) -> Iterator[tuple[ReadLease, Lease]]:
     fence = ReadLease(node.cluster, lease, ISOLATION)
     fence.start()
     try:
-        until(lambda: fence.unready_reason() is None, "the node to be level with a quorum")
+        poll_until(lambda: fence.unready_reason() is None, "the node to be level with a quorum")
         yield fence, lease
     finally:
         fence.stop()
@@ -50,19 +50,19 @@ def test_who_is_cut_off_serves_no_longer_than_the_isolation_timeout_however_far_
     monkeypatch.setattr(Link, "add_round_trip", lambda link, _: measured(link, ROUND_TRIP))
     with Lab(tmp_path) as lab:
         nodes = lab.start_cluster(size, election_timeout=1.0)
-        until(lambda: all(n.cluster._raft.settings.election_timeout >= 2.9 for n in nodes), "timeouts to grow")
+        poll_until(lambda: all(n.cluster._raft.settings.election_timeout >= 2.9 for n in nodes), "timeouts to grow")
         assert max(n.cluster._raft.settings.heartbeat_interval for n in nodes) < 0.2, "they come as often as before"
         lab.write("x")
         leader = lab.leader()
         follower = next(node for node in nodes if node is not leader)
         gone = [follower, leader][:away]
         with fenced(follower) as (fence, lease):
-            lab.network.part([n.address for n in gone], [n.address for n in nodes if n not in gone])
+            lab.network.partition([n.address for n in gone], [n.address for n in nodes if n not in gone])
             moment = time.monotonic()
-            until(
+            poll_until(
                 lambda: fence.unready_reason() is not None and not follower.cluster.has_quorum_contact,
                 "the fence to close",
             )
             assert lease.notes[-1] <= moment, "it has counted from later than it was cut off"
             lab.network.heal()
-            until(lambda: fence.unready_reason() is None, "the node to serve again")
+            poll_until(lambda: fence.unready_reason() is None, "the node to serve again")

@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-from support.clusters.lab import soon, until
+from support.clusters.lab import new_deadline, poll_until
 
 from kingbus_node.cluster.transport import handshake, hello, transport
 from kingbus_node.cluster.transport.hello import Hello, Purpose
@@ -110,7 +110,7 @@ def test_two_who_call_at_the_same_moment_end_with_one_link(begin: Callable[..., 
             thread.start()
         for thread in threads:
             thread.join()
-        until(lambda a=a, b=b: joined(a, b), "one link")  # type: ignore[misc]
+        poll_until(lambda a=a, b=b: joined(a, b), "one link")  # type: ignore[misc]
         assert a.links[-1].peer.sender == b.address
         a.close()
         b.close()
@@ -119,19 +119,19 @@ def test_two_who_call_at_the_same_moment_end_with_one_link(begin: Callable[..., 
 def test_one_side_is_enough(begin: Callable[..., End]) -> None:
     a, b = begin(), begin()
     max(a, b, key=lambda end: end.address).transport.connect_to([a.address, b.address])
-    until(lambda: joined(a, b), "a link")
+    poll_until(lambda: joined(a, b), "a link")
 
 
 def test_who_starts_again_gets_a_new_link(begin: Callable[..., End]) -> None:
     port = ReservedPort()  # nobody else takes it meanwhile
     a, b = begin(), begin(f"127.0.0.1:{port.number}")
     a.transport.connect_to([b.address])
-    until(lambda: joined(a, b), "a link")
+    poll_until(lambda: joined(a, b), "a link")
     b.close()
-    until(lambda: a.current is None, "the end of it is seen")
+    poll_until(lambda: a.current is None, "the end of it is seen")
     a.drop_dead()
     again = begin(b.address, 2)
-    until(lambda: joined(a, again), "a link again")
+    poll_until(lambda: joined(a, again), "a link again")
     assert a.links[-1].peer.incarnation == 2
 
 
@@ -153,12 +153,12 @@ def test_names_are_looked_up_for_every_connection(begin: Callable[..., End], mon
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     caller.transport.connect_to([name])
-    until(lambda: joined(caller, first), "a link to the first")
+    poll_until(lambda: joined(caller, first), "a link to the first")
     where[0] = second
     first.close()
-    until(lambda: caller.current is None, "the end of it is seen")
+    poll_until(lambda: caller.current is None, "the end of it is seen")
     caller.drop_dead()
-    until(lambda: joined(caller, second), "a link to the second")
+    poll_until(lambda: joined(caller, second), "a link to the second")
     assert len(asked) >= 2
 
 
@@ -167,7 +167,7 @@ def test_a_name_that_leads_to_another_node_is_noticed(begin: Callable[..., End])
     b.transport._address = b.address = "127.0.0.1:1"
     where = str(Address("127.0.0.1", b.port))
     with pytest.raises(RaftError, match=r"this node is 127\.0\.0\.1:1, not"):  # noqa: SIM117
-        with a.transport.open_stream(where, "any", soon()):
+        with a.transport.open_stream(where, "any", new_deadline()):
             pass
 
 
@@ -178,7 +178,7 @@ def test_a_name_that_cannot_be_looked_up_is_no_address_and_ends_no_thread(
     monkeypatch.setattr(threading, "excepthook", lambda what: crashed.append(str(what.exc_value)))
     address = "kingbus-0..nodes:7401"  # as it may stand in a log already
     begin().transport.connect_to([address])
-    until(lambda: bool(crashed) or f"cannot connect to {address}" in caplog.text, "an attempt")
+    poll_until(lambda: bool(crashed) or f"cannot connect to {address}" in caplog.text, "an attempt")
     assert not crashed
 
 
@@ -187,7 +187,7 @@ def serve_echo(end: End) -> None:
 
 
 def assert_echoes(asks: End, asked: End) -> None:
-    with asks.transport.open_stream(asked.address, "echo", soon()) as connection:
+    with asks.transport.open_stream(asked.address, "echo", new_deadline()) as connection:
         connection.settimeout(60)
         connection.sendall(b"!")
         assert connection.recv(1) == b"!"
@@ -291,13 +291,13 @@ def test_who_has_greeted_as_the_transport_ends_leaves_no_connection_open(
 
     def check_late(ours: Hello, theirs: Hello) -> None:
         greeted.set()
-        until(lambda: end.transport._closing, "the end")
+        poll_until(lambda: end.transport._closing, "the end")
         check(ours, theirs)
 
     monkeypatch.setattr(handshake, "tune", note)
     monkeypatch.setattr(handshake, "check", check_late)
     with socket.create_connection(("127.0.0.1", end.port)) as caller:
-        handshake.send(caller, Hello(Purpose.CONTROL, 7, 2, "127.0.0.1:1", end.address, "peer"), soon())
+        handshake.send(caller, Hello(Purpose.CONTROL, 7, 2, "127.0.0.1:1", end.address, "peer"), new_deadline())
         assert greeted.wait(60)
         end.transport.close()
     assert [one.fileno() for one in accepted] == [-1]

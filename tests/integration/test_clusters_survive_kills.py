@@ -14,8 +14,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import contents, notes, until
-from support.clusters.together import belong_together
+from support.clusters.lab import contents, notes, poll_until
+from support.clusters.together import create_founder
 from support.paths import TESTS
 
 from kingbus_node.demo.ports import ReservedPort
@@ -34,7 +34,7 @@ class Member:
         self.directory = directory / self.name
         self.committed: list[str] = []
         self._address = address
-        belong_together(self.directory, address, members)
+        create_founder(self.directory, address, members)
         self._errors = (directory / f"{self.name}.log").open("ab")
         self.process: subprocess.Popen[str]
         self._reader: threading.Thread
@@ -98,7 +98,7 @@ class Trio:
         """Waits for that many commits more; gives who saw the last ones."""
         before = {member.name: len(member.committed) for member in self.members}
         goal = self.count() + count
-        until(lambda: self.count() >= goal, f"{count} more commits")
+        poll_until(lambda: self.count() >= goal, f"{count} more commits")
         return max(self.members, key=lambda member: len(member.committed) - before[member.name])
 
 
@@ -123,7 +123,7 @@ def test_whoever_is_killed_what_was_committed_stays(trio: Trio) -> None:
         if kind == "frozen leader":  # it comes back and believes to lead still
             os.kill(leader.process.pid, signal.SIGSTOP)
             before = sum(len(member.committed) for member in others)
-            until(lambda b=before, o=others: sum(len(m.committed) for m in o) > b, "another one leads")  # type: ignore[misc]
+            poll_until(lambda b=before, o=others: sum(len(m.committed) for m in o) > b, "another one leads")  # type: ignore[misc]
             os.kill(leader.process.pid, signal.SIGCONT)
             continue
         victims = {"leader": [leader], "follower": [dice.choice(others)], "all": trio.members}[kind]

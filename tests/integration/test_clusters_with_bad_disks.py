@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.disk_faults import CALM, Disks
-from support.clusters.lab import Lab, note, notes, soon, until
+from support.clusters.disk_faults import LONG_ELECTION_TIMEOUT, FaultyDisks
+from support.clusters.lab import Lab, new_deadline, note, notes, poll_until
 
 from kingbus_node.raft.errors import ConsensusFailedError
 from kingbus_node.raft.leadership import Leadership
@@ -22,33 +22,33 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 @pytest.fixture
-def disks(monkeypatch: pytest.MonkeyPatch) -> Disks:
-    return Disks(monkeypatch)
+def disks(monkeypatch: pytest.MonkeyPatch) -> FaultyDisks:
+    return FaultyDisks(monkeypatch)
 
 
-def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: Disks) -> None:
-    lab.start_cluster(3, slow_sync=0.5, election_timeout=CALM)
+def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: FaultyDisks) -> None:
+    lab.start_cluster(3, slow_sync=0.5, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     released = disks.hang(leader)
     try:
         leader.cluster.leader_term().propose([note("while it hangs")])
-        until(lambda: not leader.cluster.is_leader, "it hands over")
+        poll_until(lambda: not leader.cluster.is_leader, "it hands over")
         new = lab.write("after")
         assert new is not leader
         told = re.search(r"fsync has been running for more than ([\d.]+) s", leader.cluster.suspended or "")
         assert told
         assert float(told[1]) >= 0.5, "or its election timeout, which grows with round trips"
         assert leader.cluster.commit_index < new.cluster.commit_index, "it shows only what is on its own disk"
-        until(lambda: leader.cluster.has_quorum_contact, "it follows the new leader")
+        poll_until(lambda: leader.cluster.has_quorum_contact, "it follows the new leader")
     finally:
         released.set()
-    until(lambda: leader.cluster.suspended is None, "it may lead again")
+    poll_until(lambda: leader.cluster.suspended is None, "it may lead again")
     lab.check_equal()
     assert notes(leader.log) == ["before", "while it hangs", "after"]
 
 
-def test_a_follower_whose_disk_hangs_holds_nobody_up(lab: Lab, disks: Disks) -> None:
-    nodes = lab.start_cluster(3, election_timeout=CALM)
+def test_a_follower_whose_disk_hangs_holds_nobody_up(lab: Lab, disks: FaultyDisks) -> None:
+    nodes = lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     follower = next(node for node in nodes if node is not leader)
     released = disks.hang(follower)
@@ -64,38 +64,38 @@ def test_a_follower_whose_disk_hangs_holds_nobody_up(lab: Lab, disks: Disks) -> 
     lab.check_equal()
 
 
-def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: Disks) -> None:
-    lab.start_cluster(3, election_timeout=CALM)
+def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: FaultyDisks) -> None:
+    lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     told: list[object] = []
     leader.cluster.add_term_listener(told.append)
     disks.fail(leader)
     leader.cluster.leader_term().propose([note("on its way")])
-    until(lambda: leader.cluster.failure is not None, "the failure is told")
-    until(lambda: told[-1:] == [None], "and that it does not lead")
+    poll_until(lambda: leader.cluster.failure is not None, "the failure is told")
+    poll_until(lambda: told[-1:] == [None], "and that it does not lead")
     assert not leader.cluster.has_quorum_contact
     with pytest.raises(ConsensusFailedError, match="the disk is broken"):
         leader.cluster.leader_term().propose([note("too late")])
-    others = [node for node in lab.up() if node is not leader]
+    others = [node for node in lab.running_nodes() if node is not leader]
     new = lab.leader(others)
-    assert new.cluster.leader_term().wait_committed(new.cluster.leader_term().propose([note("after")]), soon())
+    assert new.cluster.leader_term().wait_committed(new.cluster.leader_term().propose([note("after")]), new_deadline())
     lab.check_equal(*others)
 
 
 def test_a_leader_whose_disk_is_full_hands_over_and_may_lead_again(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    lab.start_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     reason = "the disk is full: 5 bytes are free"
     journal = leader.cluster._journal
     monkeypatch.setattr(type(journal), "unwritable_reason", property(lambda self: reason if self is journal else None))
     monkeypatch.setattr(type(journal), "writable", property(lambda self: self is not journal))
-    until(lambda: not leader.cluster.is_leader, "it hands over")
+    poll_until(lambda: not leader.cluster.is_leader, "it hands over")
     new = lab.write("after")
     assert new is not leader
     assert leader.cluster.suspended == reason
     assert leader.log.last_index < new.log.last_index, "it takes nothing more"
     monkeypatch.undo()
-    until(lambda: leader.cluster.suspended is None, "there is room again")
+    poll_until(lambda: leader.cluster.suspended is None, "there is room again")
     lab.check_equal()
 
 
@@ -105,7 +105,7 @@ def test_one_node_alone_whose_disk_is_full_waits_until_there_is_room(lab: Lab, m
     journal = node.cluster._journal
     monkeypatch.setattr(type(journal), "unwritable_reason", property(lambda _: "full"))
     monkeypatch.setattr(type(journal), "writable", property(lambda _: False))
-    until(lambda: not node.cluster.is_leader, "it stops leading")
+    poll_until(lambda: not node.cluster.is_leader, "it stops leading")
     assert node.cluster.suspended == "full"
     assert node.cluster.failure is None
     monkeypatch.undo()
@@ -115,18 +115,18 @@ def test_one_node_alone_whose_disk_is_full_waits_until_there_is_room(lab: Lab, m
 
 def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two of three nodes are up, and the leader can't give the other one what it has written last."""
-    lab.start_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
-    follower, third = [node for node in lab.up() if node is not leader]
+    follower, third = [node for node in lab.running_nodes() if node is not leader]
     third.stop()
     journal = follower.cluster._journal
     monkeypatch.setattr(type(journal), "writable", property(lambda self: self is not journal))
     monkeypatch.setattr(Leadership, "quorum_lacks_space", lambda _: False)  # so that it is sent nothing
     leadership = leader.cluster._raft.leadership
     assert leadership is not None
-    until(lambda: leadership.progress[follower.address].full, "the other one to take nothing")
+    poll_until(lambda: leadership.progress[follower.address].full, "the other one to take nothing")
     index = leader.cluster.leader_term().propose([note("nobody else has it", 4000)])
-    until(lambda: leader.log.durable_index >= index, "it is on the leader's disk")
+    poll_until(lambda: leader.log.durable_index >= index, "it is on the leader's disk")
     file, (place, *_) = leader.log.locate_entries(index, index, 1)
     with file.path.open("r+b") as damaged:
         damaged.seek(place.offset + place.size - 1)
@@ -141,7 +141,7 @@ def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, mon
 
 def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """All disks are full. What was in the way of a short entry goes, and there is still no room for more."""
-    lab.start_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     journal = leader.cluster._journal
     monkeypatch.setattr(type(journal), "low_on_space", property(lambda _: True))
@@ -149,15 +149,15 @@ def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytes
         worse.setattr(type(journal), "writable", property(lambda self: self is journal))
         index = leader.cluster.leader_term().propose([note("an order")])
         assert not leader.cluster.leader_term().wait_committed(index, time.monotonic() + 1)
-    assert leader.cluster.leader_term().wait_committed(index, soon())
+    assert leader.cluster.leader_term().wait_committed(index, new_deadline())
     assert notes(leader.log) == ["before", "an order"]
 
 
 def test_a_damaged_entry_that_is_committed_after_all_keeps_nobody_from_leading(lab: Lab) -> None:
-    lab.start_cluster(3, election_timeout=CALM)
+    lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     journal = leader.cluster._journal
     journal.corrupt_tail = leader.log.last_index + 1
-    until(lambda: "is corrupt" in str(leader.cluster.suspended), "it says why it does not lead")
+    poll_until(lambda: "is corrupt" in str(leader.cluster.suspended), "it says why it does not lead")
     lab.write("after")
-    until(lambda: leader.cluster.suspended is None, "it may lead again")
+    poll_until(lambda: leader.cluster.suspended is None, "it may lead again")

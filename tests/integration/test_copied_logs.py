@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 import pytest
-from support.clusters.lab import Lab, Node, soon, until
+from support.clusters.lab import Lab, Node, new_deadline, poll_until
 from unit.store.samples import Source
 
 from kingbus_node.cluster import log_transfer
@@ -50,7 +50,9 @@ class Story:
     def put(self, entries: list[Entry]) -> None:
         """The leader does not change in these stories."""
         leader = self.leader
-        assert leader.cluster.leader_term().wait_committed(leader.cluster.leader_term().propose(entries), soon())
+        assert leader.cluster.leader_term().wait_committed(
+            leader.cluster.leader_term().propose(entries), new_deadline()
+        )
 
     def files(self, count: int) -> None:
         for _ in range(count):
@@ -70,8 +72,8 @@ class Story:
         leader = self.leader
         # The leader may write down a name or a role at any moment. What came as entries has another note of what was
         # synced, and the same length.
-        until(lambda: offers(node.log) == offers(leader.log), "segments of the same entries and the same lengths")
-        until(lambda: node.log.state == leader.log.state, "the same state")
+        poll_until(lambda: offers(node.log) == offers(leader.log), "segments of the same entries and the same lengths")
+        poll_until(lambda: node.log.state == leader.log.state, "the same state")
         views = [LogReader(one.directory) for one in (node, leader)]
         assert len({tuple(view.files()) for view in views}) == 1
         assert len({str(view.purged()) for view in views}) == 1
@@ -102,7 +104,7 @@ def test_a_wiped_node_copies_the_log(lab: Lab, caplog: pytest.LogCaptureFixture,
     story.same_files(node)
     assert copies(caplog) == 1
     assert node.log.first_index == story.leader.log.first_index
-    until(lambda: all(m.role == "voter" for m in story.leader.cluster.members()), "it votes again")
+    poll_until(lambda: all(m.role == "voter" for m in story.leader.cluster.members()), "it votes again")
     node.stop()
     node.start()
     story.files(1)
@@ -115,9 +117,9 @@ def test_a_new_node_joins_after_purges(lab: Lab, caplog: pytest.LogCaptureFixtur
     story.purge(6)
     address = lab.network.add_proxy()
     node = lab.add(address, copy_behind=10, election_timeout=CALM).start()
-    story.leader.cluster.add_member(node.name, address, deadline=soon())
+    story.leader.cluster.add_member(node.name, address, deadline=new_deadline())
     story.files(1)
-    until(lambda: node.log.last_index > 0, "it has a log")
+    poll_until(lambda: node.log.last_index > 0, "it has a log")
     story.same_files(node)
     assert copies(caplog) == 1
 
@@ -152,7 +154,7 @@ def test_an_interrupted_copy_goes_on_where_it_was(lab: Lab, monkeypatch: pytest.
         return bool(seen)
 
     node.start()
-    until(under_way, "a part is copied")
+    poll_until(under_way, "a part is copied")
     assert seen[0].done_bytes < seen[0].total_bytes
     assert seen[0].peer in (story.leader.name, story.leader.address)  # until it has said its name
     assert node.cluster.suspended or node.log.last_index == 0
@@ -205,7 +207,7 @@ def test_what_a_copy_has_left_does_not_stay_when_the_log_comes_as_entries(
     lab.settle()
     assert copied
     story.files(1)
-    until(lambda: not (node.directory / "incoming").exists(), "what was copied is gone")
+    poll_until(lambda: not (node.directory / "incoming").exists(), "what was copied is gone")
     story.files(1)
     lab.settle()
     assert str(LogReader(node.directory).state().executed) == str(story.leader.log.state.executed)
@@ -241,7 +243,7 @@ def test_a_damaged_segment_is_mended_with_what_a_peer_holds(lab: Lab) -> None:
     assert [damage.file for damage in verify(node.directory).damages] == [f"{offer.first_index:020}.log"]
     other = next(one for one in story.nodes if one is not node)
     spoil(other, offer.first_index)  # one that is damaged itself is of no use, and hears of it
-    until(lambda: all(m.reachable for m in node.cluster.members()), "it can ask both")
+    poll_until(lambda: all(m.reachable for m in node.cluster.members()), "it can ask both")
     assert node.cluster.repair(offer.first_index) in {one.name for one in story.nodes if one is not node}
     assert verify(node.directory).damages == []
     cursor = reader.cursor(offer.first_index)
@@ -253,7 +255,7 @@ def test_a_damaged_segment_is_mended_with_what_a_peer_holds(lab: Lab) -> None:
     for one in story.nodes:
         if one is not node:
             one.stop()
-    until(lambda: not any(m.reachable for m in node.cluster.members() if m.address != node.address), "alone")
+    poll_until(lambda: not any(m.reachable for m in node.cluster.members() if m.address != node.address), "alone")
     with pytest.raises(CopyError, match="no other member is connected"):
         node.cluster.repair(offer.first_index)
 
@@ -274,7 +276,7 @@ def test_a_node_that_sends_damaged_entries_hears_of_it_and_is_mended(lab: Lab) -
         spoil(leader, first)
     behind.start()
     story.same_files(behind)
-    until(lambda: verify(leader.directory).damages == [], "the leader is mended, too")
+    poll_until(lambda: verify(leader.directory).damages == [], "the leader is mended, too")
 
 
 def test_a_log_is_copied_from_a_damaged_node_when_that_is_mended(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:

@@ -14,7 +14,7 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -32,10 +32,12 @@ SENT_AWAY = b"corrupt in this node's log"
 CALM: Settings = {"raft": {"election_timeout": "4s"}}
 
 
-def start(pool: Pool, checksum: str, *, size: int = 3, flavor: Flavor = Flavor.MYSQL, **storage: object) -> Ensemble:
+def start(
+    pool: Pool, checksum: str, *, size: int = 3, flavor: Flavor = Flavor.MYSQL, **storage: object
+) -> ClusterChain:
     """A source that has written GOOD, and nodes that hold it."""
     settings: Settings = {**CALM, "storage": {"min_free_bytes": 0, **storage}}
-    ensemble = Ensemble.start(pool, flavor, size=size, options={"binlog_checksum": checksum}, settings=settings)
+    ensemble = ClusterChain.start(pool, flavor, size=size, options={"binlog_checksum": checksum}, settings=settings)
     ensemble.source.sql(
         "CREATE DATABASE bank", "CREATE TABLE bank.orders (id INT PRIMARY KEY, what VARCHAR(100))",
         f"INSERT INTO bank.orders VALUES (1, '{GOOD.decode()}')",

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from support.servers.backups import backup, from_backup
 from support.servers.chain import Chain
-from support.servers.domains import deleted, write_in
+from support.servers.domains import try_delete_domain, write_in_domain
 from support.servers.fixtures import Pool
-from support.servers.source_commands import kingbus
-from support.servers.switching import copy_of, promote
+from support.servers.source_commands import run_source_command
+from support.servers.switching import caught_up_replica, promote
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
@@ -24,24 +24,24 @@ def chain(pool: Pool) -> Chain:
 def test_a_domain_that_a_promoted_replica_never_had_is_given_up_by_force_only(chain: Chain) -> None:
     chain.workload.small(2)
     chain.wait_node()
-    second = copy_of(chain.source, chain.pool)
+    second = caught_up_replica(chain.source, chain.pool)
     promote(second)
-    write_in(chain.source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
+    write_in_domain(chain.source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     chain.wait_node()
-    refused = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
     assert refused.returncode == 1, refused.stdout
     assert f" lacks 7-{chain.source.server_id}-2, which the log holds. " in refused.stderr
     assert "With --force, the new source goes without them" in refused.stderr
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
     assert done.returncode == 0, done.stderr
 
 
 def test_a_domain_that_the_source_has_deleted_need_not_be_known_to_the_next(chain: Chain) -> None:
     source = chain.source
-    write_in(source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
+    write_in_domain(source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     chain.workload.small(2)
     chain.wait_node()
-    wait_until(lambda: deleted(source, 7), 60, "the source to forget domain 7")
+    wait_until(lambda: try_delete_domain(source, 7), 60, "the source to forget domain 7")
     chain.workload.small(1)
     held = executed(source)
     wait_until(lambda: held in chain.node.executed(), 60, f"the node to have {held}", found=chain.node.executed)
@@ -49,5 +49,5 @@ def test_a_domain_that_the_source_has_deleted_need_not_be_known_to_the_next(chai
     assert "7-" not in text(host.value("SELECT @@gtid_slave_pos"))
     chain.node.stop()
     chain.node.start()  # it is read on from the source that has deleted it
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{host.port}")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{host.port}")
     assert done.returncode == 0, done.stderr

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, note, notes, until
+from support.clusters.lab import Lab, Node, note, notes, poll_until
 
 from kingbus_node.raft.errors import ConsensusError
 
@@ -74,12 +74,12 @@ def test_a_leader_that_finds_no_room_hands_over_and_comes_back(lab: Lab, room: R
         new = lab.write("while it is full")
         assert new is not leader
         # It says so now and then: for a second after the disk has refused something.
-        until(lambda: "is full" in str(leader.cluster.suspended), "it says why it does not lead")
+        poll_until(lambda: "is full" in str(leader.cluster.suspended), "it says why it does not lead")
         assert leader.cluster.failure is None
         assert room.refused > 0
     finally:
         room.give(leader)
-    until(lambda: leader.cluster.suspended is None, "it may lead again")
+    poll_until(lambda: leader.cluster.suspended is None, "it may lead again")
     lab.write("after")
     lab.check_equal()
     assert notes(leader.log) == ["before", "while it is full", "after"]
@@ -94,7 +94,7 @@ def test_a_follower_that_finds_no_room_acknowledges_nothing_and_catches_up(lab: 
         texts = [f"entry {number}" for number in range(20)]
         for text in texts:
             lab.write(text)
-        until(lambda: room.refused > 0, "it was refused")
+        poll_until(lambda: room.refused > 0, "it was refused")
         assert follower.log.last_index < leader.log.last_index
         assert follower.cluster.failure is None
     finally:
@@ -112,7 +112,7 @@ def test_when_all_are_full_nobody_leads_until_there_is_room(lab: Lab, room: Room
     try:
         with pytest.raises(ConsensusError):  # once it has stepped down
             leader.cluster.leader_term().propose([note("refused")])
-        until(lambda: not any(node.cluster.is_leader for node in nodes), "nobody leads")
+        poll_until(lambda: not any(node.cluster.is_leader for node in nodes), "nobody leads")
     finally:
         for node in nodes:
             room.give(node)
@@ -131,12 +131,12 @@ def test_a_sync_that_finds_no_room_is_made_up_for(lab: Lab, room: Room, count: i
     room.take(leader, syncs=True)
     try:
         index = leader.cluster.leader_term().propose([note("on its way")])
-        until(lambda: room.refused > 2, "the sync is tried again and again")
+        poll_until(lambda: room.refused > 2, "the sync is tried again and again")
         assert leader.log.durable_index < index
         assert leader.cluster.failure is None
     finally:
         room.give(leader)
-    until(lambda: leader.log.durable_index >= index, "it is durable")
+    poll_until(lambda: leader.log.durable_index >= index, "it is durable")
     lab.write("after")
     lab.check_equal()
     assert notes(leader.log) == ["before", "on its way", "after"]
@@ -182,11 +182,11 @@ def test_a_node_alone_on_a_disk_that_fills_up_waits_for_room(tmp_path: Path, roo
                         fill(node)
                 return node.cluster.suspended is not None
 
-            until(stopped, "it stops")
+            poll_until(stopped, "it stops")
             assert node.cluster.failure is None
             (place / "ballast").unlink(missing_ok=True)
             room.give(node)
-            until(lambda: node.cluster.suspended is None, "there is room")
+            poll_until(lambda: node.cluster.suspended is None, "there is room")
             lab.write("after")
             found = notes(node.log)
             assert found[:written] == [f"entry {number}" for number in range(written)]

@@ -13,7 +13,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
@@ -62,7 +62,7 @@ def suspended(node: NodeProcess) -> str:
 
 
 def test_a_leader_without_room_hands_over_and_comes_back_by_itself(pool: Pool) -> None:
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, settings=SETTINGS)
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     node = ensemble.follower
     replicas = [ensemble.replica(one) for one in ensemble.cluster.nodes]
     with on_a_small_disk(node):
@@ -73,7 +73,7 @@ def test_a_leader_without_room_hands_over_and_comes_back_by_itself(pool: Pool) -
         wait_until(lambda: "full" in suspended(node), PATIENCE, "it to say that it has no room", found=node.log_tail)
         leader = ensemble.cluster.wait_leader(PATIENCE, among=others)
         ensemble.workload.small()
-        ensemble.wait_held(executed(ensemble.source), *others)
+        ensemble.wait_gtids(executed(ensemble.source), *others)
         assert node.executed() != leader.executed(), "there is no room for it"
         node.check()
         subprocess.run(["mount", "-o", f"remount,size={ROOMY}", str(node.data)], check=True)
@@ -85,23 +85,23 @@ def test_a_leader_without_room_hands_over_and_comes_back_by_itself(pool: Pool) -
 
 def test_a_follower_without_room_drops_what_the_cluster_has_purged(pool: Pool) -> None:
     """The order to purge lies behind entries that it has no room for."""
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, settings=SETTINGS)
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     node, source = ensemble.follower, ensemble.source
     with on_a_small_disk(node):
         ensemble.workload.blobs((4 << 20,) * 3)
-        ensemble.wait_held(executed(source), *ensemble.cluster.nodes)
+        ensemble.wait_gtids(executed(source), *ensemble.cluster.nodes)
         source.sql("FLUSH BINARY LOGS")
         newest = source.binary_logs()[-1]
         ensemble.workload.blobs((4 << 20,) * 3)
         wait_until(lambda: "full" in suspended(node), PATIENCE, "it to say that it has no room", found=node.log_tail)
         others = [one for one in ensemble.cluster.nodes if one is not node]
         leader = ensemble.cluster.wait_leader(PATIENCE, among=others)
-        ensemble.wait_held(executed(source), leader)
+        ensemble.wait_gtids(executed(source), leader)
         assert node.executed() != executed(source)
         leader.command("POST", "/v1/binlogs/purge", {"to": newest})
         wait_until(lambda: not suspended(node), PATIENCE, "it to make room", found=node.log_tail)
         ensemble.workload.small()
-        ensemble.wait_held(executed(source), node)
+        ensemble.wait_gtids(executed(source), node)
         node.check()
         node.kill()
         node.start()
@@ -111,7 +111,7 @@ def test_a_follower_without_room_drops_what_the_cluster_has_purged(pool: Pool) -
 def test_where_all_are_full_replicas_are_served_and_a_purge_makes_room(pool: Pool) -> None:
     """The rule, not the exception: volumes of one size, and the same log on each. As the runbook says it."""
     storage = {"storage": {"segment_bytes": "1MiB", "min_free_bytes": 8 << 20}}
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, settings={**SETTINGS, **storage})
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings={**SETTINGS, **storage})
     nodes, source = ensemble.cluster.nodes, ensemble.source
     with ExitStack() as disks:
         for node in nodes:
@@ -134,13 +134,13 @@ def test_where_all_are_full_replicas_are_served_and_a_purge_makes_room(pool: Poo
             return not suspended(leader)
 
         wait_until(purged, PATIENCE, "the purge to make room", found=lambda: suspended(leader))
-        ensemble.wait_held(executed(source), *nodes)
+        ensemble.wait_gtids(executed(source), *nodes)
         ensemble.converge(replica)
 
 
 def test_a_log_that_was_set_aside_makes_room_for_that_of_the_cluster(pool: Pool) -> None:
     """A disk from an earlier time, a kept volume, say. It has room for the log as it is now, but not beside its own."""
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, settings=SETTINGS)
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     node = ensemble.follower
     ensemble.workload.blobs((4 << 20,) * 3)
     ensemble.settle()

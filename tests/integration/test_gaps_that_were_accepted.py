@@ -7,7 +7,7 @@ import re
 import pytest
 from support.servers.chain import Chain
 from support.servers.raw import Dump, dump, file_command
-from support.servers.switching import promote, purge, successor, word
+from support.servers.switching import promote, purge, replica_keyword, start_candidate
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
@@ -22,7 +22,7 @@ EOF = b"\xfe"
 @pytest.mark.long(but="mysql")
 def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -> None:
     """Replicas, copies by mysqlbinlog and other clusters count bytes: none of them would miss anything."""
-    second = successor(chain)
+    second = start_candidate(chain)
     live, resting = chain.replica(FilePosition()), chain.replica(FilePosition(), chain.releases[-1])
     endpoint = f"127.0.0.1:{chain.node.port}"
     further = chain.pool.node(chain.source, {"source": {"endpoints": [endpoint], "server_id": 4321}})
@@ -30,7 +30,7 @@ def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -
     chain.converge(live, resting)
     held = chain.node.executed()
     wait_until(lambda: further.executed() == held, 60, f"{further!r} to have it all", found=further.executed)
-    resting.sql(f"STOP {word(resting)}")
+    resting.sql(f"STOP {replica_keyword(resting)}")
     chain.node.command("POST", "/v1/source/stop")
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
@@ -46,7 +46,7 @@ def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -
     Chain(chain.pool, chain.workload.at(second), chain.node).workload.small(3)
 
     refusal = wait_refused(live, missing)
-    resting.sql(f"START {word(resting)}")
+    resting.sql(f"START {replica_keyword(resting)}")
     assert wait_refused(resting, missing) == refusal
     wait_until(
         lambda: missing in str(told(further)["error"]), 60, "the other cluster to say so", found=further.log_tail

@@ -11,7 +11,7 @@ import shutil
 import pytest
 from click.testing import CliRunner
 from stress.restores import wait_applied
-from support.servers.archives import archived, kingbus, restoring, wait_gone, wait_stored
+from support.servers.archives import archive_status, kingbus, restoring, wait_archived, wait_purged_locally
 from support.servers.chain import Chain
 from support.servers.minio import Minio, make_certificates
 
@@ -163,12 +163,15 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
         chain.workload.blobs((100_000,))
         chain.workload.flush_logs()
         chain.wait_node()
-        wait_stored(node)
+        wait_archived(node)
     names, (_, local) = source.binary_logs(), node.request("GET", "/v1/binlogs")
 
     # The archive reaches back to the first file.
-    wait_until(lambda: archived(node)["earliest"], 60, "the oldest file to be known")
-    assert (archived(node)["earliest_file"], archived(node)["earliest"]) == (names[0], local[0]["first_time"])
+    wait_until(lambda: archive_status(node)["earliest"], 60, "the oldest file to be known")
+    assert (archive_status(node)["earliest_file"], archive_status(node)["earliest"]) == (
+        names[0],
+        local[0]["first_time"],
+    )
     assert f"ago ({names[0]}) Recoverable up to" in run(node, "archive", "status")
 
     # Freeing disk space keeps every file, with its times and GTIDs, also for a node that has not seen them.
@@ -176,7 +179,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     assert "on the leader" in run(node, *free, "--dry-run")
     assert not node.request("GET", "/v1/binlogs")[1][0]["archived"]
     assert "Still served all files" in run(node, *free)
-    wait_gone(node)
+    wait_purged_locally(node)
     assert "Freed nothing" in run(node, *free)
     node.stop()
     node.start()
@@ -206,7 +209,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     assert f"No longer served {files}" in (output := run(node, *purge))
     assert "--keep-archived" in output
     chain.wait_node()
-    wait_stored(node)
+    wait_archived(node)
     restored = pool.server("mysql-8.4")
     with restoring(node, pool.directory / "restore.log") as port:
         replicate(restored, Upstream(port))
@@ -219,7 +222,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     output = run(node, "init", "--from-archive")
     assert "claiming the archive" in output
     chain.wait_node()
-    wait_stored(node)
+    wait_archived(node)
     assert "no problems" in kingbus(node, "archive", "verify").stdout
     assert "second archive" not in node.log.read_text()
     start_empty(node)

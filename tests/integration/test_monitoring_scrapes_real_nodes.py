@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import pytest
 import yaml
 from support.paths import ROOT
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.semi_sync import OPTIONS
 from support.tools import prometheus
@@ -63,7 +63,7 @@ def values(expression: str) -> str:
 class Watched:
     """A cluster with a replica, under load, and the Prometheus that watches it."""
 
-    ensemble: Ensemble
+    ensemble: ClusterChain
     prometheus: prometheus.Prometheus
 
     def shows(self, expression: str, *values: float) -> None:
@@ -82,7 +82,7 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
     directory = tmp_path_factory.mktemp("certificates")
     create_certificates(directory, ["127.0.0.1"])
     shown = {"cert": str(directory / "127.0.0.1" / CERTIFICATE), "key": str(directory / "127.0.0.1" / KEY)}
-    ensemble = Ensemble.start(
+    ensemble = ClusterChain.start(
         module_pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL], settings={**SETTINGS, "serve": {"tls": shown}}
     )
     ensemble.replica(ensemble.follower)

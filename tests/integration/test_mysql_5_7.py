@@ -7,7 +7,7 @@ from support.servers.chain import Chain
 from support.servers.compatibility import name_of
 from support.servers.files import assert_files_equal
 from support.servers.semi_sync import NEVER, variable, wait_for_node
-from support.servers.switching import switched
+from support.servers.switching import switch_to
 from support.servers.workload import Workload
 
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate
@@ -65,7 +65,7 @@ def test_a_5_7_source_is_replaced_by_its_replica(pool, reads, successor):
     chain = Chain(pool, Workload(source).create(), pool.node(source, settings))
     replica = chain.replica(release=successor)
     chain.workload.everything()
-    chain = switched(chain, second)
+    chain = switch_to(chain, second)
     chain.workload.everything()
     chain.converge(replica)
     reads(second, "a switch from MySQL 5.7")

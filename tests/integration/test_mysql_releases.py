@@ -10,7 +10,7 @@ from support.servers.compatibility import Reads
 from support.servers.files import assert_files_equal
 from support.servers.fixtures import Pool
 from support.servers.semi_sync import OPTIONS, variable, wait_for_node
-from support.servers.switching import switched
+from support.servers.switching import switch_to
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
@@ -67,7 +67,7 @@ def test_a_source_is_upgraded_where_it_is_and_then_replaced_by_a_newer_replica(
     assert_files_equal(chain)
     reads(source, "in-place upgrade from 8.0")
 
-    chain = switched(chain, newer)
+    chain = switch_to(chain, newer)
     chain.workload.everything()
     chain.converge(*replicas)
     reads(newer, "a switch to a newer version")

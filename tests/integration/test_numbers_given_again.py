@@ -6,7 +6,7 @@ import re
 
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
-from support.servers.source_commands import kingbus, wait_source_status
+from support.servers.source_commands import run_source_command, wait_source_status
 from support.servers.switching import restart_receiver, restore, snapshot
 
 from kingbus_node.binlog.constants import Flavor
@@ -32,7 +32,7 @@ def test_a_restored_source_goes_on_behind_what_the_cluster_holds_before_it_is_re
     held = chain.node.executed()
     restore(source, before)
 
-    refused = kingbus(chain.node, "switch", endpoint, "--force")
+    refused = run_source_command(chain.node, "switch", endpoint, "--force")
     assert refused.returncode == 1, refused.stdout
     assert "would reuse GTIDs that the log holds" in refused.stderr
     assert chain.node.executed() == held
@@ -41,7 +41,7 @@ def test_a_restored_source_goes_on_behind_what_the_cluster_holds_before_it_is_re
     statement = re.search(r"SET GLOBAL [a-z_]+ = '[^']+'", refused.stderr)
     assert statement is not None, refused.stderr
     source.sql(statement[0])
-    done = kingbus(chain.node, "switch", endpoint)
+    done = run_source_command(chain.node, "switch", endpoint)
     assert done.returncode == 0, done.stderr
     for what in ("one", "two", "three"):
         source.sql(f"INSERT INTO w.events (what) VALUES ('{what}')")
@@ -65,7 +65,7 @@ def test_numbers_that_a_restored_mysql_gives_again_are_not_passed_over_in_silenc
     replicated(second, 1, "lost")
     chain.wait_node()
     restore(second, before)
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
     assert done.returncode == 0, done.stderr
     replicated(second, 1, "new")
     now = wait_source_status(chain.node, state="refused")
@@ -103,7 +103,7 @@ def test_a_restored_source_that_was_written_to_means_others_by_the_same_numbers(
     chain.node.resume()
     wait_source_status(chain.node, state="refused")
     for _ in range(2):  # by files and positions it is another server; by GTIDs it must not become the right one
-        refused = kingbus(chain.node, "switch", endpoint)
+        refused = run_source_command(chain.node, "switch", endpoint)
         assert refused.returncode == 1, refused.stdout
         assert "for a different transaction" in refused.stderr
     assert chain.node.executed() == held
@@ -122,12 +122,12 @@ def test_to_a_restored_source_that_was_written_to_nothing_is_given_back(pool: Po
     chain.node.pause()
     restore(source, before)
     chain.node.resume()
-    refused = kingbus(chain.node, "switch", endpoint)
+    refused = run_source_command(chain.node, "switch", endpoint)
     assert "replay the transactions from Kingbus" in refused.stderr, "nobody has written to it yet"
     last = text(source.sql("SELECT @@gtid_executed")[0][0]).rpartition("-")
     for _ in range(2):
         source.sql("INSERT INTO w.events (what) VALUES ('new')")
-    refused = kingbus(chain.node, "switch", endpoint)
+    refused = run_source_command(chain.node, "switch", endpoint)
     assert refused.returncode == 1
     assert f"has reused {last[0].partition(':')[0]}:{int(last[2]) + 2} for a different" in refused.stderr
 

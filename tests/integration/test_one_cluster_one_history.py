@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, note, notes, soon, until
+from support.clusters.lab import Lab, Node, new_deadline, note, notes, poll_until
 from support.paths import TESTS
 
 from kingbus_node.raft.configuration import Configuration
@@ -33,11 +33,11 @@ def grown(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
     """A cluster as people make it: it begins on one node, which adds the others."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=election_timeout).start() for _ in range(3)]
     first, *others = nodes
-    first.cluster.bootstrap(deadline=soon())
+    first.cluster.bootstrap(deadline=new_deadline())
     lab.write("one")
     for node in others:
-        first.cluster.add_member(node.name, node.address, deadline=soon())
-    until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
+        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
     lab.write("two")
     lab.settle()
     return nodes
@@ -56,11 +56,11 @@ def test_the_first_node_loses_its_disk_and_comes_back_to_the_cluster_that_it_beg
     lab.leader(others)
     first.start()
     with pytest.raises(ChangeRefusedError, match=r"will send it the log|is not empty|already"):
-        first.cluster.bootstrap(deadline=soon())
-    until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
+        first.cluster.bootstrap(deadline=new_deadline())
+    poll_until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
     lab.write("three")
     lab.check_equal()
-    assert len({node.cluster.cluster_id for node in lab.up()}) == 1
+    assert len({node.cluster.cluster_id for node in lab.running_nodes()}) == 1
     assert notes(first.log) == ["one", "two", "three"]
 
 
@@ -71,9 +71,9 @@ def test_empty_disks_begin_nothing_by_themselves(lab: Lab) -> None:
     second.stop()
     second.lose_disk()
     second.start()
-    until(lambda: any(m.reachable for m in third.cluster.members() if m.address == second.address), "they meet")
+    poll_until(lambda: any(m.reachable for m in third.cluster.members() if m.address == second.address), "they meet")
     # Long enough for some elections, if there were any.
-    assert not third.cluster.wait_readable(third.cluster.last_index + 1, deadline=soon() - 118)
+    assert not third.cluster.wait_readable(third.cluster.last_index + 1, deadline=new_deadline() - 118)
     assert [node.cluster.leader for node in (second, third)] == [None, None]
     told = f"{first.name}; cannot vote with an empty data directory: {second.name}"
     assert (third.cluster.waiting_for or "").endswith(told)
@@ -93,7 +93,7 @@ def test_with_most_disks_gone_people_are_told_the_way_out(lab: Lab) -> None:
         node.lose_disk()
     for node in nodes:
         node.start()
-    until(lambda: "init --force-new-cluster" in (last.cluster.waiting_for or ""), "it to say so")
+    poll_until(lambda: "init --force-new-cluster" in (last.cluster.waiting_for or ""), "it to say so")
 
 
 def test_a_second_and_a_third_voter_come_together(lab: Lab) -> None:
@@ -105,12 +105,14 @@ def test_a_second_and_a_third_voter_come_together(lab: Lab) -> None:
 
 def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
     first, second = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
-    first.cluster.bootstrap(deadline=soon())
+    first.cluster.bootstrap(deadline=new_deadline())
     lab.write("one")
-    first.cluster.add_member(second.name, second.address, deadline=soon())
+    first.cluster.add_member(second.name, second.address, deadline=new_deadline())
     lab.settle()
-    first.cluster.add_member("third", (third := lab.add(lab.network.add_proxy()).start()).address, deadline=soon())
-    until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
+    first.cluster.add_member(
+        "third", (third := lab.add(lab.network.add_proxy()).start()).address, deadline=new_deadline()
+    )
+    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
     lab.check_equal()
     assert third.cluster.cluster_id == first.cluster.cluster_id
     assert 2 not in voters(first)
@@ -125,10 +127,10 @@ def test_the_work_begins_when_the_awaited_voters_are_there(lab: Lab) -> None:
             begun.append(len(first.cluster._raft.configuration.voters)) if leader_term is not None else None
         )
     )
-    first.cluster.bootstrap(voters=3, deadline=soon())
+    first.cluster.bootstrap(voters=3, deadline=new_deadline())
     for node in nodes[1:]:
-        first.cluster.add_member(node.name, node.address, deadline=soon())
-    until(lambda: bool(begun), "the work to begin")
+        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+    poll_until(lambda: bool(begun), "the work to begin")
     assert begun == [3]
     first.stop()
     first.start()
@@ -144,7 +146,7 @@ def restore(node: Node, copy: Path) -> None:
 
 def begin_anew(node: Node) -> None:
     """What a node's process does when it hears that its disk has forgotten something."""
-    until(lambda: isinstance(node.cluster.failure, OutdatedLogError), "it hears that it was further")
+    poll_until(lambda: isinstance(node.cluster.failure, OutdatedLogError), "it hears that it was further")
     node.stop()
     node.lose_disk()
     node.start()
@@ -163,7 +165,7 @@ def test_a_follower_that_was_restored_from_a_copy_is_taken_for_a_new_one(lab: La
     restore(victim, tmp_path / "copy")
     victim.start()
     begin_anew(victim)
-    until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
+    poll_until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
     lab.check_equal()
 
 
@@ -171,31 +173,33 @@ def test_a_disk_from_the_first_days_gives_up_the_history_that_it_began_when_nobo
     lab: Lab, tmp_path: Path
 ) -> None:
     first = lab.add(lab.network.add_proxy()).start()
-    first.cluster.bootstrap(deadline=soon())
+    first.cluster.bootstrap(deadline=new_deadline())
     lab.write("one")
     first.stop()
     shutil.copytree(first.directory, tmp_path / "copy")
     first.start()
-    first.lead()
+    first.campaign()
     others = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     lab.leader()
     for node in others:
-        first.cluster.add_member(node.name, node.address, deadline=soon())
-    until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
+        first.cluster.add_member(node.name, node.address, deadline=new_deadline())
+    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
     lab.write("two", "three")
     lab.settle()
     first.stop()
     lab.write("four")
     restore(first, tmp_path / "copy")
-    lab.network.part([first.address], [node.address for node in others])
+    lab.network.partition([first.address], [node.address for node in others])
     first.start()
-    first.lead()
-    until(lambda: first.ready, "it leads, of nobody")
+    first.campaign()
+    poll_until(lambda: first.ready, "it leads, of nobody")
     for number in range(10):
         first.cluster.leader_term().propose([note(f"not the cluster's {number}")])
     lab.network.heal()
     begin_anew(first)
-    until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader(others).cluster.members()), "it votes again")
+    poll_until(
+        lambda: all(m.admitted and m.role == "voter" for m in lab.leader(others).cluster.members()), "it votes again"
+    )
     lab.check_equal()
     assert notes(first.log) == ["one", "two", "three", "four"]
 
@@ -221,48 +225,48 @@ def test_a_leader_never_counts_on_a_voter_whose_disk_is_new(lab: Lab) -> None:
         watcher = threading.Thread(target=watch)
         watcher.start()
         victim.start()
-        until(lambda: all(m.admitted and m.role == "voter" for m in leader.cluster.members()), "it votes again")
+        poll_until(lambda: all(m.admitted and m.role == "voter" for m in leader.cluster.members()), "it votes again")
         over.set()
         watcher.join()
         assert seen == []
     victim.stop()
     with pytest.raises(ChangeRefusedError, match="would lose the quorum"):
-        leader.cluster.remove_member(other.name, soon())
+        leader.cluster.remove_member(other.name, new_deadline())
 
 
 def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
     first, second, third = grown(lab, election_timeout=0.3)
     with pytest.raises(ChangeRefusedError, match="no new cluster is needed"):
-        first.cluster.force_new_cluster(soon())
+        first.cluster.force_new_cluster(new_deadline())
     old = first.cluster.cluster_id
     for node in (first, second, third):
         node.stop()
     second.lose_disk()  # for good; and so it seems is the third
     first.start()
-    until(lambda: first.cluster.waiting_for is not None, "it knows that it is alone")
+    poll_until(lambda: first.cluster.waiting_for is not None, "it knows that it is alone")
     assert first.cluster.leader is None
-    assert first.cluster.force_new_cluster(soon()).cluster_id == first.cluster.cluster_id != old
+    assert first.cluster.force_new_cluster(new_deadline()).cluster_id == first.cluster.cluster_id != old
     lab.write("on with what is here")
     second.start()
-    first.cluster.add_member(second.name, second.address, deadline=soon())
+    first.cluster.add_member(second.name, second.address, deadline=new_deadline())
     third.start()  # it comes back after all, and belongs to what is no more
     with pytest.raises(ChangeRefusedError, match=f"belongs to cluster {old}"):
-        first.cluster.add_member(third.name, third.address, deadline=soon())
+        first.cluster.add_member(third.name, third.address, deadline=new_deadline())
     lab.settle(first, second)
     assert notes(second.log) == ["one", "two", "on with what is here"]
     assert third.cluster.leader is None
     third.stop()
     third.lose_disk()
     third.start()
-    first.cluster.add_member(third.name, third.address, deadline=soon())
-    until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
+    first.cluster.add_member(third.name, third.address, deadline=new_deadline())
+    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
     lab.check_equal()
 
 
 def test_who_cannot_join_is_told_why(lab: Lab) -> None:
     first, other = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
     for node in (first, other):
-        node.cluster.bootstrap(deadline=soon())
+        node.cluster.bootstrap(deadline=new_deadline())
     lab.leader([first])
     twin = lab.add(lab.network.add_proxy())
     twin.name = first.name
@@ -275,7 +279,7 @@ def test_who_cannot_join_is_told_why(lab: Lab) -> None:
     }
     for address, why in refusals.items():
         with pytest.raises(ChangeRefusedError, match=why):
-            first.cluster.add_member("", address, deadline=soon())
+            first.cluster.add_member("", address, deadline=new_deadline())
     assert len(first.cluster.members()) == 1
 
 
@@ -286,9 +290,9 @@ def test_of_two_members_with_one_name_neither_is_removed_by_it(lab: Lab) -> None
     one.stop()
     one.name = other.name
     one.start()
-    until(lambda: [m.name for m in leader.cluster.members()].count(other.name) == 2, "the leader knows both")
+    poll_until(lambda: [m.name for m in leader.cluster.members()].count(other.name) == 2, "the leader knows both")
     with pytest.raises(ChangeRefusedError, match=f"2 members are named {other.name}: use an address"):
-        leader.cluster.remove_member(other.name, soon())
+        leader.cluster.remove_member(other.name, new_deadline())
     assert len(leader.cluster.members()) == 3
 
 
@@ -300,19 +304,21 @@ def test_a_copy_of_a_members_disk_is_not_let_in(lab: Lab) -> None:
     second.start()
     clone.start()
     with pytest.raises(ChangeRefusedError, match=f"has a copy of the data directory of {second.name}"):
-        lab.leader([first, second]).cluster.add_member("clone", clone.address, deadline=soon())
+        lab.leader([first, second]).cluster.add_member("clone", clone.address, deadline=new_deadline())
 
 
 def test_an_order_to_begin_can_be_given_again_and_is_for_one_disk(lab: Lab) -> None:
     node = lab.add(lab.network.add_proxy()).start()
     assert "bootstrap with `kingbus init`" in (node.cluster.waiting_for or "")
     with pytest.raises(ChangeRefusedError, match="data directory was replaced"):
-        node.cluster.bootstrap(incarnation=node.cluster.incarnation + 1, deadline=soon())
+        node.cluster.bootstrap(incarnation=node.cluster.incarnation + 1, deadline=new_deadline())
     for _ in range(2):
-        born = node.cluster.bootstrap(cluster_id="orders", incarnation=node.cluster.incarnation, deadline=soon())
+        born = node.cluster.bootstrap(
+            cluster_id="orders", incarnation=node.cluster.incarnation, deadline=new_deadline()
+        )
         assert born.cluster_id == "orders"
     with pytest.raises(ChangeRefusedError, match="already"):
-        node.cluster.bootstrap(deadline=soon())
+        node.cluster.bootstrap(deadline=new_deadline())
     lab.write("one")
 
 

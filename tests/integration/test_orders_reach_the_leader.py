@@ -12,7 +12,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, soon, until
+from support.clusters.lab import Lab, Node, new_deadline, poll_until
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
@@ -67,7 +67,7 @@ def kitchens(lab: Lab) -> list[Kitchen]:
     """The leader's first."""
     nodes = lab.start_cluster(3, election_timeout=6.0)  # no other leader, however busy the machine is
     leader = lab.write("known to all")
-    until(lambda: {node.cluster.leader for node in nodes} == {leader.name}, "all to know the leader")
+    poll_until(lambda: {node.cluster.leader for node in nodes} == {leader.name}, "all to know the leader")
     return [Kitchen(node) for node in sorted(nodes, key=lambda node: node is not leader)]
 
 
@@ -107,14 +107,14 @@ def test_nobody_is_told_to_do_it_again_when_it_may_have_been_done(kitchens: list
 def test_what_was_proposed_and_then_lost_with_the_leadership_is_undecided(lab: Lab, kitchens: list[Kitchen]) -> None:
     leader, *others = (kitchen.node for kitchen in kitchens)
     leader_term = leader.cluster.leader_term()
-    lab.network.part([leader.address], [other.address for other in others])
+    lab.network.partition([leader.address], [other.address for other in others])
     index = leader_term.propose([Entry(Kind.STATE, meta=Meta(json={"note": "alone"}))])
     with pytest.raises(OutcomeUnknownError):
-        leader_term.wait_committed(index, soon())
+        leader_term.wait_committed(index, new_deadline())
     with pytest.raises(NotLeaderError) as lost:
-        leader_term.barrier(soon())
+        leader_term.barrier(new_deadline())
     assert not isinstance(lost.value, OutcomeUnknownError)
-    until(lambda: any(other.cluster.is_leader for other in others), "another leader")
+    poll_until(lambda: any(other.cluster.is_leader for other in others), "another leader")
 
 
 def test_a_leader_that_hangs_is_waited_for_until_there_is_another_one(kitchens: list[Kitchen]) -> None:
@@ -130,7 +130,7 @@ def test_a_leader_that_hangs_is_waited_for_until_there_is_another_one(kitchens: 
     with ThreadPoolExecutor(1) as pool:
         answer = pool.submit(follower.order, follower.bake, ["bread"])
         assert asked.wait(30)
-        leader.node.cluster.transfer(third.node.name, soon())
+        leader.node.cluster.transfer(third.node.name, new_deadline())
         with pytest.raises(CommandRejected, match="may have taken effect"):
             answer.result(30)
 
@@ -139,7 +139,7 @@ def test_without_a_leader_nothing_is_begun(kitchens: list[Kitchen]) -> None:
     leader, follower, third = kitchens
     leader.node.stop()
     third.node.stop()
-    until(lambda: follower.node.cluster.leader is None, "the leader to be missed")
+    poll_until(lambda: follower.node.cluster.leader is None, "the leader to be missed")
     with pytest.raises(LeaderlessError, match="needs a leader, and there is none"):
         follower.order(follower.bake, ["bread"])
 

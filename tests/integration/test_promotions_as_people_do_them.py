@@ -11,9 +11,9 @@ import subprocess
 import pytest
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
-from support.servers.runbook import GIVE_BACK, Runbook
-from support.servers.source_commands import kingbus
-from support.servers.switching import follow, promote, successor, word
+from support.servers.runbook import REPLAY_MISSING, Runbook
+from support.servers.source_commands import run_source_command
+from support.servers.switching import follow, promote, replica_keyword, start_candidate
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options, Server, text
@@ -35,7 +35,7 @@ def write(source: Server, *what: str) -> None:
 
 
 def switch(chain: Chain, to: Server, *words: str) -> subprocess.CompletedProcess[str]:
-    return kingbus(chain.node, "switch", f"127.0.0.1:{to.port}", *words)
+    return run_source_command(chain.node, "switch", f"127.0.0.1:{to.port}", *words)
 
 
 def taken(chain: Chain, to: Server, *words: str) -> Chain:
@@ -60,7 +60,7 @@ def obey(server: Server, refusal: str) -> None:
 def restart(*replicas: Server) -> None:
     """What it has then decides what it gets."""
     for replica in replicas:
-        replica.sql(f"STOP {word(replica)}", f"START {word(replica)}")
+        replica.sql(f"STOP {replica_keyword(replica)}", f"START {replica_keyword(replica)}")
 
 
 @pytest.mark.long(but="mariadb")
@@ -99,7 +99,7 @@ def test_a_replica_of_the_cluster_is_no_source_for_it(pool: Pool, flavor: Flavor
 def test_who_reads_under_the_server_id_of_the_next_source_forbids_no_failover(pool: Pool, flavor: Flavor) -> None:
     """Every reader may say any: the events name those that are in use."""
     chain = start(pool, flavor)
-    second = successor(chain)
+    second = start_candidate(chain)
     wait_caught_up(chain.source, second)
     reader = chain.replica(options={"server-id": second.server_id})
     chain.converge(reader)
@@ -112,7 +112,7 @@ def test_who_reads_under_the_server_id_of_the_next_source_forbids_no_failover(po
 
 def test_what_a_dump_brought_into_the_source_is_no_gap_after_a_switch(pool: Pool) -> None:
     chain = start(pool, Flavor.MYSQL)
-    by_gtid, by_file, second = chain.replica(), chain.replica(FilePosition()), successor(chain)
+    by_gtid, by_file, second = chain.replica(), chain.replica(FilePosition()), start_candidate(chain)
     chain.converge(by_gtid, by_file)
     wait_caught_up(chain.source, second)
     for server in (by_gtid, by_file, second, chain.source):
@@ -150,7 +150,7 @@ def test_replicas_in_strict_mode_go_on_after_a_forced_switch(pool: Pool) -> None
 def test_a_server_that_counts_from_one_again_brings_no_old_rows_back(pool: Pool, when: str) -> None:
     """RESET MASTER is a part of many a promotion. What it writes then has the names of what is in the log already."""
     chain = start(pool, Flavor.MARIADB)
-    first, second, replicas = chain.source, successor(chain), [chain.replica(), chain.replica(FilePosition())]
+    first, second, replicas = chain.source, start_candidate(chain), [chain.replica(), chain.replica(FilePosition())]
     write(first, "one", "two")
     chain.converge(*replicas)
     wait_caught_up(first, second)
@@ -184,7 +184,7 @@ def test_a_server_that_counts_from_one_again_brings_no_old_rows_back(pool: Pool,
 def test_what_is_given_back_comes_to_nobody_twice(pool: Pool, flavor: Flavor, early: bool) -> None:
     """A source that lacks the newest is given them back: after it was taken without them, or written to before."""
     chain = start(pool, flavor)
-    first, second, replica = chain.source, successor(chain), chain.replica()
+    first, second, replica = chain.source, start_candidate(chain), chain.replica()
     wait_caught_up(first, second)
     promote(second)
     write(first, "newest", "newest")
@@ -197,8 +197,8 @@ def test_what_is_given_back_comes_to_nobody_twice(pool: Pool, flavor: Flavor, ea
         chain = taken(chain, second, "--force")
         write(second, "later")
         wait_caught_up(second, replica)
-    command = GIVE_BACK[flavor].replace("0-1-10", position[1] if position else "?")
-    Runbook(chain, replica).type(command, second)
+    command = REPLAY_MISSING[flavor].replace("0-1-10", position[1] if position else "?")
+    Runbook(chain, replica).run(command, second)
     assert written(second).count("newest") == 2
     if early and flavor is Flavor.MARIADB:
         assert "has errant transactions up to" in refused(chain, second)

@@ -13,8 +13,8 @@ from pymysql.constants import CLIENT
 from support.servers import passthrough, raw
 from support.servers.chain import SOURCE, Chain
 from support.servers.passthrough import ONE_WORKER, PASSWORD, SOURCE_PASSWORD, SOURCE_USER, USER, connect, query, rows
-from support.servers.processes import forget_peaks, peak_memory
-from support.servers.switching import successor, switched
+from support.servers.processes import peak_memory, reset_peak_memory
+from support.servers.switching import start_candidate, switch_to
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
@@ -273,7 +273,7 @@ def test_user_without_query_as_cannot_reach_the_source(chain):
 
 def test_large_results_are_streamed_in_constant_memory(chain, session):
     rows(session, "SELECT 1")
-    forget_peaks(chain.node)
+    reset_peak_memory(chain.node)
     before = sum(peak_memory(chain.node).values())
     sizes = (0xFFFFFF - 4, 0xFFFFFF - 3, 0xFFFFFF - 5, 1 << 24)  # rows that end at or near a packet's end
     with session.cursor(pymysql.cursors.SSCursor) as cursor:
@@ -319,9 +319,9 @@ def test_compression_toward_the_source_keeps_the_packet_order(pool):
 def test_switch_ends_sessions_and_positions_lead_to_the_next_transaction(pool, kind):
     chain = start(pool, kind)
     chain.source.sql("FLUSH BINARY LOGS", "FLUSH BINARY LOGS", "INSERT INTO shop.items (id, name) VALUES (4, 'before')")
-    replica = successor(chain)
+    replica = start_candidate(chain)
     with closing(connect(chain.node)) as old:
-        former, chain = chain, switched(chain, replica)
+        former, chain = chain, switch_to(chain, replica)
         wait_until(lambda: not source_sessions(former), 60, "the session at the former source to end")
         assert failure(rows, old, "SELECT 1")[0] in (2006, 2013)
     wait_until(lambda: chain.node.status()["source"]["state"] == "connected", 60, "the new source to be read")

@@ -30,7 +30,7 @@ from support.servers.requests import (
 )
 from support.servers.workload import PACKET_LIMIT, Workload
 from unit.serve.binlogs import events_of
-from unit.serve.dumps import Served
+from unit.serve.dumps import ServedLog
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
@@ -62,7 +62,7 @@ class Origin:
             source: Json = {"server_uuid": text(server.value("SELECT @@server_uuid"))}
             facts = {"cluster_uuid": CLUSTER_UUID, "source": source, "purged": self.purged}
         self.logs = [
-            Served(directory / str(target), server.flavor, target=target, metadata=facts) for target in TARGETS
+            ServedLog(directory / str(target), server.flavor, target=target, metadata=facts) for target in TARGETS
         ]
         for log in self.logs:
             log.settings = replace(log.settings, server_id=server.server_id)
@@ -79,7 +79,7 @@ class Origin:
         assert not found, f"seed {SEED}, {len(found)} answers differ:\n" + "\n".join(found[:20])
 
 
-def _ask(log: Served, request: Request) -> Dump:
+def _ask(log: ServedLog, request: Request) -> Dump:
     parse = parse_binlog_dump if request.command[0] == 0x12 else parse_binlog_dump_gtid
     answer = log.run(parse(request.command[1:]), request.variables)
     sequences = iter(answer.sequences)

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from bench.heartbeats import Stage, readers
+from bench.heartbeats import ObservedLeader, readers
 from support.servers.fixtures import Pool
 
 READERS = 80
@@ -18,15 +18,15 @@ ELECTION_TIMEOUT = 8.0
 
 
 @pytest.fixture
-def stage(pool: Pool, tmp_path: Path) -> Iterator[Stage]:
+def stage(pool: Pool, tmp_path: Path) -> Iterator[ObservedLeader]:
     """A node that leads, with a log of some length, and who hears its heartbeats."""
-    stage = Stage(pool, tmp_path, 24, election_timeout=ELECTION_TIMEOUT)
+    stage = ObservedLeader(pool, tmp_path, 24, election_timeout=ELECTION_TIMEOUT)
     yield stage
     stage.close()
 
 
 @pytest.mark.timeout(600)
-def test_readers_cost_the_core_nothing_and_heartbeats_come(stage: Stage) -> None:
+def test_readers_cost_the_core_nothing_and_heartbeats_come(stage: ObservedLeader) -> None:
     """Of the processor time that serving takes next to nothing is the core's, who sends heartbeats. (A bound in
     milliseconds for these would be about how busy the machine is.)
     """
@@ -36,4 +36,4 @@ def test_readers_cost_the_core_nothing_and_heartbeats_come(stage: Stage) -> None
         core, serving = (now - then for now, then in zip(stage.processor_seconds(), before, strict=True))
     assert serving > 0.5, "hardly anything was served: this says nothing"
     assert core < serving / 4, f"the core took {core:.2f} s, the serve processes {serving:.2f} s"
-    assert late.share(1.0) < ELECTION_TIMEOUT / 2, f"an election is near: {late}"
+    assert late.quantile(1.0) < ELECTION_TIMEOUT / 2, f"an election is near: {late}"

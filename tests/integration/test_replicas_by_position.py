@@ -11,7 +11,7 @@ import pytest
 from support.servers.chain import Chain
 from support.servers.raw import dump, fetch_files, file_command
 from support.servers.repeating import repeating
-from support.servers.switching import follow, restart_receiver, successor, switched
+from support.servers.switching import follow, restart_receiver, start_candidate, switch_to
 
 from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
@@ -47,7 +47,7 @@ def stands_at(replica: Server) -> tuple[str, int]:
 
 @pytest.mark.long(but="mariadb")
 def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(chain: Chain, tmp_path: Path) -> None:
-    second = successor(chain)
+    second = start_candidate(chain)
     replicas = [chain.replica(FilePosition(), release) for release in chain.releases]
     # A cluster that reads from this one counts bytes as well.
     endpoint = f"127.0.0.1:{chain.node.port}"
@@ -55,7 +55,7 @@ def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(ch
     chain.workload.small(20)
     chain.converge(*replicas)
     before = files(chain)[-1]["name"]
-    moved = switched(chain, second)
+    moved = switch_to(chain, second)
 
     # All that the new source has written is here already: its file is served as a head, and nothing behind it.
     wait_until(lambda: files(chain)[-1]["name"] != before, 60, "the new source's file")
@@ -93,19 +93,19 @@ def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(ch
 @pytest.mark.long(but="mysql")
 def test_a_replica_that_is_cut_off_where_a_file_ends_goes_on_in_the_next_one(chain: Chain) -> None:
     """The new source calls its files by other names than the node: its ROTATE must not lead into an old one."""
-    second = successor(chain)
+    second = start_candidate(chain)
     proxy = chain.pool.proxy(chain.node.port)
     replica = chain.pool.server(chain.releases[-1])
     prefix = "SOURCE" if replica.flavor is Flavor.MYSQL else "MASTER"
     replicate(replica, Upstream(proxy.port), FilePosition(), options=f", {prefix}_SSL = 0")  # the proxy has to read it
     chain.workload.small(3)
     chain.converge(replica)
-    moved = switched(chain, second)
+    moved = switch_to(chain, second)
     moved.workload.small(3)
     moved.converge(replica)
     following = next(names.following(moved.source.binary_logs()[-1], 1))
     checksum = 4
-    proxy.cut_behind(FIRST_POSITION.to_bytes(8, "little") + following.encode(), checksum)
+    proxy.cut_after_match(FIRST_POSITION.to_bytes(8, "little") + following.encode(), checksum)
     moved.workload.flush_logs()
     moved.workload.small(3)
     moved.converge(replica)
@@ -114,10 +114,10 @@ def test_a_replica_that_is_cut_off_where_a_file_ends_goes_on_in_the_next_one(cha
 
 def test_a_replica_of_the_new_source_moves_to_the_node_by_the_name_that_is_listed(chain: Chain) -> None:
     """As docs/clients.md says it; by its own name it would get old rows."""
-    second = successor(chain)
+    second = start_candidate(chain)
     chain.workload.small(3)
     chain.wait_node()
-    moved = switched(chain, second)
+    moved = switch_to(chain, second)
     moved.workload.small(3)
     stranger = chain.pool.server(chain.releases[0])
     replicate(stranger, Upstream(second.port), FilePosition())
@@ -135,7 +135,7 @@ def test_a_replica_of_the_new_source_moves_to_the_node_by_the_name_that_is_liste
 @pytest.mark.long(but="mariadb")
 def test_replicas_by_position_live_through_switch_after_switch(chain: Chain) -> None:
     """Three servers take turns under load; one of the replicas connects anew all the while."""
-    servers = [chain.source, successor(chain), successor(chain)]
+    servers = [chain.source, start_candidate(chain), start_candidate(chain)]
     steady, restless = replicas = [chain.replica(FilePosition(), chain.releases[-1]) for _ in range(2)]
     with repeating(lambda: restart_receiver(restless), 0.2):
         for turn in range(1, 6):
@@ -146,7 +146,7 @@ def test_replicas_by_position_live_through_switch_after_switch(chain: Chain) -> 
                 if turn % 2:
                     chain.workload.flush_logs()
             before, source = chain.source, servers[turn % len(servers)]
-            chain = switched(chain, source)
+            chain = switch_to(chain, source)
             for server in servers:
                 if server not in (source, before):
                     wait_caught_up(before, server)

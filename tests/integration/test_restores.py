@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 import yaml
-from stress.restores import Restores, last_gtid, stored, wait_applied
-from support.servers.archives import LITTLE, kingbus, restoring, wait_stored
+from stress.restores import Restores, last_gtid, wait_applied, wait_archived
+from support.servers.archives import TINY_STORAGE, kingbus, restoring, wait_archived
 from support.servers.chain import SOURCE, Chain
 from support.servers.documents import ROOT, blocks
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 from support.servers.shell import Shell
-from support.servers.switching import promote, purge, successor, switched
+from support.servers.switching import promote, purge, start_candidate, switch_to
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
@@ -41,7 +41,7 @@ def typed(directory: Path, text: str, server: Server) -> str:
     text = re.sub(r"-h (source|restored|127.0.0.1)", f"--no-defaults -h 127.0.0.1 -P {server.port} -u root", text)
     text = text.replace("--sql", f"--listen 127.0.0.1:{port.number} --sql")
     try:
-        return shell.type(re.sub(r"^ *mysql ", f"{server.flavor} ", text, flags=re.MULTILINE))
+        return shell.run(re.sub(r"^ *mysql ", f"{server.flavor} ", text, flags=re.MULTILINE))
     finally:
         shell.end()
 
@@ -60,7 +60,7 @@ def archiving(pool: Pool, source: Server) -> NodeProcess:
     settings = {"archive": {"url": f"file://{pool.directory}/bucket", "interval": "100ms"}}
     (pool.directory / "kingbus.yaml").write_text(yaml.safe_dump(settings))
     node = pool.node(source, settings)
-    wait_stored(node)  # the commit time of a MariaDB transaction is known only if the archive was already running
+    wait_archived(node)  # the commit time of a MariaDB transaction is known only if the archive was already running
     return node
 
 
@@ -78,7 +78,7 @@ class Accident:
         source.start()
         archive = store.settings(url=f"s3://binlogs/accident-{flavor}")
         (self.folder / "kingbus.yaml").write_text(yaml.safe_dump({"archive": archive}))
-        self.node = pool.node(source, {"archive": archive, "storage": LITTLE})
+        self.node = pool.node(source, {"archive": archive, "storage": TINY_STORAGE})
         self._write("orders")
         self.type(blocks(PAGE, DUMP[flavor])[0], source)
         if flavor is Flavor.MYSQL:
@@ -98,7 +98,7 @@ class Accident:
 
     def _write(self, table: str) -> None:
         self.source.sql("FLUSH BINARY LOGS", *[f"INSERT INTO shop.{table} VALUES ()"] * 5)
-        stored(self.source, self.node)
+        wait_archived(self.source, self.node)
 
     def type(self, text: str, server: Server, backup: str = "") -> str:
         return typed(self.folder, text.replace("/backup/mysql", str(self.folder / backup)), server)
@@ -153,7 +153,7 @@ def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> No
     purge(source)
     node = archiving(pool, source)
     source.sql("CREATE DATABASE shop", "DROP DATABASE shop")
-    stored(source, node)
+    wait_archived(source, node)
     (pool.directory / "restore.sql").write_text("DO 'of an earlier restore'")
     if flavor is Flavor.MYSQL:
         assert "This server has server_uuid" in refusal(pool.directory, source)
@@ -184,7 +184,7 @@ def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
     source.sql("SET GLOBAL gtid_strict_mode = 0", "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)")
     typed(pool.directory, dump.replace("backup", "before"), source)
     source.sql("SET gtid_domain_id = 7", row, row, "SET gtid_domain_id = 0", "DELETE FROM shop.orders LIMIT 1")
-    stored(source, node)
+    wait_archived(source, node)
     purge(source)
     source.sql("FLUSH BINARY LOGS DELETE_DOMAIN_ID = (7)")
     typed(pool.directory, dump.replace("backup", "unclear"), source)
@@ -192,7 +192,7 @@ def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
     typed(pool.directory, dump.replace("backup", "after"), source)
     source.sql(row, "FLUSH BINARY LOGS", *[row] * 50, "SET server_id = 999, gtid_seq_no = 2", row)
     wait_until(lambda: "0-999-2" in node.executed(), 60, "the node to have all")
-    wait_stored(node)
+    wait_archived(node)
     typed(pool.directory, load.replace("backup", "unclear"), server)
     assert f"add 7-{source.server_id}-2 to" in refusal(pool.directory, server)
     for backup in ("before", "after"):
@@ -295,10 +295,10 @@ def test_the_server_id_of_the_source_is_refused_and_no_restart_gets_past_the_end
 def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -> None:
     first = Chain.start(pool, Flavor.MYSQL, settings={"archive": store.settings(url="s3://binlogs/twins")})
     early, log = last_gtid(first.source), pool.directory / "restore.log"
-    second = switched(first, successor(first))
+    second = switch_to(first, start_candidate(first))
     second.workload.small(1)
     second.wait_node()
-    wait_stored(second.node)
+    wait_archived(second.node)
     for end in ([], ["--until-gtid", early]):  # an earlier source and the present one; that and a later one
         with restoring(second.node, log, *end) as port:
             for twin in (first.source, second.source):
@@ -317,14 +317,14 @@ def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": {"url": f"file://{bucket}", "interval": "100ms"}})
     for _ in range(2):
         chain.workload.small(1)
-        stored(chain.source, chain.node)
+        wait_archived(chain.source, chain.node)
     lost = max(bucket.glob("*/0*"))
     chain.workload.flush_logs()
     newer, older = chain.replica(), pool.server(SOURCE[Flavor.MARIADB])
     chain.converge(newer)
     newer.sql("STOP SLAVE")
     chain.workload.small(1)
-    stored(chain.source, chain.node)
+    wait_archived(chain.source, chain.node)
     chain.node.kill()
     lost.unlink()
     found = kingbus(chain.node, "archive", "verify")
@@ -343,7 +343,7 @@ def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: Objec
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(line.port, url="s3://binlogs/away")})
     for _ in range(8):  # further than is fetched ahead
         chain.workload.small(1)
-        stored(chain.source, chain.node)
+        wait_archived(chain.source, chain.node)
     server = pool.server(SOURCE[Flavor.MARIADB])
     with restoring(chain.node, log) as port:
         line.target_port = 1  # nobody answers there
@@ -364,7 +364,7 @@ def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> N
     node = archiving(pool, source)
     for number, domain in enumerate((0, 7, 0, 7)):
         source.sql(f"SET gtid_domain_id = {domain}", f"CREATE DATABASE d{number}")
-        stored(source, node)
+        wait_archived(source, node)
     server.sql(f"SET GLOBAL gtid_slave_pos = '0-{source.server_id}-2'")
     assert "lacks the older domain 7" in refusal(pool.directory, server)
 
@@ -380,7 +380,7 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
     typed(pool.directory, dump, new)
     old.sql("INSERT INTO shop.stock VALUES (1)")
     lost = last_gtid(old)
-    stored(old, node)
+    wait_archived(old, node)
     old.kill()
     node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"], "force": True})
     before = node.executed()
@@ -394,7 +394,7 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
         node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"]})
         new.sql("INSERT INTO shop.stock VALUES (3)")
         wait_until(lambda: last_gtid(third) in node.executed(), 60, "the node to have that, too")
-    wait_stored(node)
+    wait_archived(node)
     typed(pool.directory, load, server)
     assert "A forced source switch gave up" in refusal(pool.directory, server)
     server.sql(f"SET GLOBAL gtid_{'purged' if flavor is Flavor.MYSQL else 'slave_pos'} = '+{lost}'")
@@ -410,7 +410,7 @@ def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flav
     source.sql("CREATE USER app IDENTIFIED BY 'old'")
     typed(pool.directory, dump, source)
     source.sql("GRANT SELECT ON shop.* TO app", "ALTER USER app IDENTIFIED BY 'new'")
-    stored(source, node)
+    wait_archived(source, node)
     typed(pool.directory, f"{load}\nreplay", server)
     server.connect(user="app", password="new").close()
 

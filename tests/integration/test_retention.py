@@ -9,7 +9,7 @@ import sys
 import pymysql
 import pytest
 from pymysql.err import MySQLError as ClientError
-from support.servers.archives import wait_gone
+from support.servers.archives import wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 
@@ -172,4 +172,4 @@ def test_a_replica_that_is_away_keeps_its_binlogs_and_status_says_for_how_long(p
     wait_until(lambda: "(user repl) needs are purged in 5 h" in told(), 60, "a warning", found=told)
     replica.sql("START REPLICA")
     chain.converge(replica)
-    wait_gone(chain.node)
+    wait_purged_locally(chain.node)

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.clusters.lab import Lab, Node, note, soon, until
+from support.clusters.lab import Lab, Node, new_deadline, note, poll_until
 from unit.store.samples import Source
 
 from kingbus_node.admin.commands import AdminCommands
@@ -44,11 +44,13 @@ class Keepers:
         for _ in range(8):
             entries += [source.transaction((79, 500, 31)) for _ in range(60)]
             entries += [source.end_of_file(), source.file()]
-        assert leader.cluster.leader_term().wait_committed(leader.cluster.leader_term().propose(entries), soon())
+        assert leader.cluster.leader_term().wait_committed(
+            leader.cluster.leader_term().propose(entries), new_deadline()
+        )
         self.keepers = {node.name: self._keeper(node) for node in self.nodes}
         # A majority is enough for all that: here the third one is in touch as well, and all know whom to ask.
         lab.settle()
-        until(lambda: all(node.cluster.leader == leader.name for node in self.nodes), "all follow the leader")
+        poll_until(lambda: all(node.cluster.leader == leader.name for node in self.nodes), "all follow the leader")
 
     def _keeper(self, node: Node) -> RetentionController:
         ask = RequiredIndexes(node.cluster, lambda: self.replicas[node.name])
@@ -113,12 +115,12 @@ def test_a_purge_is_seen_where_it_was_asked_for_although_other_entries_were_lost
     deposed = lab.leader()
     others = [node for node in story.nodes if node is not deposed]
     orders = {node.name: story.orders(node) for node in story.nodes}
-    lab.network.part([deposed.address], [node.address for node in others])
+    lab.network.partition([deposed.address], [node.address for node in others])
     deposed.cluster.leader_term().propose([note(f"nobody gets this {number}") for number in range(50)])
     leader = lab.leader(others)
-    until(lambda: not deposed.cluster.is_leader, "the one who is cut off sees it")
+    poll_until(lambda: not deposed.cluster.is_leader, "the one who is cut off sees it")
     lab.network.heal()
-    until(lambda: deposed.cluster.leader == leader.name, "it follows")
+    poll_until(lambda: deposed.cluster.leader == leader.name, "it follows")
     lab.settle()
     assert orders[deposed.name].purge_for_client("binlog.000003", None) == PurgeOutcome("binlog.000003", 2, 0)
 
@@ -135,7 +137,9 @@ def test_what_a_replica_of_any_node_needs_stays(lab: Lab) -> None:
     assert len(set(found)) == 1
     assert "binlog.000001" < found[0][0] <= "binlog.000004"
     follower.stop()  # and with it its replicas
-    until(lambda: sum(member.reachable for member in leader.cluster.members()) == 2, "the leader knows that it is gone")
+    poll_until(
+        lambda: sum(member.reachable for member in leader.cluster.members()) == 2, "the leader knows that it is gone"
+    )
     assert story.keepers[leader.name].run_once().held == story.start_of(7)
 
 

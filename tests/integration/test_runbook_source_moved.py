@@ -39,7 +39,7 @@ def test_whatever_has_happened_to_the_source_one_command_goes_on(pool: Pool, fla
     runbook.chain.workload.everything()
     runbook.chain.converge(runbook.replica)
     restore(promoted, before)
-    runbook.give_back(promoted)
+    runbook.replay_missing(promoted)
     runbook.switch(promoted)
 
     # its binlogs begin anew
@@ -49,6 +49,6 @@ def test_whatever_has_happened_to_the_source_one_command_goes_on(pool: Pool, fla
     # it is gone, and there is only a backup
     promoted.kill()
     host = from_backup(saved, flavor, pool)
-    runbook.give_back(host)
+    runbook.replay_missing(host)
     runbook.quiet = flavor is Flavor.MARIADB  # it has that one in no binlog of its own
     runbook.switch(host)

@@ -41,7 +41,7 @@ class Operator:
             text = re.sub(rf"--host={name}\b", f"--host=127.0.0.1 --port={server.port} --user=root", text)
             text = text.replace(f"{name}:3306", f"127.0.0.1:{server.port}")
         text = re.sub(r"node-(\d)(\.example)?", rf"{self._shell.network}\1", text)
-        return self._shell.type(MACHINES + self._first + text)
+        return self._shell.run(MACHINES + self._first + text)
 
     def blocks(self, heading: str, page: str = RUNBOOKS) -> list[str]:
         """Those of a section, but for what is for the other flavour."""

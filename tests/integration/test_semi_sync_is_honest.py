@@ -10,7 +10,7 @@ from urllib.request import urlopen
 import pytest
 from support.servers.chain import Chain
 from support.servers.compatibility import Reads
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.semi_sync import OPTIONS, variable, wait_for_node, wait_without_replicas
 
@@ -82,7 +82,7 @@ def test_commits_wait_until_the_node_has_them(synchronous: Chain) -> None:
 def test_a_leader_that_hangs_holds_up_no_source(pool: Pool, flavor: Flavor) -> None:
     """Its connection stays, while the next leader comes. Clients log in and commit."""
     settings: Settings = {"source": {"semi_sync": True}}
-    ensemble = Ensemble.start(pool, flavor, options=OPTIONS[flavor], settings=settings)
+    ensemble = ClusterChain.start(pool, flavor, options=OPTIONS[flavor], settings=settings)
     wait_for_node(ensemble.source)
     hung = ensemble.leader
     hung.pause()

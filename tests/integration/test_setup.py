@@ -38,11 +38,11 @@ COMMON = SharedSettings(
 
 def test_its_commands_make_three_nodes_and_a_replica_behind_haproxy_outlives_its_own(shell: Shell, pool: Pool) -> None:
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
-    shell.type("echo reads-the-source > source.password")
-    told = shell.type(
+    shell.run("echo reads-the-source > source.password")
+    told = shell.run(
         f"kingbus setup {' '.join(hosts)} --source 127.0.0.1:3307 --user kingbus --password-file source.password"
     )
-    shell.type(MACHINES + told.partition("start the nodes:\n\n")[2])
+    shell.run(MACHINES + told.partition("start the nodes:\n\n")[2])
     first = shell.directory / "cluster" / hosts[0]
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     shell.wait_voters(3)
@@ -61,7 +61,7 @@ def test_its_commands_make_three_nodes_and_a_replica_behind_haproxy_outlives_its
         wait_caught_up(shell.source, replica)
         lost = wait_until(lambda: reads_from(shell), 120, "the cluster to know where the replica is")
         # It falls silent, as a machine without power: its connections stay, and the replica would wait for a minute.
-        shell.type(f"pid=$(cat machines/{lost}/pid); kill -STOP $pid $(pgrep -P $pid)")
+        shell.run(f"pid=$(cat machines/{lost}/pid); kill -STOP $pid $(pgrep -P $pid)")
         shell.source.sql("INSERT INTO w.t VALUES (2)")
         wait_caught_up(shell.source, replica, 50)
 

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 from support.servers.chain import Chain
-from support.servers.switching import successor, switched
+from support.servers.switching import start_candidate, switch_to
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
@@ -106,9 +106,9 @@ def test_change_reaches_clients_and_status_and_is_logged_once(chain):
 @pytest.mark.long(but="mariadb")
 def test_source_switch_stores_the_variables_with_the_new_source(pool, flavor):
     chain = Chain.start(pool, flavor)
-    second = successor(chain)
+    second = start_candidate(chain)
     second.sql("SET GLOBAL auto_increment_offset = 3", "SET GLOBAL sql_select_limit = 100")
     assert value(chain.node, "auto_increment_offset") == 1
-    switched(chain, second)
+    switch_to(chain, second)
     variables = stored_variables(stored_facts(chain.node)).global_values
     assert (variables["auto_increment_offset"], variables["time_zone"]) == (3, "SYSTEM")

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from support.servers.compatibility import OTHER_MYSQL, Reads
 from support.servers.fixtures import Pool
-from support.servers.ingest import SEMI_SYNC, Ingest, Running
+from support.servers.ingest import SEMI_SYNC, Ingest, RunningIngest
 from support.servers.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, Flavor
@@ -332,7 +332,7 @@ def test_an_encrypted_mariadb_binlog_is_stored_in_clear_at_the_same_positions(
             wait_until(lambda: sizes_in(running) == sizes_at(source), 60, what)
 
 
-def sizes_in(running: Running) -> dict[str, int]:
+def sizes_in(running: RunningIngest) -> dict[str, int]:
     return {name: len(data) for name, data in running.files().items()}
 
 

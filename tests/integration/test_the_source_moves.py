@@ -16,8 +16,8 @@ from support.servers.chain import SOURCE, Chain
 from support.servers.compatibility import Reads
 from support.servers.fixtures import Pool
 from support.servers.ingest import Ingest
-from support.servers.source_commands import kingbus, source_status, wait_source_status
-from support.servers.switching import copy_of, promote, purge
+from support.servers.source_commands import run_source_command, source_status, wait_source_status
+from support.servers.switching import caught_up_replica, promote, purge
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
@@ -59,12 +59,12 @@ def test_the_source_is_switched_to_a_promoted_replica_and_replicas_notice_nothin
     chain.workload.small()
     chain.converge(replica)
     before = served_names(chain.node)
-    second = copy_of(chain.source, chain.pool)
+    second = caught_up_replica(chain.source, chain.pool)
     # The workers tell the core of their replicas a moment after these have begun.
     connections = wait_until(lambda: replica_connections(chain.node), 60, "the replica to be told of")
 
     promote(second)
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
     assert done.returncode == 0, done.stderr
     moved = Chain(chain.pool, chain.workload.at(second), chain.node)
     with moved.workload.in_background():
@@ -97,7 +97,7 @@ def test_a_replica_that_was_promoted_is_not_away(chain: Chain) -> None:
 
     promote(replica)
     wait_until(lambda: "'connected': False" in known(), 60, "the node to see that it left", found=known)
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{replica.port}")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{replica.port}")
     assert done.returncode == 0, done.stderr
     assert known() == "[]"
 
@@ -107,14 +107,14 @@ def test_what_only_a_former_source_has_is_told_when_it_comes_back(pool: Pool) ->
     former = pool.server("mysql-8.4")
     work = Workload(former).create()
     node = pool.node(former)
-    second = copy_of(former, pool)
+    second = caught_up_replica(former, pool)
     Chain(pool, work, node).wait_node()
-    assert kingbus(node, "stop").returncode == 0
+    assert run_source_command(node, "stop").returncode == 0
     second.sql("STOP REPLICA")
     work.small(1)
     lost = f"{text(former.value('SELECT @@server_uuid'))}:{last_of(executed(former))}"
     promote(second)
-    assert kingbus(node, "switch", f"127.0.0.1:{second.port}").returncode == 0
+    assert run_source_command(node, "switch", f"127.0.0.1:{second.port}").returncode == 0
     wait_source_status(node, state="connected")
     replicate(former, Upstream(node.port))
 
@@ -146,10 +146,10 @@ def test_no_switch_passes_over_transactions_without_a_gtid(pool: Pool) -> None:
     wait_until(lambda: "transactions without a GTID" in verdict(), 60, "the source to be refused", found=verdict)
     assert "source switch" not in verdict()
     to = f"127.0.0.1:{chain.source.port}"
-    refused = kingbus(chain.node, "switch", to)
+    refused = run_source_command(chain.node, "switch", to)
     assert refused.returncode == 1
     assert "has transactions without a GTID, starting at binlog." in refused.stderr
-    forced = kingbus(chain.node, "switch", to, "--force")
+    forced = run_source_command(chain.node, "switch", to, "--force")
     assert forced.returncode == 0, forced.stderr
     chain.wait_node()
 
@@ -158,11 +158,11 @@ def test_no_switch_passes_over_transactions_without_a_gtid(pool: Pool) -> None:
 def test_endpoints_that_say_nothing_do_not_keep_a_switch_from_the_next_one(chain: Chain) -> None:
     chain.workload.small(3)
     chain.wait_node()
-    second = copy_of(chain.source, chain.pool)
+    second = caught_up_replica(chain.source, chain.pool)
     promote(second)
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         ports = one.getsockname()[1], other.getsockname()[1], second.port
-        done = kingbus(chain.node, "switch", *(f"127.0.0.1:{port}" for port in ports))
+        done = run_source_command(chain.node, "switch", *(f"127.0.0.1:{port}" for port in ports))
         assert done.returncode == 0, done.stderr
         assert (source_status(chain.node)["state"], source_status(chain.node)["endpoint"]) == (
             "connected",
@@ -181,13 +181,13 @@ def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_
     chain: Chain, reads: Reads
 ) -> None:
     chain.workload.small(3)
-    second = copy_of(chain.source, chain.pool)
+    second = caught_up_replica(chain.source, chain.pool)
     promote(second)
     has = last_of(executed(chain.source))
     chain.workload.small(4)
     chain.wait_node()
     held = chain.node.executed()
-    refused = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
     assert refused.returncode == 1
     missing = f"{held.split(':')[0]}:{has + 1}-{has + 4}" if chain.source.flavor is Flavor.MYSQL else held
     assert f" lacks {missing}, which the log holds. " in refused.stderr
@@ -195,10 +195,10 @@ def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_
     chain.workload.small(1)
     chain.wait_node()
 
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
     assert done.returncode == 0, done.stderr
     wait_source_status(chain.node, state="connected", endpoint=f"127.0.0.1:{second.port}")
-    shown = json.loads(kingbus(chain.node, "show", "-o", "json").stdout)
+    shown = json.loads(run_source_command(chain.node, "show", "-o", "json").stdout)
     assert shown["settings"]["accept_missing"] == (
         f"{held.split(':')[0]}:{has + 1}-{has + 5}" if chain.source.flavor is Flavor.MYSQL else chain.node.executed()
     )
@@ -216,17 +216,17 @@ def test_a_switch_to_a_server_that_has_purged_what_comes_next_is_refused_even_by
     chain.workload.small(3)
     chain.converge(replica)
     chain.node.command("POST", "/v1/source/stop")
-    second = copy_of(chain.source, chain.pool)
+    second = caught_up_replica(chain.source, chain.pool)
     first = last_of(executed(chain.source)) + 1
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
     purge(second)
     wanted = missing(chain, first, first + 2)
     for force in ((), ("--force",)):
-        refused = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", *force)
+        refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", *force)
         assert refused.returncode == 1
         assert f"has purged binary logs that Kingbus needs (missing: {wanted})." in refused.stderr
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", "--accept-purged")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--accept-purged")
     assert done.returncode == 0, done.stderr
     assert executed(second) == chain.node.executed()
     wait_refused(replica, wanted)
@@ -240,7 +240,7 @@ def test_a_gap_that_a_mariadb_server_has_forgotten_is_seen(pool: Pool) -> None:
     chain = Chain.start(pool, Flavor.MARIADB)
     chain.workload.small(3)
     chain.wait_node()
-    second = copy_of(chain.source, pool)
+    second = caught_up_replica(chain.source, pool)
     chain.node.command("POST", "/v1/source/stop")
     first = last_of(executed(chain.source)) + 1
     chain.workload.small(3)
@@ -249,7 +249,7 @@ def test_a_gap_that_a_mariadb_server_has_forgotten_is_seen(pool: Pool) -> None:
     chain.workload.small(2)
     wait_caught_up(chain.source, second)
     promote(second)
-    refused = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
     assert refused.returncode == 1
     assert f"(missing: {missing(chain, first, first + 2)}). " in refused.stderr
 
@@ -272,7 +272,7 @@ def test_old_transactions_of_a_new_source_that_nobody_can_read_are_taken_with_a_
 ) -> None:
     """Somebody has written to it when it was a replica, long ago."""
     replica = chain.replica()
-    second = copy_of(chain.source, chain.pool)
+    second = caught_up_replica(chain.source, chain.pool)
     mysql = chain.source.flavor is Flavor.MYSQL
     second.sql(*([] if mysql else ["SET SESSION gtid_domain_id = 7"]), "CREATE USER monitor IDENTIFIED BY 'x'")
     own = f"{text(second.value('SELECT @@server_uuid'))}:1" if mysql else f"7-{second.server_id}-1"
@@ -281,11 +281,11 @@ def test_old_transactions_of_a_new_source_that_nobody_can_read_are_taken_with_a_
     chain.converge(replica)
     wait_caught_up(chain.source, second)
     promote(second)
-    refused = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
     assert refused.returncode == 1
     assert f"(missing: {own if mysql else f'domain 7: up to {own}'}). " in refused.stderr
 
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}", "--accept-purged")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--accept-purged")
     assert done.returncode == 0, done.stderr
     gtid = chain.node.status()["gtid"]
     assert isinstance(gtid, dict)
@@ -318,7 +318,7 @@ def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_the
     """State, status, metric, log; and it goes on by itself."""
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
-    second = copy_of(source, pool)
+    second = caught_up_replica(source, pool)
     endpoints = [f"127.0.0.1:{one.port}" for one in (source, second)]
     node = pool.node(source, {"source": {"endpoints": endpoints, "retry": {"initial": "50ms", "max": "500ms"}}})
     chain = Chain(pool, workload, node)
@@ -361,7 +361,7 @@ def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_the
 def test_the_next_endpoint_is_read_from_once_it_has_everything(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
-    second = copy_of(source, pool)
+    second = caught_up_replica(source, pool)
     word = "REPLICA" if flavor is Flavor.MYSQL else "SLAVE"
     second.sql(f"STOP {word} SQL_THREAD")
     endpoints = [f"127.0.0.1:{one.port}" for one in (source, second)]
@@ -398,7 +398,7 @@ def test_other_settings_of_the_link_take_effect_while_the_cluster_runs(chain: Ch
     """As the operator tells them: the connection is made anew, nothing is lost and nobody restarts."""
 
     def compression() -> object:
-        shown = kingbus(chain.node, "show", "-o", "json")
+        shown = run_source_command(chain.node, "show", "-o", "json")
         assert shown.returncode == 0, shown.stderr
         return json.loads(shown.stdout)["compression"]
 
@@ -431,7 +431,7 @@ def test_a_name_that_moves_is_followed_to_a_server_that_has_everything(
 ) -> None:
     source = pool.server(SOURCE[flavor])
     work = Workload(source).create()
-    second, stranger = copy_of(source, pool), pool.server(SOURCE[flavor])
+    second, stranger = caught_up_replica(source, pool), pool.server(SOURCE[flavor])
     names["db.example"] = source.port
     ingest = Ingest(tmp_path / "ingest", source)
     with ingest.running(endpoints=[Address("db.example", 3306)]) as running:
@@ -475,7 +475,7 @@ def test_a_source_without_checksums_is_read_on_and_switched_to(pool: Pool, flavo
     replicate(second, Upstream(chain.source.port))
     wait_caught_up(chain.source, second)
     promote(second)
-    done = kingbus(chain.node, "switch", f"127.0.0.1:{second.port}")
+    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
     assert done.returncode == 0, done.stderr
     moved = Chain(pool, chain.workload.at(second), chain.node)
     moved.workload.small()

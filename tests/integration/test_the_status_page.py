@@ -9,7 +9,7 @@ import os
 from pathlib import Path
 
 import pytest
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 from support.tools.browser import Page, browser
 
@@ -24,7 +24,7 @@ DESK, PHONE = (1280, 900), (390, 800)
 
 def keep(page: Page, name: str) -> None:
     if PICTURES:
-        Path(PICTURES, f"{name}.webp").write_bytes(page.picture())
+        Path(PICTURES, f"{name}.webp").write_bytes(page.screenshot())
 
 
 def fits(page: Page) -> bool:
@@ -33,7 +33,7 @@ def fits(page: Page) -> bool:
 
 
 def test_the_page_says_how_it_is(pool: Pool, tmp_path: Path) -> None:
-    ensemble = Ensemble.start(pool, Flavor.MYSQL, settings={"raft": {"election_timeout": "1s"}})
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings={"raft": {"election_timeout": "1s"}})
     leader, (asked, other) = ensemble.leader, ensemble.cluster.followers(ensemble.leader)
     replica = ensemble.replica(leader)
     ensemble.workload.small()

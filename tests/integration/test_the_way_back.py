@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 from support.servers.chain import SOURCE, Chain
-from support.servers.switching import purge, word
+from support.servers.switching import purge, replica_keyword
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
@@ -34,7 +34,7 @@ def wait_refused(replica: Server) -> str:
 
 
 def restart(replica: Server) -> None:
-    replica.sql(f"STOP {word(replica)}", f"START {word(replica)}")
+    replica.sql(f"STOP {replica_keyword(replica)}", f"START {replica_keyword(replica)}")
 
 
 def accept(replica: Server, gtids: str) -> None:

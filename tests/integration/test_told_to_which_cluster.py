@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, notes, soon, until
+from support.clusters.lab import Lab, new_deadline, notes, poll_until
 
 from kingbus_node.raft.errors import ChangeRefusedError
 
@@ -26,25 +26,25 @@ def test_what_a_person_types_begins_no_second_cluster(lab: Lab) -> None:
     assert node.cluster.waiting_for == "this data directory is new: waiting for cluster ours to add this node"
 
     with pytest.raises(ChangeRefusedError, match="cannot bootstrap: this node is assigned to cluster ours"):
-        node.cluster.bootstrap(deadline=soon())
+        node.cluster.bootstrap(deadline=new_deadline())
 
     assert node.cluster.cluster_id == ""
-    assert node.cluster.bootstrap(cluster_id="ours", deadline=soon()).cluster_id == "ours"
+    assert node.cluster.bootstrap(cluster_id="ours", deadline=new_deadline()).cluster_id == "ours"
 
 
 def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) -> None:
     """Not after its next start, but at once."""
     first = lab.add(lab.network.add_proxy()).start()
     second = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
-    first.cluster.bootstrap(cluster_id="theirs", deadline=soon())
-    first.cluster.add_member(second.name, second.address, role="learner", deadline=soon())
+    first.cluster.bootstrap(cluster_id="theirs", deadline=new_deadline())
+    first.cluster.add_member(second.name, second.address, role="learner", deadline=new_deadline())
 
-    until(lambda: second.cluster.cluster_id == "theirs", "it has come into the other cluster")
+    poll_until(lambda: second.cluster.cluster_id == "theirs", "it has come into the other cluster")
 
-    until(lambda: second.cluster.suspended is not None, "it knows that it has no say there")
+    poll_until(lambda: second.cluster.suspended is not None, "it knows that it has no say there")
     assert second.cluster.ineligible_reason == second.cluster.suspended
     with pytest.raises(ChangeRefusedError, match="this data directory belongs to cluster theirs"):
-        second.cluster.force_new_cluster(deadline=soon())
+        second.cluster.force_new_cluster(deadline=new_deadline())
 
 
 @pytest.mark.parametrize(("host", "goes_on"), [("127.0.1.1", True), ("127.0.0.1", False)])
@@ -63,13 +63,15 @@ def test_a_copy_in_another_namespace_goes_on_by_itself_while_the_original_is_wel
     shutil.copytree(others[1].directory, copy.directory)
     copy.start()
     members = {first.address, others[0].address}
-    until(lambda: members <= {m.address for m in copy.cluster.members() if m.reachable}, "it reaches the originals")
+    poll_until(
+        lambda: members <= {m.address for m in copy.cluster.members() if m.reachable}, "it reaches the originals"
+    )
 
     if not goes_on:
         with pytest.raises(ChangeRefusedError, match="a majority of the voters is connected"):
-            copy.cluster.force_new_cluster(deadline=soon())
+            copy.cluster.force_new_cluster(deadline=new_deadline())
         return
-    born = copy.cluster.force_new_cluster(deadline=soon()).cluster_id
+    born = copy.cluster.force_new_cluster(deadline=new_deadline()).cluster_id
 
     assert born.startswith(f"{first.cluster.cluster_id}.")
     assert notes(copy.log) == ["one"]

@@ -5,10 +5,10 @@ from __future__ import annotations
 import struct
 
 from support.servers.chain import SOURCE, Chain
-from support.servers.domains import deleted, write_in
+from support.servers.domains import try_delete_domain, write_in_domain
 from support.servers.fixtures import Pool
 from support.servers.raw import Dump, dump, file_command, gtid_command
-from support.servers.switching import follow, promote, successor
+from support.servers.switching import follow, promote, start_candidate
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
@@ -65,10 +65,10 @@ def test_a_domain_that_the_source_has_forgotten_does_not_come_again(pool: Pool) 
     """A position from there does not name it. The old rows would come back, over what has changed since."""
     chain = Chain.start(pool, Flavor.MARIADB)
     source, node = chain.source, chain.node
-    write_in(source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
+    write_in_domain(source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     chain.workload.small(3)
     chain.wait_node()
-    wait_until(lambda: deleted(source, 7), 60, "the source to forget domain 7")
+    wait_until(lambda: try_delete_domain(source, 7), 60, "the source to forget domain 7")
     assert_answers_alike(chain)
     assert any(gtid.startswith("7-") for gtid in gtids_from(node.port, "")), "an empty replica lacks all of it"
     node.command("POST", "/v1/binlogs/purge", {"to": source.binary_logs()[-1]})
@@ -78,7 +78,7 @@ def test_a_domain_that_the_source_has_forgotten_does_not_come_again(pool: Pool) 
 def test_a_new_source_that_was_built_from_a_backup_does_not_bring_old_rows_back(pool: Pool) -> None:
     """Its binlog begins later than the last word in some domain: no position that it gives names that one."""
     chain = Chain.start(pool, Flavor.MARIADB)
-    write_in(chain.source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
+    write_in_domain(chain.source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     second = pool.server(SOURCE[Flavor.MARIADB])
     replicate(second, Upstream(chain.source.port))
     wait_caught_up(chain.source, second)
@@ -97,11 +97,11 @@ def test_a_new_source_that_was_built_from_a_backup_does_not_bring_old_rows_back(
 def test_a_domain_that_was_given_up_for_one_source_comes_from_the_next_that_has_it(pool: Pool) -> None:
     """Who followed the one without it has none of its rows."""
     chain = Chain.start(pool, Flavor.MARIADB)
-    first, second, node = chain.source, successor(chain), chain.node
+    first, second, node = chain.source, start_candidate(chain), chain.node
     chain.workload.small(1)
     wait_caught_up(first, second)
     promote(second)
-    write_in(first, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
+    write_in_domain(first, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     chain.wait_node()
     node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{second.port}"], "force": True})
     assert_answers_alike(Chain(pool, chain.workload.at(second), node))

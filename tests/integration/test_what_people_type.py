@@ -25,7 +25,7 @@ def test_one_node_with_a_replica_then_three(shell: Shell, pool: Pool) -> None:
     files, node = SETUP.rsplit("\n", 2)[0], SETUP.rstrip().rsplit("\n", 1)[1]
     assert node.endswith("kingbus node --config kingbus.yaml")
     environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "  # on this test's own network
-    shell.type(f"{files}\n{environment}{node} &")
+    shell.run(f"{files}\n{environment}{node} &")
     shell.wait("the one node to serve", ready=True)
     replica = pool.server("mysql-8.4")
     replica.sql(
@@ -36,12 +36,12 @@ def test_one_node_with_a_replica_then_three(shell: Shell, pool: Pool) -> None:
     replica.stop()
     shell.end(signal.SIGTERM)
     grow, add, *_ = blocks(QUICKSTART, "## Grow to three nodes")
-    shell.type(grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1"))
+    shell.run(grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1"))
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
     assert "kingbus init" in str(shell.status(2)["waiting_for"])
-    shell.type(add)
-    told = shell.type(add)  # once more does no harm: not all may have been started the first time
+    shell.run(add)
+    told = shell.run(add)  # once more does no harm: not all may have been started the first time
     assert "node-3" in told
     shell.wait_voters(3)
     for number in (1, 2, 3):
@@ -55,17 +55,17 @@ def test_three_machines_with_certificates(shell: Shell) -> None:
     distant = 'ssh() { [ "$1" = -n ] && "${@:3:$#-3}" "$2"; }; scp() { cp -r "${@:1:$#-1}" "${*: -1:1}"; }'
     distribute = re.sub(r"node-(\$?\w)\.example", rf"{shell.network}\1", distribute)
     files = SETUP.rsplit("\n", 2)[0]
-    shell.type(f"{files}\n{distant}\n{distribute.replace('scp -r', 'scp').replace(':/etc/kingbus', '')}")
+    shell.run(f"{files}\n{distant}\n{distribute.replace('scp -r', 'scp').replace(':/etc/kingbus', '')}")
     assert (shell.directory / f"{shell.network}1").stat().st_mode & 0o777 == 0o700  # there are secrets in it
     shell.use_files("token", f"{shell.network}1/peer/ca.crt")
     for number in (1, 2, 3):
         here = f"{shell.network}{number}"
         own = settings.replace("0.0.0.0", here).replace("node-2.example", here).replace("node-2", f"node-{number}")
         own = own.replace("/var/lib/kingbus", "data").replace("db.example:3307", "127.0.0.1:3307")
-        shell.type(f"cd {here}\ncat > kingbus.yaml <<END\n{own}END\nkingbus node --config kingbus.yaml &")
+        shell.run(f"cd {here}\ncat > kingbus.yaml <<END\n{own}END\nkingbus node --config kingbus.yaml &")
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
-    shell.type(re.sub(r"node-(\d)\.example", rf"{shell.network}\1", begin).replace("/etc/kingbus", f"{shell.network}1"))
+    shell.run(re.sub(r"node-(\d)\.example", rf"{shell.network}\1", begin).replace("/etc/kingbus", f"{shell.network}1"))
     shell.wait_voters(3)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to serve", number, ready=True)
@@ -75,21 +75,21 @@ def test_three_from_nothing_and_one_that_is_left(shell: Shell) -> None:
     grow, _, begin = blocks(QUICKSTART, "## Grow to three nodes")
     environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "
     grow = grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1")
-    shell.type(SETUP.rsplit("\n", 2)[0] + "\n" + grow)
+    shell.run(SETUP.rsplit("\n", 2)[0] + "\n" + grow)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
-    shell.type(begin)
+    shell.run(begin)
     shell.wait_voters(3)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to serve", number, ready=True)
     before = shell.status()["cluster_id"]
     shell.end()  # and two disks are gone for good
-    shell.type("rm -r data-2 data-3\n" + grow)
+    shell.run("rm -r data-2 data-3\n" + grow)
     shell.wait("the node that is left to know that it is alone", leader=None)
     wait_until(lambda: "a quorum needs 2 of 3" in str(shell.status().get("waiting_for")), 120, "it to say so")
     (again,) = [block for block in blocks("docs/operations.md", "### Lost quorum") if "--force-new-cluster" in block]
-    shell.type(again)
+    shell.run(again)
     shell.wait("it to serve again", ready=True)
     assert shell.status()["cluster_id"] != before
-    shell.type("kingbus members add 127.0.0.2:7401 127.0.0.3:7401")
+    shell.run("kingbus members add 127.0.0.2:7401 127.0.0.3:7401")
     shell.wait_voters(3)

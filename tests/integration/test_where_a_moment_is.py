@@ -17,7 +17,7 @@ from urllib.parse import urlencode
 import pytest
 from support.servers.chain import Chain
 from support.servers.raw import environment
-from support.servers.switching import successor, switched
+from support.servers.switching import start_candidate, switch_to
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.output import utc
@@ -138,11 +138,11 @@ def test_each_kind_of_transaction_is_found(chain: Chain) -> None:
 @pytest.mark.long(but="mysql")
 def test_after_a_change_of_the_source_files_hold_what_is_in_them(chain: Chain) -> None:
     """The first one of the new source begins with what earlier files hold: that is left out."""
-    second = successor(chain)
+    second = start_candidate(chain)
     chain.workload.small(5)
     chain.workload.flush_logs()
     chain.workload.small(5)
-    moved = switched(chain, second)
+    moved = switch_to(chain, second)
     moved.workload.small(5)
     moved.wait_node()
     with (

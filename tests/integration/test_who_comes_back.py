@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, note, notes, soon, until
+from support.clusters.lab import Lab, Node, new_deadline, note, notes, poll_until
 
 from kingbus_node.raft.errors import OutdatedLogError
 
@@ -23,10 +23,10 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 def three(lab: Lab) -> list[Node]:
     """A cluster of three that began with the first one."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=1.0).start() for _ in range(3)]
-    nodes[0].cluster.bootstrap(deadline=soon())
+    nodes[0].cluster.bootstrap(deadline=new_deadline())
     for node in nodes[1:]:
-        nodes[0].cluster.add_member(node.name, node.address, deadline=soon())
-    until(lambda: [m.role for m in nodes[0].cluster.members()] == ["voter"] * 3, "all vote")
+        nodes[0].cluster.add_member(node.name, node.address, deadline=new_deadline())
+    poll_until(lambda: [m.role for m in nodes[0].cluster.members()] == ["voter"] * 3, "all vote")
     lab.write("old")
     lab.settle()
     return nodes
@@ -70,18 +70,18 @@ def test_removed_machines_that_come_back_from_copies_are_no_majority(lab: Lab, t
     lab.write("more")
     lab.settle()
     for node in (third, second):
-        lab.leader().cluster.remove_member(node.name, soon())
+        lab.leader().cluster.remove_member(node.name, new_deadline())
         node.stop()
     lab.write("ACKNOWLEDGED")
     first.stop()
     first.start()
-    until(lambda: first.ready, "it leads again")
-    lab.network.part([second.address], [third.address])  # until they have met somebody who knows
+    poll_until(lambda: first.ready, "it leads again")
+    lab.network.partition([second.address], [third.address])  # until they have met somebody who knows
     for node, copy in zip((second, third), copies, strict=True):
         restore(node, copy)
         node.start()
         assert node.cluster.is_voter
-    until(lambda: not (second.cluster.is_voter or third.cluster.is_voter), "both know that they were removed")
+    poll_until(lambda: not (second.cluster.is_voter or third.cluster.is_voter), "both know that they were removed")
     lab.network.heal()
     lab.write("later")
     assert first.ready
@@ -99,46 +99,48 @@ def test_a_restored_node_that_reaches_nobody_is_told_all_the_same(lab: Lab, tmp_
     leader = lab.leader()
     (third,) = [node for node in nodes if node not in (restored, leader)]
     lab.settle()
-    lab.network.part([leader.address], [third.address])
+    lab.network.partition([leader.address], [third.address])
     index = leader.cluster.leader_term().propose([note("ACKNOWLEDGED")])
-    assert leader.cluster.leader_term().wait_committed(index, soon())
-    until(lambda: remembers(leader, restored, index), "the leader remembers that it is there")
+    assert leader.cluster.leader_term().wait_committed(index, new_deadline())
+    poll_until(lambda: remembers(leader, restored, index), "the leader remembers that it is there")
     restore(restored, copy)
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        lab.network.behind(leader.address, *silent.getsockname())
+        lab.network.set_target(leader.address, *silent.getsockname())
         restored.start()
-        until(lambda: not restored.cluster.is_voter, "it is told")
+        poll_until(lambda: not restored.cluster.is_voter, "it is told")
         told = time.monotonic()
-        until(lambda: third.cluster._raft.campaign_start > told + 2, "the third one stands for election")
+        poll_until(lambda: third.cluster._raft.campaign_start > told + 2, "the third one stands for election")
         assert not third.cluster.is_leader
         lab.network.heal()
-        lab.network.behind(leader.address, "127.0.0.1", leader.cluster.listens_at.port)
+        lab.network.set_target(leader.address, "127.0.0.1", leader.cluster.listens_at.port)
 
     def whole() -> bool:
         go_on(restored)
         return all("ACKNOWLEDGED" in notes(node.log) for node in nodes)
 
-    until(whole, "all to hold it")
+    poll_until(whole, "all to hold it")
 
 
 def test_an_only_voter_that_was_restored_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
     """A second node has the log, and no vote: nobody could lead if the first one gave up what it has."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     second = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.bootstrap(deadline=soon())
+    first.cluster.bootstrap(deadline=new_deadline())
     lab.write("old")
     copy = image(first, tmp_path)
     lab.leader()
-    first.cluster.add_member(second.name, second.address, deadline=soon())
+    first.cluster.add_member(second.name, second.address, deadline=new_deadline())
     lab.write("new")
     index = first.log.last_index
-    until(lambda: remembers(second, first, index) and second.cluster.commit_index >= index, "the second one has it")
+    poll_until(
+        lambda: remembers(second, first, index) and second.cluster.commit_index >= index, "the second one has it"
+    )
     restore(first, copy)
     first.start()
-    until(lambda: "kingbus init --force-new-cluster" in str(first.cluster.waiting_for), "it says what to do")
+    poll_until(lambda: "kingbus init --force-new-cluster" in str(first.cluster.waiting_for), "it says what to do")
     assert first.cluster.failure is None
     assert notes(first.log) == ["old"]
-    second.cluster.force_new_cluster(soon())
+    second.cluster.force_new_cluster(new_deadline())
     lab.write("later")
     assert notes(second.log) == ["old", "new", "later"]
 
@@ -153,10 +155,10 @@ def copied(lab: Lab, first: Node) -> Node:
 def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
     """Somebody makes the second machine of the first one: with another name and another address, and the same data."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.bootstrap(deadline=soon())
+    first.cluster.bootstrap(deadline=new_deadline())
     lab.write("old")
     second = copied(lab, first).start()
-    until(lambda: second.cluster.waiting_for is not None, "it waits")
+    poll_until(lambda: second.cluster.waiting_for is not None, "it waits")
     assert "copy of another node's, empty it" in str(second.cluster.waiting_for)
     assert not second.cluster.is_voter
 
@@ -164,7 +166,7 @@ def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
 def test_the_only_node_may_move(lab: Lab) -> None:
     """As a pod does with its namespace: the name is the same, and the address is not."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
-    first.cluster.bootstrap(deadline=soon())
+    first.cluster.bootstrap(deadline=new_deadline())
     lab.write("old")
     first.stop()
     moved = copied(lab, first)

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 from kubernetes.aio.client import Configuration
-from support.kube.api import Namespace, changed, plain
-from support.kube.deployed_operator import Running, started
+from support.kube.api import Namespace, minimal_cluster, with_field
+from support.kube.deployed_operator import OperatorProcess, run_operator
 from support.kube.fake_controllers import delete_claim, delete_now, garbage_collector
 from support.kube.pods import NAME, Pods
 from support.servers.account import credentials
@@ -45,7 +45,7 @@ def pods(namespace: Namespace, tmp_path: Path) -> Iterator[Pods]:
 class Story:
     """What is looked at between the steps."""
 
-    def __init__(self, namespace: Namespace, pods: Pods, operator: Running) -> None:
+    def __init__(self, namespace: Namespace, pods: Pods, operator: OperatorProcess) -> None:
         self.namespace, self.pods, self.operator = namespace, pods, operator
 
     def status(self) -> Json:
@@ -90,8 +90,8 @@ def test_the_life_of_a_cluster(
     source = module_pool.server("mysql-8.4")
     replica = module_pool.server("mysql-8.4")
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT)")
-    body = changed(plain(), "spec.source.endpoints", [{"host": "127.0.0.1", "port": source.port}])
-    body = changed(body, "spec.storage.size", "1Gi")
+    body = with_field(minimal_cluster(), "spec.source.endpoints", [{"host": "127.0.0.1", "port": source.port}])
+    body = with_field(body, "spec.storage.size", "1Gi")
 
     def follow(pod: str) -> None:
         """The replica reads from this pod from now on, as it would by a Service that names it."""
@@ -104,7 +104,7 @@ def test_the_life_of_a_cluster(
         assert differences(source, replica) == []
         assert executed(replica) == executed(source), "each transaction once"
 
-    with started(account, tmp_path / "first") as operator:
+    with run_operator(account, tmp_path / "first") as operator:
         story = Story(namespace, pods, operator)
         namespace.post(body)
         wait_until(
@@ -129,20 +129,20 @@ def test_the_life_of_a_cluster(
     follow(str(story.served()))
     converges()
 
-    with started(account, tmp_path / "second") as operator:
+    with run_operator(account, tmp_path / "second") as operator:
         story = Story(namespace, pods, operator)
         story.wait_running(3)
-        namespace.update(changed(body, "spec.replicas", 5))
+        namespace.update(with_field(body, "spec.replicas", 5))
         story.wait_running(5)
         converges()
         pods.fewest_ready = 5
-        namespace.update(changed(changed(body, "spec.replicas", 5), "spec.podAnnotations", {"restart": "yes"}))
+        namespace.update(with_field(with_field(body, "spec.replicas", 5), "spec.podAnnotations", {"restart": "yes"}))
         wait_until(lambda: story.restarted(5), PATIENCE, "all pods to be new", interval=0.3, found=story.told)
         leader = story.wait_running(5)
         assert pods.fewest_ready >= 3, "a rolling change leaves a quorum"
         follow(leader)
         converges()
-        namespace.update(changed(changed(body, "spec.replicas", 3), "spec.podAnnotations", {"restart": "yes"}))
+        namespace.update(with_field(with_field(body, "spec.replicas", 3), "spec.podAnnotations", {"restart": "yes"}))
         leader = story.wait_running(3)
         wait_until(lambda: story.served() == leader, 60, "the leader Service", found=story.told)
         follow(leader)
@@ -156,8 +156,10 @@ def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
     """Release 0.1.0 made a second cluster of the empty disk, each time."""
     source = module_pool.server("mysql-8.4")
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT)")
-    body = changed(plain(replicas=1), "spec.source.endpoints", [{"host": "127.0.0.1", "port": source.port}])
-    body = changed(body, "spec.storage.size", "1Gi")
+    body = with_field(
+        minimal_cluster(replicas=1), "spec.source.endpoints", [{"host": "127.0.0.1", "port": source.port}]
+    )
+    body = with_field(body, "spec.storage.size", "1Gi")
     namespace.post(secret("orders-source", **credentials(source)))
     namespace.post(secret("orders-replicas", reader="reading"))
     where = namespace.name
@@ -171,13 +173,13 @@ def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
         wait_caught_up(source, replica, PATIENCE)
         assert differences(source, replica) == []
 
-    with started(account, tmp_path / "operator") as operator:
+    with run_operator(account, tmp_path / "operator") as operator:
         story = Story(namespace, pods, operator)
         namespace.post(body)
         story.wait_running(1)
         converges("orders-0")
         cluster = story.status()["clusterId"]
-        namespace.update(changed(body, "spec.replicas", 3))
+        namespace.update(with_field(body, "spec.replicas", 3))
         story.wait_running(3)
 
         # The disk on which it began is lost.
@@ -195,7 +197,7 @@ def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
         source.sql("FLUSH BINARY LOGS")
         source.sql(f"PURGE BINARY LOGS TO '{source.binary_logs()[-2]}'")
         for size in (1, 3):
-            namespace.update(changed(body, "spec.replicas", size))
+            namespace.update(with_field(body, "spec.replicas", size))
             story.wait_running(size)
             converges("orders-0")
         assert story.status()["clusterId"] == cluster

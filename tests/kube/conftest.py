@@ -12,8 +12,8 @@ from kubernetes.aio.client import Configuration
 from support.kube.api import Namespace, install_crd
 from support.kube.binaries import ensure
 from support.kube.control_plane import ControlPlane, control_plane
-from support.kube.deployed_operator import PATHS, SYSTEM, objects
-from support.kube.operator_account import until_operator
+from support.kube.deployed_operator import PATHS, SYSTEM_NAMESPACE, operator_manifests
+from support.kube.operator_account import wait_for_rbac
 from support.manifests import metadata
 
 from kingbus_operator.api.types import Json
@@ -44,11 +44,11 @@ def namespace(plane: ControlPlane) -> Iterator[Namespace]:
 @pytest.fixture(scope="module")
 def installed(plane: ControlPlane) -> Namespace:
     """The operator's namespace with the manifests of deploy/kustomize applied. Unknown fields are errors."""
-    system = Namespace(plane, SYSTEM)
+    system = Namespace(plane, SYSTEM_NAMESPACE)
 
     async def install(api: Api) -> None:
-        for item in objects():
-            url = f"{PATHS[str(item['kind'])].format(SYSTEM)}/{metadata(item)['name']}"
+        for item in operator_manifests():
+            url = f"{PATHS[str(item['kind'])].format(SYSTEM_NAMESPACE)}/{metadata(item)['name']}"
             query = {"fieldManager": "kubectl", "fieldValidation": "Strict", "force": "true"}
             await api._call("PATCH", url, query, item, "application/apply-patch+yaml")
 
@@ -61,10 +61,10 @@ def account(installed: Namespace) -> Configuration:
     """The credentials of the operator's ServiceAccount, with a token like the one that the kubelet mounts."""
 
     async def token(api: Api) -> str:
-        url = f"/api/v1/namespaces/{SYSTEM}/serviceaccounts/kingbus-operator/token"
+        url = f"/api/v1/namespaces/{SYSTEM_NAMESPACE}/serviceaccounts/kingbus-operator/token"
         request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
         return str(dig(await api._call("POST", url, body=request), "status", "token"))
 
     credentials = installed.plane.as_token(installed.run(token))
-    asyncio.run(until_operator(credentials))
+    asyncio.run(wait_for_rbac(credentials))
     return credentials

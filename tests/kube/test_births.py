@@ -6,20 +6,20 @@ import asyncio
 import re
 
 import pytest
-from support.kube.api import Namespace, plain
+from support.kube.api import Namespace, minimal_cluster
 from support.kube.fake_controllers import delete_claim, garbage_collector, set_phase
-from support.kube.harness import Scene, scene
+from support.kube.harness import Harness, new_harness
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
 
 
-async def scale(it: Scene, replicas: int) -> None:
+async def scale(it: Harness, replicas: int) -> None:
     """As a person does."""
-    await it.admin.apply(it.namespace.here(plain(replicas=replicas)), manager="a-person")
+    await it.admin.apply(it.namespace.scoped(minimal_cluster(replicas=replicas)), manager="a-person")
 
 
-async def make_again(it: Scene, replicas: int, lost: tuple[int, ...] = ()) -> None:
+async def make_again(it: Harness, replicas: int, lost: tuple[int, ...] = ()) -> None:
     """The BinlogCluster is deleted, its volumes are kept but for some, and it is made again."""
     where, body = it.namespace.name, await it.get("BinlogCluster", it.name)
     await it.admin.delete("BinlogCluster", where, it.name, str(dig(body, "metadata", "uid")))
@@ -27,10 +27,10 @@ async def make_again(it: Scene, replicas: int, lost: tuple[int, ...] = ()) -> No
     for ordinal in lost:
         await delete_claim(it.admin, where, f"data-{it.name}-{ordinal}")
     it.nodes.commands.clear()
-    await it.admin.create(it.namespace.here(plain(replicas=replicas)))
+    await it.admin.create(it.namespace.scoped(minimal_cluster(replicas=replicas)))
 
 
-async def check_whole(it: Scene, replicas: int) -> None:
+async def check_whole(it: Harness, replicas: int) -> None:
     """The only cluster that there ever was has everything, as many members as are wanted, and its id on every claim."""
     pods = [f"{it.name}-{ordinal}" for ordinal in range(replicas)]
     status = await it.status()
@@ -45,7 +45,7 @@ async def check_whole(it: Scene, replicas: int) -> None:
     assert selector == {"statefulset.kubernetes.io/pod-name": it.nodes.raft.leader}
 
 
-async def degraded(it: Scene) -> tuple[str, str]:
+async def degraded(it: Harness) -> tuple[str, str]:
     """Why a person is needed."""
     found = await it.condition("Degraded")
     assert found["status"] == "True", found
@@ -54,7 +54,7 @@ async def degraded(it: Scene) -> tuple[str, str]:
 
 def test_a_cluster_begins_on_one_disk_and_the_others_join(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             await check_whole(it, 3)
             assert it.nodes.commands == ["begin orders-0, 3 voters", "add orders-1", "add orders-2"]
@@ -73,13 +73,13 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
     namespace: Namespace, old: int, lost: tuple[int, ...], new: int
 ) -> None:
     async def story() -> None:
-        async with scene(namespace, old) as it:
+        async with new_harness(namespace, old) as it:
             await it.settle()
-            acknowledged = it.nodes.raft.index
+            acknowledged = it.nodes.raft.commit_index
             await make_again(it, new, lost)
             await it.settle(24)
             await check_whole(it, new)
-            assert it.nodes.raft.index > acknowledged
+            assert it.nodes.raft.commit_index > acknowledged
             assert not [order for order in it.nodes.commands if order.startswith("begin")]
             if new == 1:
                 await scale(it, 3)
@@ -91,7 +91,7 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
 
 def test_one_old_disk_and_two_empty_ones_wait_for_a_person(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             await make_again(it, 3, lost=(0, 1))
             await it.settle(6)
@@ -107,7 +107,7 @@ def test_scaled_to_one_whose_volume_is_lost_no_other_cluster_begins(namespace: N
     """The volumes of the members that went are older, and are asked: with one of them people may go on."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             await scale(it, 1)
             await it.settle()
@@ -126,7 +126,7 @@ def test_scaled_to_one_whose_volume_is_lost_no_other_cluster_begins(namespace: N
 
 def test_grown_from_one_to_three_the_first_volume_may_be_lost(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             await it.settle()
             await scale(it, 3)
             await it.settle()
@@ -139,7 +139,7 @@ def test_grown_from_one_to_three_the_first_volume_may_be_lost(namespace: Namespa
 
 def test_three_are_wanted_and_one_has_room(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             it.nodes.capacity = 1
             await it.settle()
             assert it.nodes.raft.expected_voters == 3, "nothing is read that would be on one disk only"
@@ -156,19 +156,19 @@ def test_three_are_wanted_and_one_has_room(namespace: Namespace) -> None:
 
 def test_the_leader_lets_go_of_a_node_before_its_lost_volume_is_thrown_away(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
             lost = dig(await it.get("PersistentVolumeClaim", "data-orders-2"), "metadata", "uid")
             await set_phase(it.admin, namespace.name, "data-orders-2", "Lost")
-            it.nodes.needed = "orders-2"  # a moment ago all were there
-            await it.round()
-            await it.round()
+            it.nodes.required_pod = "orders-2"  # a moment ago all were there
+            await it.reconcile()
+            await it.reconcile()
             assert it.nodes.commands == ["remove orders-2"] * 2
             assert (await degraded(it))[1].endswith("without orders-2 there would be too few")
             assert dig(await it.get("PersistentVolumeClaim", "data-orders-2"), "metadata", "deletionTimestamp") is None
 
-            it.nodes.needed = None
+            it.nodes.required_pod = None
             await it.settle(1)
             claim = await it.get("PersistentVolumeClaim", "data-orders-2")
             assert dig(claim, "metadata", "deletionTimestamp") is not None
@@ -184,7 +184,7 @@ def test_claims_that_people_made_by_hand_are_asked_and_get_our_labels(namespace:
     """Two volumes are left of a cluster, and were bound again; nobody had a reason to label their claims."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             disks = {pod: it.nodes.running[pod] for pod in ("orders-1", "orders-2")}
             await make_again(it, 1, lost=(0, 1, 2))
@@ -208,7 +208,7 @@ def test_volumes_that_go_with_their_cluster_are_not_built_on(namespace: Namespac
     """``storage.reclaim: Delete``: the garbage collector comes to them when the next cluster is being made already."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             former: dict[str, object] = {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "orders"}
             former["uid"] = dig(await it.get("StatefulSet", "orders"), "metadata", "uid")

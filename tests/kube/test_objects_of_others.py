@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 from kubernetes.aio.client import Configuration
-from support.kube.api import Namespace, plain
-from support.kube.deployed_operator import operator_container, started
+from support.kube.api import Namespace, minimal_cluster
+from support.kube.deployed_operator import operator_container, run_operator
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.quantity import quantity
@@ -28,8 +28,8 @@ def test_services_of_others_take_no_memory(account: Configuration, namespace: Na
             await api.create({**service, "metadata": {**metadata, "name": f"web-{number}"}})
 
     namespace.run(make)
-    namespace.post(plain())
-    with started(account, tmp_path / "operator") as operator:
+    namespace.post(minimal_cluster())
+    with run_operator(account, tmp_path / "operator") as operator:
         made, told = (lambda: namespace.get("StatefulSet", "orders")), operator.log.read_text
         wait_until(made, 90, "the StatefulSet", interval=0.2, found=told)
         status = Path(f"/proc/{operator.process.pid}/status").read_text()

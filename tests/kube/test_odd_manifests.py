@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import yaml
-from support.kube.api import Namespace, changed, plain
+from support.kube.api import Namespace, minimal_cluster, with_field
 
 from kingbus_node.config.loader import ConfigError, parse
 from kingbus_operator.api.types import Cluster, Json
@@ -140,7 +140,9 @@ def manifests(namespace: str) -> Iterator[tuple[str, Json]]:
     """What it is about, and all of it."""
     for number, (field, values) in enumerate(ODD.items()):
         for second, value in enumerate(values):
-            body = changed(changed(plain(f"c{number}-{second}x"), "metadata.namespace", namespace), field, value)
+            body = with_field(
+                with_field(minimal_cluster(f"c{number}-{second}x"), "metadata.namespace", namespace), field, value
+            )
             yield f"{field} = {value!r:.80}", body
 
 

@@ -7,7 +7,7 @@ from datetime import timedelta
 
 import pytest
 from support.kube.api import Namespace, eventually
-from support.kube.harness import Scene, scene, secret
+from support.kube.harness import Harness, apply_secret, new_harness
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import ApiError
@@ -52,12 +52,12 @@ def mirror(namespace: str) -> list[Json]:
     ]
 
 
-async def image(it: Scene) -> str:
+async def image(it: Harness) -> str:
     """Of the StatefulSet."""
     return str(dig(await it.get("StatefulSet", "orders"), "spec", "template", "spec", "containers", 0, "image"))
 
 
-async def until_mirrored(it: Scene, *, wanted: bool) -> None:
+async def until_mirrored(it: Harness, *, wanted: bool) -> None:
     """Until the API server goes by the policy, or does not any more."""
     container: Json = {"name": "c", "image": "plain"}
     template: Json = {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [container]}}
@@ -78,7 +78,7 @@ async def until_mirrored(it: Scene, *, wanted: bool) -> None:
 
 def test_images_that_are_rewritten_on_admission_keep_no_cluster_from_growing(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             policy = [await it.admin.apply(manifest, manager="a-person") for manifest in mirror(namespace.name)]
             await until_mirrored(it, wanted=True)
             await it.settle()
@@ -90,7 +90,7 @@ def test_images_that_are_rewritten_on_admission_keep_no_cluster_from_growing(nam
             before = await it.versions()
             for _ in range(3):
                 it.now += timedelta(seconds=1000)
-                await it.round()
+                await it.reconcile()
             assert await it.versions() == before
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"replicas": 3}})
             await it.settle()
@@ -102,7 +102,7 @@ def test_images_that_are_rewritten_on_admission_keep_no_cluster_from_growing(nam
                 await it.admin.delete(str(body["kind"]), None, name, uid)  # type: ignore[arg-type]
             await until_mirrored(it, wanted=False)
             it.now += timedelta(seconds=1000)
-            await it.round()
+            await it.reconcile()
             assert await image(it) == "kingbus:1"
 
     asyncio.run(story())
@@ -112,7 +112,7 @@ def test_what_somebody_adds_to_pods_is_told(namespace: Namespace) -> None:
     """An apply leaves it there."""
 
     async def story() -> None:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             await it.settle()
             containers = dig(await it.get("StatefulSet", "orders"), "spec", "template", "spec", "containers")
             assert isinstance(containers, list)
@@ -121,7 +121,7 @@ def test_what_somebody_adds_to_pods_is_told(namespace: Namespace) -> None:
             await it.admin.merge_patch("StatefulSet", namespace.name, "orders", patch)
             for _ in range(6):
                 it.now += timedelta(seconds=2)
-                await it.round()
+                await it.reconcile()
             assert (await it.condition("Degraded"))["reason"] == "Contested"
 
     asyncio.run(story())
@@ -131,7 +131,7 @@ def test_a_variable_that_somebody_adds_is_told_and_all_else_goes_on(namespace: N
     """As `kubectl set env` does, or whatever restarts pods when a Secret changes."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             live = await it.get("StatefulSet", "orders")
             variables = dig(live, "spec", "template", "spec", "containers", 0, "env")
@@ -151,14 +151,14 @@ def test_two_operators_who_want_different_things_are_told(namespace: Namespace) 
     """Two releases of the chart that both look after all namespaces: their images differ."""
 
     async def story() -> None:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             await it.settle()
             settings = Settings("kingbus:2", "operator-2")
             other = Reconciler(it.admin, it.nodes, settings, Metrics(), lambda: True, lambda: it.now)
             written = set[object]()
             for _ in range(30):
                 it.now += timedelta(seconds=2)
-                await it.round()
+                await it.reconcile()
                 await other.reconcile(namespace.name, "orders")
                 written.add(dig(await it.get("StatefulSet", "orders"), "metadata", "generation"))
             assert len(written) < 12, "they don't go on for ever"
@@ -173,17 +173,17 @@ def test_nothing_is_tried_again_while_the_cluster_is_paused(namespace: Namespace
     """It may have been scaled to nothing for a night."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             for manifest in mirror(namespace.name):
                 await it.admin.apply(manifest, manager="a-person")
             await until_mirrored(it, wanted=True)
             await it.settle()
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"paused": True}})
-            await it.round()
+            await it.reconcile()
             await it.admin.merge_patch("StatefulSet", namespace.name, "orders", {"spec": {"replicas": 0}})
             for _ in range(3):
                 it.now += timedelta(seconds=1000)
-                await it.round()
+                await it.reconcile()
             assert dig(await it.get("StatefulSet", "orders"), "spec", "replicas") == 0
 
     asyncio.run(story())
@@ -193,13 +193,13 @@ def test_what_is_taken_off_again_and_again_is_told(namespace: Namespace) -> None
     """By something that knows no foreign annotations."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             bare: Json = {"metadata": {"annotations": {"kingbus.io/cluster-id": None}}}
             for _ in range(15):
                 it.now += timedelta(seconds=30)
                 await it.admin.merge_patch("PersistentVolumeClaim", namespace.name, "data-orders-1", bare)
-                await it.round()
+                await it.reconcile()
             assert "PersistentVolumeClaim data-orders-1 keep being reverted" in str(await it.condition("Degraded"))
 
     asyncio.run(story())
@@ -212,7 +212,7 @@ def test_an_outage_is_not_called_somebody_who_undoes_things(
         raise ApiError(503, "ServiceUnavailable", "etcdserver: no leader")
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             bare: Json = {"metadata": {"labels": {"kingbus.io/role": None}}}
             await it.admin.merge_patch("Pod", namespace.name, "orders-1", bare)
@@ -221,8 +221,8 @@ def test_an_outage_is_not_called_somebody_who_undoes_things(
                 for _ in range(8):
                     it.now += timedelta(seconds=50)
                     with pytest.raises(ApiError, match="no leader"):
-                        await it.round()
-            await it.round()
+                        await it.reconcile()
+            await it.reconcile()
             assert (await it.condition("Degraded"))["status"] == "False"
 
     asyncio.run(story())
@@ -235,14 +235,14 @@ def test_who_waits_for_another_source_is_told_why_nothing_happens(
         raise NodeError("the server cannot be asked: db2:3306: Connection refused")
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             monkeypatch.setattr(type(it.nodes), "switch_source", silent)
             other: Json = {"spec": {"source": {"endpoints": [{"host": "db2"}]}}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", other)
             for _ in range(8):
                 it.now += timedelta(minutes=1)
-                await it.round()
+                await it.reconcile()
             assert "Connection refused" in str((await it.condition("Degraded"))["message"])
 
     asyncio.run(story())
@@ -252,21 +252,21 @@ def test_a_configuration_waits_for_the_statefulset_that_somebody_changes_back(na
     """Pods that are made again meanwhile do not have the files that it names."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             theirs: Json = {"spec": {"template": {"spec": {"terminationGracePeriodSeconds": 30}}}}
             for _ in range(6):
                 await it.admin.merge_patch("StatefulSet", namespace.name, "orders", theirs)
                 it.now += timedelta(seconds=20)
-                await it.round()
+                await it.reconcile()
             assert (await it.condition("Degraded"))["reason"] == "Contested"
             await it.admin.merge_patch("StatefulSet", namespace.name, "orders", theirs)
             before = await it.get("ConfigMap", "orders-config")
-            await secret(it.admin, namespace.name, "mine", **{"tls.crt": "x", "tls.key": "x"})
+            await apply_secret(it.admin, namespace.name, "mine", **{"tls.crt": "x", "tls.key": "x"})
             new: Json = {"spec": {"access": {"tls": {"secretRef": {"name": "mine"}}}}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", new)
             it.now += timedelta(seconds=5)
-            await it.round()
+            await it.reconcile()
             assert await it.get("ConfigMap", "orders-config") == before
 
     asyncio.run(story())

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from support.kube.api import Namespace, install_crd, plain
+from support.kube.api import Namespace, install_crd, minimal_cluster
 from support.kube.binaries import ensure
 from support.kube.control_plane import ControlPlane, control_plane, kubeconfig
 
@@ -75,19 +75,19 @@ def test_a_killed_operator_is_followed_by_the_other_and_an_outage_is_outlived(
         return _quietly(lambda: default.get("StatefulSet", name)) is not None
 
     wait_until(lambda: holder() in operators, _DEADLINE, "an operator to lead", interval=0.2)
-    default.post(plain("first"))
+    default.post(minimal_cluster("first"))
     wait_until(lambda: is_made("first"), _DEADLINE, "the first cluster", interval=0.2)
 
     killed = holder()
     (left,) = set(operators) - {killed}
     operators[killed].send_signal(signal.SIGKILL)
-    default.post(plain("second"))
+    default.post(minimal_cluster("second"))
     wait_until(lambda: is_made("second"), _DEADLINE, "the second cluster, by the other operator", interval=0.2)
     assert holder() == left
 
     own_plane.stop()
     own_plane.start()
-    default.post(plain("third"))
+    default.post(minimal_cluster("third"))
     wait_until(lambda: is_made("third"), _DEADLINE, "the third cluster, after the outage", interval=0.2)
     assert holder() == left
     assert operators[left].poll() is None, "the same process"

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 
 import pytest
-from support.kube.api import Namespace, changed, eventually, plain, until_allowed
-from support.kube.harness import HEALTHY, PARTS, Scene, scene, secret
+from support.kube.api import Namespace, eventually, minimal_cluster, wait_allowed, with_field
+from support.kube.harness import HEALTHY_PDB, OWNED_OBJECTS, Harness, apply_secret, new_harness
 from support.kube.operator_account import operator_account
 
 from kingbus_operator.api.crd import definition
@@ -29,16 +29,16 @@ WRONG: Json = {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}
 
 def test_everything_is_made_and_then_nothing_is_written_any_more(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
-            for kind, name in PARTS:
+            for kind, name in OWNED_OBJECTS:
                 body = await it.get(kind, name)
                 assert dig(body, "metadata", "ownerReferences", 0, "name") == "orders"
             before = await it.versions()
             told = await it.events()
             for _ in range(5):
                 it.now += timedelta(seconds=1000)
-                await it.round()
+                await it.reconcile()
             assert await it.versions() == before
             assert await it.events() == told
 
@@ -47,7 +47,9 @@ def test_everything_is_made_and_then_nothing_is_written_any_more(namespace: Name
 
 def test_another_release_waits_for_approval_and_a_change_of_the_spec_does_not(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace, body=changed(plain(), "spec.updates", {"approval": "Manual"})) as it:
+        async with new_harness(
+            namespace, body=with_field(minimal_cluster(), "spec.updates", {"approval": "Manual"})
+        ) as it:
             await it.settle()
             it.reconciler = it.operator("kingbus:2")
             await it.settle(3)
@@ -89,12 +91,12 @@ def test_pods_stay_as_they_are_while_an_update_waits(
     restart: Json = {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "2026-12-01T00:00:00Z"}}}
     restart["spec"] = {"containers": [{"name": "kingbus", "env": [{"name": "TZ", "value": "UTC"}]}]}
 
-    async def pods(it: Scene) -> set[object]:
+    async def pods(it: Harness) -> set[object]:
         return {dig(pod, "metadata", "uid") for pod in await it.admin.list("Pod", namespace.name)}
 
     async def story() -> None:
-        body = changed(changed(plain(), "spec.updates", {"approval": "Manual"}), "spec.image", pinned)
-        async with scene(namespace, body=body) as it:
+        body = with_field(with_field(minimal_cluster(), "spec.updates", {"approval": "Manual"}), "spec.image", pinned)
+        async with new_harness(namespace, body=body) as it:
             await it.settle()
             where, how = path("StatefulSet", namespace.name, "orders"), "application/strategic-merge-patch+json"
             await it.admin._call("PATCH", where, {"fieldManager": "kubectl"}, {"spec": {"template": restart}}, how)
@@ -107,7 +109,7 @@ def test_pods_stay_as_they_are_while_an_update_waits(
                 found = await it.get("StatefulSet", "orders")
                 await it.admin.delete("StatefulSet", namespace.name, "orders", str(dig(found, "metadata", "uid")))
             for _ in range(6):
-                budget: Json = {"status": {**HEALTHY, "disruptionsAllowed": 1}}
+                budget: Json = {"status": {**HEALTHY_PDB, "disruptionsAllowed": 1}}
                 await it.admin.merge_patch("PodDisruptionBudget", namespace.name, "orders/status", budget)
                 await it.settle(1)
             assert "your approval" in str((await it.condition("Progressing"))["message"])
@@ -120,15 +122,15 @@ def test_a_change_that_is_refused_as_a_whole_changes_nothing_that_pods_read(name
     """Those that are made again after a drain would not start: their files name what is not mounted."""
 
     async def story() -> None:
-        body = changed(plain(), "spec.access.users", [{"name": "replica"}])
-        async with scene(namespace, body=body) as it:
+        body = with_field(minimal_cluster(), "spec.access.users", [{"name": "replica"}])
+        async with new_harness(namespace, body=body) as it:
             await it.settle()
             before = await it.get("ConfigMap", "orders-config")
-            await secret(it.admin, namespace.name, "mine", **{"tls.crt": "x", "tls.key": "x"})
+            await apply_secret(it.admin, namespace.name, "mine", **{"tls.crt": "x", "tls.key": "x"})
             new: Json = {"access": {"users": None, "tls": {"secretRef": {"name": "mine"}}}, "resources": WRONG}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": new})
             with pytest.raises(ApiError, match="must be less than or equal to cpu limit"):
-                await it.round()
+                await it.reconcile()
             assert await it.get("ConfigMap", "orders-config") == before
             assert "users.yaml" in values(await it.get("Secret", "orders-admin")), "their volume wants it"
             assert "cpu limit" in str((await it.condition("Degraded"))["message"])
@@ -138,13 +140,13 @@ def test_a_change_that_is_refused_as_a_whole_changes_nothing_that_pods_read(name
 
 def test_pods_have_a_configuration_whatever_the_statefulset_is_refused_for(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"resources": WRONG}})
             found = await it.get("ConfigMap", "orders-config")
             await it.admin.delete("ConfigMap", namespace.name, "orders-config", str(dig(found, "metadata", "uid")))
             with pytest.raises(ApiError, match="cpu limit"):
-                await it.round()
+                await it.reconcile()
             assert await it.get("ConfigMap", "orders-config") != found
 
     asyncio.run(story())
@@ -155,13 +157,13 @@ def test_a_round_that_never_comes_to_its_end_is_told(namespace: Namespace, monke
         raise ApiError(0, "Unreachable", "no answer within 15 s")
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             monkeypatch.setattr(it.reconciler._api, "list", slow)
             for _ in range(4):
                 it.now += timedelta(minutes=2)
                 with pytest.raises(ApiError):
-                    await it.round()
+                    await it.reconcile()
             assert "no answer within 15 s" in str((await it.condition("Degraded"))["message"])
 
     asyncio.run(story())
@@ -170,8 +172,8 @@ def test_a_round_that_never_comes_to_its_end_is_told(namespace: Namespace, monke
 def test_certificates_and_privileges_do_not_wait_for_a_statefulset_that_is_refused(namespace: Namespace) -> None:
     async def story() -> None:
         users = [{"name": "dba", "privileges": ["BINLOG ADMIN"]}]
-        body = changed(plain(), "spec.access.users", users)
-        async with scene(namespace, body=body) as it:
+        body = with_field(minimal_cluster(), "spec.access.users", users)
+        async with new_harness(namespace, body=body) as it:
             await it.settle()
             shown = values(await it.get("Secret", "orders-tls"))["tls.crt"]
             less: Json = {"users": [{"name": "dba", "privileges": ["PROCESS"]}]}
@@ -179,7 +181,7 @@ def test_certificates_and_privileges_do_not_wait_for_a_statefulset_that_is_refus
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", new)
             it.now += timedelta(days=360)
             with pytest.raises(ApiError, match="cpu limit"):
-                await it.round()
+                await it.reconcile()
             assert values(await it.get("Secret", "orders-tls"))["tls.crt"] != shown
             assert "BINLOG ADMIN" not in values(await it.get("Secret", "orders-admin"))["users.yaml"]
 
@@ -188,16 +190,16 @@ def test_certificates_and_privileges_do_not_wait_for_a_statefulset_that_is_refus
 
 def test_who_had_the_name_before_does_not_know_the_keys_of_the_next_cluster(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle(3)
             names = ("orders-admin", "orders-ca", "orders-tls")
             known = {name: values(await it.get("Secret", name)) for name in names}
             his = await it.get("BinlogCluster", "orders")
             await it.admin.delete("BinlogCluster", namespace.name, "orders", str(dig(his, "metadata", "uid")))
-            for kind, name in PARTS:  # as --cascade=orphan leaves them
+            for kind, name in OWNED_OBJECTS:  # as --cascade=orphan leaves them
                 await it.admin.merge_patch(kind, namespace.name, name, {"metadata": {"ownerReferences": None}})
-            await it.admin.create(namespace.here(plain()))
-            await it.round()
+            await it.admin.create(namespace.scoped(minimal_cluster()))
+            await it.reconcile()
             now = {name: values(await it.get("Secret", name)) for name in names}
             for name in names:
                 assert not (set(known[name].values()) & set(now[name].values())) - {"[]\n"}
@@ -208,19 +210,21 @@ def test_who_had_the_name_before_does_not_know_the_keys_of_the_next_cluster(name
 def test_volumes_go_with_the_cluster_and_never_with_its_statefulset(namespace: Namespace) -> None:
     """Who deletes a StatefulSet wants it made anew."""
 
-    async def owners(it: Scene) -> set[object]:
+    async def owners(it: Harness) -> set[object]:
         claims = await it.admin.list("PersistentVolumeClaim", namespace.name)
         return {dig(claim, "metadata", "ownerReferences", 0, "kind") for claim in claims}
 
     async def story() -> None:
-        body = changed(plain(), "spec.storage.reclaim", "Delete")
-        async with scene(namespace, body=body) as it:
+        body = with_field(minimal_cluster(), "spec.storage.reclaim", "Delete")
+        async with new_harness(namespace, body=body) as it:
             await it.settle()
             policy = dig(await it.get("StatefulSet", "orders"), "spec", "persistentVolumeClaimRetentionPolicy")
             assert policy == {"whenDeleted": "Retain", "whenScaled": "Retain"}
             assert await owners(it) == {"BinlogCluster"}
             assert (await it.status())["phase"] == "Running"
-            await it.admin.apply(namespace.here(changed(body, "spec.storage.reclaim", "Retain")), manager="a-person")
+            await it.admin.apply(
+                namespace.scoped(with_field(body, "spec.storage.reclaim", "Retain")), manager="a-person"
+            )
             await it.settle(3)
             assert await owners(it) == {None}
 
@@ -229,12 +233,12 @@ def test_volumes_go_with_the_cluster_and_never_with_its_statefulset(namespace: N
 
 def test_a_service_gets_its_type_and_its_port_of_the_machines_at_once(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             leader: Json = {"type": "NodePort", "nodePort": 30333, "port": 3307}
             for given, kind, port in ((leader, "NodePort", 30333), ({}, "ClusterIP", None)):
-                body = changed(plain(), "spec.services", {"leader": given})
-                await it.admin.apply(namespace.here(body), manager="a-person")
+                body = with_field(minimal_cluster(), "spec.services", {"leader": given})
+                await it.admin.apply(namespace.scoped(body), manager="a-person")
                 await it.settle(2)
                 spec = (await it.get("Service", "orders"))["spec"]
                 assert (dig(spec, "type"), dig(spec, "ports", 0, "nodePort")) == (kind, port)
@@ -244,7 +248,7 @@ def test_a_service_gets_its_type_and_its_port_of_the_machines_at_once(namespace:
 
 def test_a_volume_that_is_not_wanted_any_more_is_replaced(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             old = await it.get("PersistentVolumeClaim", "data-orders-0")  # the leader's
             asked: Json = {"metadata": {"annotations": {"kingbus.io/replace": "true"}, "finalizers": None}}
@@ -263,13 +267,13 @@ def test_a_round_that_fails_is_seen_in_the_status_until_one_succeeds(
     namespace: Namespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             with monkeypatch.context() as broken:
                 broken.setattr("kingbus_operator.shell.reconcile.plan", lambda *_: 1 // 0)
                 for _ in range(2):
                     with pytest.raises(ZeroDivisionError):
-                        await it.round()
+                        await it.reconcile()
                 degraded = await it.condition("Degraded")
                 assert (degraded["status"], degraded["reason"]) == ("True", "OperatorFailed")
                 assert "hit an internal error (ZeroDivisionError)" in str(degraded["message"])
@@ -285,12 +289,12 @@ def test_a_wait_that_does_not_end_is_a_problem(namespace: Namespace) -> None:
     """Here nobody plays the StatefulSet controller: a quota may forbid the pods, say."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             for _ in range(3):
-                await it.round()
+                await it.reconcile()
             assert (await it.condition("Degraded"))["status"] == "False"
             it.now += timedelta(minutes=6)
-            await it.round()
+            await it.reconcile()
             degraded = await it.condition("Degraded")
             assert (degraded["status"], degraded["reason"]) == ("True", "Standstill")
             assert "`kubectl describe statefulset,pod -l app.kubernetes.io/instance=orders`" in str(degraded["message"])
@@ -302,8 +306,8 @@ def test_a_wait_that_does_not_end_is_a_problem(namespace: Namespace) -> None:
 
 def test_the_status_tells_how_it_is(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
-            await it.round()
+        async with new_harness(namespace) as it:
+            await it.reconcile()
             assert (await it.condition("Ready"))["status"] == "False"
             assert (await it.condition("Progressing"))["status"] == "True"
             await it.settle()
@@ -333,22 +337,22 @@ def test_the_status_tells_how_it_is(namespace: Namespace) -> None:
 
 def test_a_transition_is_dated_once_and_told_once(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             since = (await it.condition("Ready"))["lastTransitionTime"]
             it.now += timedelta(minutes=5)
-            it.nodes.parted = True
-            it.nodes.rafts.go_on()
+            it.nodes.partitioned = True
+            it.nodes.rafts.step()
             for _ in range(3):
-                await it.round()
+                await it.reconcile()
             quorum = await it.condition("QuorumHealthy")
             assert quorum["status"] == "False"
             assert quorum["lastTransitionTime"] == it.now.strftime("%Y-%m-%dT%H:%M:%SZ")
             assert len([event for event in await it.events() if event.startswith("QuorumHealthyFalse")]) == 1
             assert (await it.condition("Ready"))["lastTransitionTime"] != since
-            it.nodes.parted = False
-            it.nodes.rafts.go_on()
-            await it.round()
+            it.nodes.partitioned = False
+            it.nodes.rafts.step()
+            await it.reconcile()
             assert (await it.condition("Ready"))["status"] == "True"
 
     asyncio.run(story())
@@ -356,12 +360,12 @@ def test_a_transition_is_dated_once_and_told_once(namespace: Namespace) -> None:
 
 def test_one_three_five_three(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             await it.settle()
             it.nodes.commands.clear()
             for size in (3, 5, 3):
-                body = changed(plain(), "spec.replicas", size)
-                await it.admin.apply(namespace.here(body), manager="a-person")
+                body = with_field(minimal_cluster(), "spec.replicas", size)
+                await it.admin.apply(namespace.scoped(body), manager="a-person")
                 await it.settle()
                 assert sorted(it.nodes.raft.voters) == [f"orders-{ordinal}" for ordinal in range(size)]
                 assert dig(await it.get("StatefulSet", "orders"), "spec", "replicas") == size
@@ -377,13 +381,13 @@ def test_one_three_five_three(namespace: Namespace) -> None:
 
 def test_an_image_is_rolled_out_by_evictions_the_leader_last(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
             before = await it.admin.list("Pod", namespace.name)
-            budget: Json = {"status": {"disruptionsAllowed": 1, **HEALTHY}}
-            body = changed(plain(), "spec.image", "kingbus:2")
-            await it.admin.apply(namespace.here(body), manager="a-person")
+            budget: Json = {"status": {"disruptionsAllowed": 1, **HEALTHY_PDB}}
+            body = with_field(minimal_cluster(), "spec.image", "kingbus:2")
+            await it.admin.apply(namespace.scoped(body), manager="a-person")
             for _ in range(8):
                 await it.admin.merge_patch("PodDisruptionBudget", namespace.name, "orders/status", budget)
                 await it.settle(1)
@@ -398,11 +402,11 @@ def test_an_image_is_rolled_out_by_evictions_the_leader_last(namespace: Namespac
 
 def test_an_eviction_that_the_budget_forbids_waits(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             before = await it.admin.list("Pod", namespace.name)
-            body = changed(plain(), "spec.image", "kingbus:2")
-            await it.admin.apply(namespace.here(body), manager="a-person")
+            body = with_field(minimal_cluster(), "spec.image", "kingbus:2")
+            await it.admin.apply(namespace.scoped(body), manager="a-person")
             await it.settle(4)  # nobody has updated the budget's status here: it allows nothing
             after = await it.admin.list("Pod", namespace.name)
             assert {dig(p, "metadata", "uid") for p in before} == {dig(p, "metadata", "uid") for p in after}
@@ -415,15 +419,17 @@ def test_pods_that_are_not_ready_get_a_new_template_although_their_budget_is_not
     """The API server evicts no running pod while fewer than wanted are healthy; the new template may be the cure."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
             unready: Json = {"status": {"conditions": [{"type": "Ready", "status": "False"}]}}
             for ordinal in range(3):
                 await it.admin.merge_patch("Pod", namespace.name, f"orders-{ordinal}/status", unready)
-            budget: Json = {"status": {**HEALTHY, "currentHealthy": 0, "disruptionsAllowed": 0}}
+            budget: Json = {"status": {**HEALTHY_PDB, "currentHealthy": 0, "disruptionsAllowed": 0}}
             await it.admin.merge_patch("PodDisruptionBudget", namespace.name, "orders/status", budget)
-            await it.admin.apply(namespace.here(changed(plain(), "spec.image", "kingbus:2")), manager="a-person")
+            await it.admin.apply(
+                namespace.scoped(with_field(minimal_cluster(), "spec.image", "kingbus:2")), manager="a-person"
+            )
             await it.settle(8)
             pods = await it.admin.list("Pod", namespace.name)
             assert {dig(pod, "spec", "containers", 0, "image") for pod in pods} == {"kingbus:2"}
@@ -438,7 +444,7 @@ def test_late_requests_of_an_operator_that_was_stopped_change_nothing(
     """Between its look at the Lease and a request it may sleep for minutes; another one works by then."""
 
     async def story() -> None:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             api, sent = it.reconciler._api, list[tuple[Json, partial[Coroutine[Any, Any, Json]]]]()
             apply = api.apply
 
@@ -451,10 +457,12 @@ def test_late_requests_of_an_operator_that_was_stopped_change_nothing(
 
             monkeypatch.setattr(api, "apply", noted)
             await it.settle()
-            await it.admin.apply(namespace.here(plain(replicas=3)), manager="a-person")
+            await it.admin.apply(namespace.scoped(minimal_cluster(replicas=3)), manager="a-person")
             await it.settle()
             before = await it.versions()
-            assert {(str(manifest["kind"]), str(dig(manifest, "metadata", "name"))) for manifest, _ in sent} >= {*PARTS}
+            assert {(str(manifest["kind"]), str(dig(manifest, "metadata", "name"))) for manifest, _ in sent} >= {
+                *OWNED_OBJECTS
+            }
             for manifest, order in sent:
                 with pytest.raises(ApiError) as refused:
                     await order()
@@ -468,7 +476,7 @@ def test_a_definition_that_is_older_than_the_operator_is_told(namespace: Namespa
     """Helm never touches a CRD that is there, so an upgrade of the operator alone finds the former one."""
 
     async def knows_the_id(api: Api) -> bool:
-        probe = namespace.here(plain("probe"))
+        probe = namespace.scoped(minimal_cluster("probe"))
         await api.apply(probe, manager="a-person")
         try:
             await api.apply({**probe, "status": {"clusterId": "x"}}, manager="probe", subresource="status")
@@ -481,7 +489,7 @@ def test_a_definition_that_is_older_than_the_operator_is_told(namespace: Namespa
         fields = dig(old, "spec", "versions", 0, "schema", "openAPIV3Schema", "properties", "status", "properties")
         assert isinstance(fields, dict)
         del fields["clusterId"]
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
 
             async def forgotten() -> bool:
                 return not await knows_the_id(it.admin)
@@ -505,11 +513,11 @@ def test_a_definition_that_is_older_than_the_operator_is_told(namespace: Namespa
 
 def test_what_is_somebody_elses_is_left_alone_and_told(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             ports = [{"name": "mysql", "port": 3306, "protocol": "TCP", "targetPort": 3306}]
             theirs: Json = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "orders"}}
             theirs["spec"] = {"selector": {"app": "shop"}, "ports": ports}
-            before = await it.admin.create(namespace.here(theirs))
+            before = await it.admin.create(namespace.scoped(theirs))
             await it.settle(2)
             assert await it.get("Service", "orders") == before
             assert await it.admin.get("StatefulSet", namespace.name, "orders") is None
@@ -524,7 +532,9 @@ def test_where_only_some_of_the_optional_kinds_are_there_the_others_are_not_made
     """PodMonitor without PrometheusRule is what collectors other than Prometheus ask people to install."""
 
     async def story() -> None:
-        async with scene(namespace, body=changed(plain(), "spec.monitoring.labels", {"release": "stack"})) as it:
+        async with new_harness(
+            namespace, body=with_field(minimal_cluster(), "spec.monitoring.labels", {"release": "stack"})
+        ) as it:
             await it.admin.apply(MONITORS)
             try:
                 await eventually(lambda: served(it.admin, namespace.name))
@@ -591,14 +601,14 @@ def test_what_the_api_server_refuses_is_told_and_the_leader_is_followed_all_the_
     """What the schema passes on as it is may be wrong: only the StatefulSet's own check says so."""
 
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
-            wrong = changed(plain(), "spec.resources", wrong_resources)
-            wrong = changed(wrong, "spec.source.endpoints", [{"host": "other"}])
-            await it.admin.apply(namespace.here(wrong), manager="a-person")
+            wrong = with_field(minimal_cluster(), "spec.resources", wrong_resources)
+            wrong = with_field(wrong, "spec.source.endpoints", [{"host": "other"}])
+            await it.admin.apply(namespace.scoped(wrong), manager="a-person")
             it.nodes.rafts.transfer("orders-0", "orders-1")
             with pytest.raises(ApiError):  # the queue counts it, and tries again with growing waits
-                await it.round()
+                await it.reconcile()
 
             degraded = await it.condition("Degraded")
             assert (degraded["status"], degraded["reason"]) == ("True", "ApiServerRefused")
@@ -613,7 +623,7 @@ def test_what_the_api_server_refuses_is_told_and_the_leader_is_followed_all_the_
             assert dig(pod, "metadata", "labels", "kingbus.io/role") == "leader"
             assert any("ApiServerRefused" in event for event in await it.events())
 
-            await it.admin.apply(namespace.here(plain()), manager="a-person")
+            await it.admin.apply(namespace.scoped(minimal_cluster()), manager="a-person")
             await it.settle(2)
             assert (await it.condition("Degraded"))["status"] == "False"
 
@@ -622,10 +632,10 @@ def test_what_the_api_server_refuses_is_told_and_the_leader_is_followed_all_the_
 
 def test_a_service_that_nobody_may_have_is_no_reason_to_have_no_pods(namespace: Namespace) -> None:
     """A quota for load balancers, say; here it is an annotation."""
-    wrong = changed(plain(), "spec.services", {"replicas": {"annotations": {"not a name": "x"}}})
+    wrong = with_field(minimal_cluster(), "spec.services", {"replicas": {"annotations": {"not a name": "x"}}})
 
     async def story() -> None:
-        async with scene(namespace, body=changed(wrong, "spec.replicas", 1)) as it:
+        async with new_harness(namespace, body=with_field(wrong, "spec.replicas", 1)) as it:
             await it.settle()
             assert (await it.status())["ready"] == "1/1"
             degraded = await it.condition("Degraded")
@@ -637,7 +647,7 @@ def test_a_service_that_nobody_may_have_is_no_reason_to_have_no_pods(namespace: 
 
 def test_others_keep_what_they_set_and_the_operator_puts_its_own_back(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             theirs: Json = {"metadata": {"annotations": {"team": "data"}}, "spec": {"sessionAffinity": "ClientIP"}}
             await it.admin.merge_patch("Service", namespace.name, "orders", theirs)
@@ -667,7 +677,7 @@ def test_addresses_and_ports_that_a_leader_service_got_from_others_are_taken_awa
     """Whoever may patch it could have the traffic of others by these."""
 
     async def story() -> None:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             leader: Json = {"spec": {"services": {"leader": {"type": kind}}}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", leader)
             await it.settle()
@@ -676,12 +686,12 @@ def test_addresses_and_ports_that_a_leader_service_got_from_others_are_taken_awa
             for ports in ([{"name": "mysql", "port": 3306}, https], [{**https, "name": "mysql"}]):
                 taken: Json = {"externalIPs": ["10.20.30.40"], "loadBalancerIP": "10.20.30.41", "ports": ports}
                 await it.admin.merge_patch("Service", namespace.name, "orders", {"spec": taken})
-                await it.round()
+                await it.reconcile()
                 found = dict(await it.get("Service", "orders"))["spec"]
                 assert {**found, "ports": None} == {**wanted, "ports": None}  # type: ignore[dict-item]
                 assert [dig(port, "port") for port in dig(found, "ports")] == [3306]  # type: ignore[attr-defined]
             before = await it.versions()
-            await it.round()
+            await it.reconcile()
             assert (await it.versions())["Service", "orders"] == before["Service", "orders"]
 
     asyncio.run(story())
@@ -699,15 +709,15 @@ def test_a_wrong_secret_is_a_condition_that_names_secret_and_key(
     namespace: Namespace, content: dict[str, str] | None, reason: str, words: str
 ) -> None:
     async def story() -> None:
-        async with scene(namespace, secrets=False) as it:
-            await secret(it.admin, namespace.name, "orders-replicas", replica="pw")
+        async with new_harness(namespace, secrets=False) as it:
+            await apply_secret(it.admin, namespace.name, "orders-replicas", replica="pw")
             if content is not None:
-                await secret(it.admin, namespace.name, "orders-source", **content)
-            await it.round()
+                await apply_secret(it.admin, namespace.name, "orders-source", **content)
+            await it.reconcile()
             degraded = await it.condition("Degraded")
             assert (degraded["status"], degraded["reason"]) == ("True", reason)
             assert words in str(degraded["message"])
-            await secret(it.admin, namespace.name, "orders-source", username="repl", password="pw")
+            await apply_secret(it.admin, namespace.name, "orders-source", username="repl", password="pw")
             await it.settle()
             assert (await it.condition("Degraded"))["status"] == "False"
 
@@ -716,14 +726,14 @@ def test_a_wrong_secret_is_a_condition_that_names_secret_and_key(
 
 def test_a_source_that_lacks_transactions_is_not_moved_to(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
             it.nodes.refuse_switch = "0-1-4"
-            body = changed(plain(), "spec.source.endpoints", [{"host": "other"}])
-            await it.admin.apply(namespace.here(body), manager="a-person")
+            body = with_field(minimal_cluster(), "spec.source.endpoints", [{"host": "other"}])
+            await it.admin.apply(namespace.scoped(body), manager="a-person")
             for _ in range(3):
-                await it.round()
+                await it.reconcile()
             degraded = await it.condition("Degraded")
             assert degraded["reason"] == "SourceSwitchRefused"
             assert "0-1-4" in str(degraded["message"])
@@ -739,10 +749,10 @@ def test_a_source_that_lacks_transactions_is_not_moved_to(namespace: Namespace) 
 
 def test_a_paused_cluster_is_only_looked_at(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
-            body = changed(changed(plain(), "spec.paused", value=True), "spec.image", "kingbus:2")
-            await it.admin.apply(namespace.here(body), manager="a-person")
+            body = with_field(with_field(minimal_cluster(), "spec.paused", value=True), "spec.image", "kingbus:2")
+            await it.admin.apply(namespace.scoped(body), manager="a-person")
             before = await it.versions()
             await it.settle(2)
             after = await it.versions()
@@ -755,10 +765,10 @@ def test_a_paused_cluster_is_only_looked_at(namespace: Namespace) -> None:
 
 def test_an_operator_that_does_not_lead_writes_nothing(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
-            it.acting = False
+        async with new_harness(namespace) as it:
+            it.is_active = False
             with pytest.raises(LeaseLost):
-                await it.round()
+                await it.reconcile()
             assert await it.admin.list("StatefulSet", namespace.name) == []
 
     asyncio.run(story())
@@ -766,7 +776,7 @@ def test_an_operator_that_does_not_lead_writes_nothing(namespace: Namespace) -> 
 
 def test_a_deleted_cluster_needs_nothing_from_the_operator(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             body = await it.get("BinlogCluster", "orders")
             assert "finalizers" not in str(body["metadata"])
@@ -779,7 +789,7 @@ def test_a_deleted_cluster_needs_nothing_from_the_operator(namespace: Namespace)
 
 def test_pods_fit_the_restricted_standard(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             label: Json = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}
             where = path("Namespace", None, namespace.name)
             await it.admin._call("PATCH", where, {}, label, "application/merge-patch+json")
@@ -791,20 +801,20 @@ def test_pods_fit_the_restricted_standard(namespace: Namespace) -> None:
 
 def test_a_pods_account_may_reach_its_own_leader_service_and_nothing_else(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle(2)
             request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
             where = path("ServiceAccount", namespace.name, "orders", "token")
             token = str(dig(await it.admin._call("POST", where, {}, request), "status", "token"))
             touch: Json = {"metadata": {"annotations": {"x": "y"}}}
             async with Api(namespace.plane.as_token(token)) as pod:
-                await until_allowed(pod, ("Service", namespace.name, "orders"))
+                await wait_allowed(pod, ("Service", namespace.name, "orders"))
                 assert await pod.get("Service", namespace.name, "orders") is not None
                 for kind in RESOURCES:
                     if kind not in ("StorageClass", "PodMonitor", "PrometheusRule", "Certificate"):
                         with pytest.raises(ApiError, match="orbidden"):
                             await pod.list(kind, namespace.name)
-                for kind, name in [part for part in PARTS if part != ("Service", "orders")]:
+                for kind, name in [part for part in OWNED_OBJECTS if part != ("Service", "orders")]:
                     with pytest.raises(ApiError, match="orbidden"):
                         await pod.get(kind, namespace.name, name)
                     with pytest.raises(ApiError, match="orbidden"):
@@ -820,7 +830,7 @@ def test_a_pods_account_may_reach_its_own_leader_service_and_nothing_else(namesp
 
 def test_the_operators_account_may_not_do_more_than_it_needs(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle(1)
             async with Api(await operator_account(namespace.plane)) as api:
                 with pytest.raises(ApiError, match="orbidden"):
@@ -842,7 +852,7 @@ def test_the_operators_account_may_not_do_more_than_it_needs(namespace: Namespac
 
 def test_the_certificate_belongs_to_the_pods(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle(1)
             tls = values(await it.get("Secret", "orders-tls"))
             assert set(tls) == {"ca.crt", "tls.crt", "tls.key"}

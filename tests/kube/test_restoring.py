@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.kube.api import Namespace, changed, plain
+from support.kube.api import Namespace, minimal_cluster, with_field
 from support.servers.documents import ROOT, blocks
 
 from kingbus_node.config.loader import load_archive_config
@@ -26,7 +26,7 @@ def test_it_mounts_all_that_reading_the_archive_needs(
     namespace.update(manifest)  # which refuses unknown fields, too
 
     archive = yaml.safe_load(blocks("docs/kubernetes.md", "## Archive", "yaml")[0])["spec"]["archive"]
-    cluster = Cluster.parse(namespace.post(changed(plain(), "spec.archive", archive)))
+    cluster = Cluster.parse(namespace.post(with_field(minimal_cluster(), "spec.archive", archive)))
     inputs = Inputs(cluster, "kingbus", 3, Certificates({}, {}), "token")
     held = {
         inputs.names.config: (FILE, yaml.safe_dump(node_config(inputs)).replace("/etc/", f"{tmp_path}/etc/")),

@@ -8,7 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from support.kube.api import Namespace, plain
+from support.kube.api import Namespace, minimal_cluster
 from support.kube.control_plane import ControlPlane, kubeconfig
 
 from kingbus_node.demo.ports import ReservedPort
@@ -21,7 +21,7 @@ def test_clusters_are_made_in_the_watched_namespaces_alone(plane: ControlPlane, 
     watched, other = [Namespace(plane, "watched-1"), Namespace(plane, "watched-2")], Namespace(plane, "unwatched")
     for namespace in (*watched, other):
         asyncio.run(namespace.create())
-        namespace.post(plain("orders"))
+        namespace.post(minimal_cluster("orders"))
     file, port = tmp_path / "kubeconfig", ReservedPort()
     file.write_text(kubeconfig(plane.admin))
     command = [sys.executable, "-m", "kingbus_operator.main", "run", "--image", "kingbus:1", "--port", str(port.number)]
@@ -32,7 +32,7 @@ def test_clusters_are_made_in_the_watched_namespaces_alone(plane: ControlPlane, 
     try:
         for namespace in watched:
             wait_until(lambda: namespace.get("StatefulSet", "orders"), _DEADLINE, namespace.name, interval=0.2)  # noqa: B023
-        watched[1].post(plain("later"))
+        watched[1].post(minimal_cluster("later"))
         wait_until(lambda: watched[1].get("StatefulSet", "later"), _DEADLINE, "what was made later", interval=0.2)
         assert other.get("StatefulSet", "orders") is None
     finally:

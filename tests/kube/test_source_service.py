@@ -8,8 +8,8 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from support.kube.api import changed, plain, until_allowed
-from support.kube.harness import scene
+from support.kube.api import minimal_cluster, wait_allowed, with_field
+from support.kube.harness import new_harness
 from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
@@ -21,7 +21,9 @@ from kingbus_operator.kube.client import Api
 from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig
 
-FAILS_OVER = changed(plain(replicas=1), "spec.source.failover", {"mode": "Manual", "candidates": [{"host": "db2"}]})
+FAILS_OVER = with_field(
+    minimal_cluster(replicas=1), "spec.source.failover", {"mode": "Manual", "candidates": [{"host": "db2"}]}
+)
 DB1, DB2 = Address("db1.test", 3306), Address("db2.test", 3306)
 
 
@@ -30,13 +32,13 @@ def slices(namespace, tmp_path, monkeypatch):
     """Return a node's client for EndpointSlices, with the rights that the operator gives it."""
 
     async def story():
-        async with scene(namespace, body=FAILS_OVER) as it:
+        async with new_harness(namespace, body=FAILS_OVER) as it:
             await it.settle(2)
             request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
             where = path("ServiceAccount", namespace.name, "orders", "token")
             token = dig(await it.admin._call("POST", where, {}, request), "status", "token")
             async with Api(namespace.plane.as_token(token)) as pod:
-                await until_allowed(pod, ("EndpointSlice", namespace.name, "orders-source"))
+                await wait_allowed(pod, ("EndpointSlice", namespace.name, "orders-source"))
             return token
 
     monkeypatch.setattr("kingbus_node.kube.api._TIMEOUT", 60)
@@ -124,20 +126,20 @@ def test_nodes_pass_the_access_check_of_openshift_for_their_own_slice_only(slice
 def test_a_candidate_behind_a_cluster_ip_is_reported_until_it_has_a_headless_service(namespace):
     def service(name, **spec):
         spec |= {"selector": {"app": "mysql"}, "ports": [{"port": 3306}], "publishNotReadyAddresses": True}
-        return namespace.here({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
+        return namespace.scoped({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
 
     async def story():
-        async with scene(namespace, body=FAILS_OVER) as it:
+        async with new_harness(namespace, body=FAILS_OVER) as it:
             await it.admin.create(service("mysql", clusterIP="None"))
             await it.admin.create(service("db2"))
-            await it.round()
+            await it.reconcile()
             found = await it.condition("SourceRoutable")
             assert (found["status"], found["reason"]) == ("False", "ClusterIPSource")
             assert f"db2 resolves to the cluster IP of Service {namespace.name}/db2" in found["message"]
 
             candidates = {"spec": {"source": {"failover": {"candidates": [{"host": "mysql-1.mysql"}]}}}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", candidates)
-            await it.round()
+            await it.reconcile()
             assert (await it.condition("SourceRoutable"))["status"] == "True"
 
     asyncio.run(story())

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from kubernetes.aio.client import Configuration
-from support.kube.api import Namespace, changed, eventually, plain, until_allowed
+from support.kube.api import Namespace, eventually, minimal_cluster, wait_allowed, with_field
 from support.kube.control_plane import ControlPlane
 from support.kube.operator_account import operator_account
 
@@ -15,7 +15,7 @@ from kingbus_operator.planning.observed import dig
 
 _RBAC = "rbac.authorization.k8s.io"
 _HIS = ["orders-source", "orders-replicas", "mine"]
-"""The Secrets that `plain` names, and one more."""
+"""The Secrets that `minimal_cluster` names, and one more."""
 
 
 @pytest.fixture
@@ -69,12 +69,12 @@ async def refusal(api: Api, body: Json) -> str:
 
 
 def test_who_may_not_read_a_secret_gets_no_cluster_to_show_it(tenant: Configuration, namespace: Namespace) -> None:
-    mine = changed(plain(), "metadata.namespace", namespace.name)
-    theirs = changed(mine, "metadata.name", "theirs")
-    elsewhere = changed(theirs, "spec.source.endpoints", [{"host": "mine.example", "port": 3306}])
+    mine = with_field(minimal_cluster(), "metadata.namespace", namespace.name)
+    theirs = with_field(mine, "metadata.name", "theirs")
+    elsewhere = with_field(theirs, "spec.source.endpoints", [{"host": "mine.example", "port": 3306}])
 
     async def story(api: Api) -> None:
-        await until_allowed(api, ("BinlogCluster", namespace.name, "orders"))
+        await wait_allowed(api, ("BinlogCluster", namespace.name, "orders"))
         said = ""
 
         async def told() -> bool:  # an API server goes by a policy a moment after it has got it
@@ -86,26 +86,26 @@ def test_who_may_not_read_a_secret_gets_no_cluster_to_show_it(tenant: Configurat
         async with Api(namespace.plane.admin) as admin:
             await admin.apply(theirs, manager="a-person")
             assert "to get Secret" in await refusal(api, elsewhere)
-            assert "to get Secret" in await refusal(api, changed(theirs, "spec.image", "mine.example/any:1"))
-            assert not await refusal(api, changed(theirs, "spec.replicas", 5)), "which shows him nothing"
-            his = changed(theirs, "spec.source.credentialsSecretRef.name", "mine")
-            his = changed(his, "spec.access.usersSecretRef.name", "mine")
+            assert "to get Secret" in await refusal(api, with_field(theirs, "spec.image", "mine.example/any:1"))
+            assert not await refusal(api, with_field(theirs, "spec.replicas", 5)), "which shows him nothing"
+            his = with_field(theirs, "spec.source.credentialsSecretRef.name", "mine")
+            his = with_field(his, "spec.access.usersSecretRef.name", "mine")
             reads: Json = {"apiGroups": [""], "resources": ["secrets"], "resourceNames": _HIS, "verbs": ["get"]}
             clusters: Json = {"apiGroups": ["kingbus.io"], "resources": ["binlogclusters"], "verbs": ["*"]}
             await grant(admin, namespace, clusters, reads)
 
         assert "theirs-admin" in await refusal(api, his), "he would log in to what is there"
-        elsewhere_too = changed(theirs, "spec.archive", {"url": "s3://mine/all"})
+        elsewhere_too = with_field(theirs, "spec.archive", {"url": "s3://mine/all"})
         assert "theirs-admin" in await refusal(api, elsewhere_too), "he would get all of it there"
         secret = {"url": "s3://mine/all", "credentialsSecretRef": {"name": "theirs"}}
-        assert "Secret theirs," in await refusal(api, changed(mine, "spec.archive", secret))
+        assert "Secret theirs," in await refusal(api, with_field(mine, "spec.archive", secret))
         ca = {"url": "s3://mine/all", "tls": {"secretRef": {"name": "theirs"}}}
-        assert "Secret theirs," in await refusal(api, changed(mine, "spec.archive", ca))
+        assert "Secret theirs," in await refusal(api, with_field(mine, "spec.archive", ca))
         administrator = {"mode": "Manual", "candidates": [{"host": "mine"}], "adminSecretRef": {"name": "theirs"}}
-        assert "Secret theirs," in await refusal(api, changed(mine, "spec.source.failover", administrator))
-        certified = changed(mine, "spec.access.tls", {"issuerRef": {"name": "any"}})
-        most = changed(mine, "spec.access.tls", {"secretRef": {"name": "mine"}})
-        most = changed(most, "spec.source.tls", {"mode": "VerifyCA", "secretRef": {"name": "mine"}})
+        assert "Secret theirs," in await refusal(api, with_field(mine, "spec.source.failover", administrator))
+        certified = with_field(mine, "spec.access.tls", {"issuerRef": {"name": "any"}})
+        most = with_field(mine, "spec.access.tls", {"secretRef": {"name": "mine"}})
+        most = with_field(most, "spec.source.tls", {"mode": "VerifyCA", "secretRef": {"name": "mine"}})
 
         async def taken() -> bool:
             return not await refusal(api, mine) and not await refusal(api, elsewhere)
@@ -113,7 +113,7 @@ def test_who_may_not_read_a_secret_gets_no_cluster_to_show_it(tenant: Configurat
         await eventually(taken)
         assert "orders-certificate" in await refusal(api, certified), "it may be there already"
         assert not await refusal(api, most), "with all four"
-        own = changed(theirs, "spec.image", "mine.example/any:1")
+        own = with_field(theirs, "spec.image", "mine.example/any:1")
         assert "theirs-tls" in await refusal(api, own), "which his image would see"
 
     namespace.run(story, tenant)
@@ -134,14 +134,14 @@ def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namesp
             "encryption": {"keySecretRef": mine},
         },
     }
-    cluster = plain()
+    cluster = minimal_cluster()
     for field, value in fields.items():
-        cluster = changed(cluster, field, value)
+        cluster = with_field(cluster, field, value)
 
     def naming(forbidden: int | None) -> Json:
         secrets = [{"name": "theirs"} if number == forbidden else mine for number in range(MAX_QUERY_USERS)]
         users = [{"name": f"u{n}", "queryAs": {"user": "cdc", "passwordSecretRef": s}} for n, s in enumerate(secrets)]
-        return changed(cluster, "spec.access.users", [{"name": "reader"}, *users])
+        return with_field(cluster, "spec.access.users", [{"name": "reader"}, *users])
 
     async def story(api: Api) -> None:
         async with Api(namespace.plane.admin) as admin:
@@ -174,7 +174,7 @@ def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namesp
 def test_only_who_may_create_pods_says_what_pods_are_like(
     tenant: Configuration, namespace: Namespace, said: Json
 ) -> None:
-    mine = changed(plain(), "metadata.namespace", namespace.name)
+    mine = with_field(minimal_cluster(), "metadata.namespace", namespace.name)
     (field, value), *_ = said.items()
     secrets: Json = {"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}
     clusters: Json = {"apiGroups": ["kingbus.io"], "resources": ["binlogclusters"], "verbs": ["*"]}
@@ -182,27 +182,27 @@ def test_only_who_may_create_pods_says_what_pods_are_like(
     async def story(api: Api) -> None:
         async with Api(namespace.plane.admin) as admin:
             await grant(admin, namespace, clusters, secrets)
-            await until_allowed(
+            await wait_allowed(
                 api, ("BinlogCluster", namespace.name, "orders"), ("Secret", namespace.name, "orders-tls")
             )
             said = ""
 
             async def told() -> bool:
                 nonlocal said
-                said = await refusal(api, changed(mine, f"spec.{field}", value))
+                said = await refusal(api, with_field(mine, f"spec.{field}", value))
                 return "requires permission to create pods" in said
 
             await eventually(told)
             assert not await refusal(api, mine)
-            await admin.apply(changed(mine, f"spec.{field}", value), manager="a-person")
-            kept = changed(mine, f"spec.{field}", value)
-            assert not await refusal(api, changed(kept, "spec.replicas", 5))
-            assert "create pods" in await refusal(api, changed(kept, "spec.image", "mine.example/any:1"))
+            await admin.apply(with_field(mine, f"spec.{field}", value), manager="a-person")
+            kept = with_field(mine, f"spec.{field}", value)
+            assert not await refusal(api, with_field(kept, "spec.replicas", 5))
+            assert "create pods" in await refusal(api, with_field(kept, "spec.image", "mine.example/any:1"))
             pods: Json = {"apiGroups": [""], "resources": ["pods"], "verbs": ["create"]}
             await grant(admin, namespace, clusters, secrets, pods)
 
             async def allowed() -> bool:
-                return not await refusal(api, changed(kept, "spec.image", "mine.example/any:1"))
+                return not await refusal(api, with_field(kept, "spec.image", "mine.example/any:1"))
 
             await eventually(allowed)
 
@@ -210,7 +210,7 @@ def test_only_who_may_create_pods_says_what_pods_are_like(
 
 
 def test_nobody_fills_the_memory_of_the_operator_that_all_share(namespace: Namespace) -> None:
-    mine = namespace.here(plain())
+    mine = namespace.scoped(minimal_cluster())
     term: Json = {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]}
 
     def among(terms: list[Json]) -> Json:
@@ -220,7 +220,7 @@ def test_nobody_fills_the_memory_of_the_operator_that_all_share(namespace: Names
 
     async def story(api: Api) -> None:
         await operator_account(namespace.plane)
-        for much in (changed(mine, "spec.affinity", many), changed(mine, "spec.podTemplate.spec.affinity", many)):
+        for much in (with_field(mine, "spec.affinity", many), with_field(mine, "spec.podTemplate.spec.affinity", many)):
             said = ""
 
             async def refused(body: Json = much) -> bool:
@@ -230,11 +230,11 @@ def test_nobody_fills_the_memory_of_the_operator_that_all_share(namespace: Names
 
             await eventually(refused)
             assert "put long texts into ConfigMaps" in said or "cost" in said
-        assert not await refusal(api, changed(mine, "spec.affinity", among([term] * 5)))
+        assert not await refusal(api, with_field(mine, "spec.affinity", among([term] * 5)))
         deep: object = []
         for _ in range(100):
             deep = [deep]
-        made = await api.create(changed(mine, "spec.affinity", {"x": deep, "podAffinity": {"x": deep}}))
+        made = await api.create(with_field(mine, "spec.affinity", {"x": deep, "podAffinity": {"x": deep}}))
         assert dig(made, "spec", "affinity") == {"podAffinity": {}}
 
     namespace.run(story)

@@ -16,8 +16,14 @@ from pathlib import Path
 
 import pytest
 from kubernetes.aio.client import Configuration
-from support.kube.api import Namespace, plain
-from support.kube.deployed_operator import KUSTOMIZE, SYSTEM, Running, operator_container, started
+from support.kube.api import Namespace, minimal_cluster
+from support.kube.deployed_operator import (
+    KUSTOMIZE,
+    SYSTEM_NAMESPACE,
+    OperatorProcess,
+    operator_container,
+    run_operator,
+)
 from support.manifests import mapping, mappings
 
 from kingbus_node.demo.waiting import wait_until
@@ -29,14 +35,14 @@ MONITORING = KUSTOMIZE.parent / "monitoring"
 
 
 @pytest.fixture
-def operator(account: Configuration, tmp_path: Path) -> Iterator[Running]:
+def operator(account: Configuration, tmp_path: Path) -> Iterator[OperatorProcess]:
     """For one test."""
-    with started(account, tmp_path / "operator") as running:
+    with run_operator(account, tmp_path / "operator") as running:
         yield running
 
 
 def test_the_deployed_operator_makes_a_cluster_with_the_rights_that_it_has(
-    operator: Running, namespace: Namespace
+    operator: OperatorProcess, namespace: Namespace
 ) -> None:
     container = operator_container()
     assert [dig(port, "containerPort") for port in mappings(container["ports"])] == [
@@ -46,7 +52,7 @@ def test_the_deployed_operator_makes_a_cluster_with_the_rights_that_it_has(
     paths = [str(dig(container, probe, "httpGet", "path")) for probe in probes]
     what = f"{', '.join(paths)} to succeed"
     wait_until(lambda: all(operator.status(path) == 200 for path in paths), 90, what, found=operator.log.read_text)
-    namespace.post(plain())
+    namespace.post(minimal_cluster())
 
     def made(kind: str, name: str) -> bool:
         assert operator.process.poll() is None, operator.log.read_text()
@@ -72,11 +78,11 @@ def test_the_deployed_operator_makes_a_cluster_with_the_rights_that_it_has(
     assert "\nkingbus_operator_is_leader 1.0" in metrics
     operator.process.terminate()
     assert operator.process.wait(60) == 0
-    lease = Namespace(namespace.plane, SYSTEM).get("Lease", "kingbus-operator")
+    lease = Namespace(namespace.plane, SYSTEM_NAMESPACE).get("Lease", "kingbus-operator")
     assert dig(lease, "spec", "holderIdentity") == "", "the Lease is given back, so that the next one need not wait"
 
 
-def test_requests_without_an_end_take_no_memory_of_the_operator(operator: Running) -> None:
+def test_requests_without_an_end_take_no_memory_of_the_operator(operator: OperatorProcess) -> None:
     """Its pod has 256 MiB, and every pod may reach its port."""
     wait_until(lambda: operator.status("/healthz") == 200, 90, "the operator's port", found=operator.log.read_text)
     before = resident(operator.process.pid)

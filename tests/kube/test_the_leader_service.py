@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from support.kube.api import Namespace, until_allowed
-from support.kube.harness import scene
+from support.kube.api import Namespace, wait_allowed
+from support.kube.harness import new_harness
 from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
@@ -35,13 +35,13 @@ def pod_api(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     """What a pod of the cluster `orders` has: its account's token, mounted; the operator has made all objects."""
 
     async def story() -> str:
-        async with scene(namespace, 1) as it:
+        async with new_harness(namespace, 1) as it:
             await it.settle(2)
             request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
             where = path("ServiceAccount", namespace.name, "orders", "token")
             token = str(dig(await it.admin._call("POST", where, {}, request), "status", "token"))
             async with Api(namespace.plane.as_token(token)) as pod:
-                await until_allowed(pod, ("Service", namespace.name, "orders"))
+                await wait_allowed(pod, ("Service", namespace.name, "orders"))
             return token
 
     # A node that gets no answer tries again; most tests here ask just once, of an API server on a busy machine.

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import pytest
-from support.kube.api import Namespace, changed, plain
-from support.kube.invalid_specs import CHANGES, CREATION, UUID
+from support.kube.api import Namespace, minimal_cluster, with_field
+from support.kube.invalid_specs import INVALID_CREATES, INVALID_UPDATES, UUID
 
 from kingbus_operator.api.types import Cluster, Json, Reclaim
 from kingbus_operator.planning.observed import dig
 
 
 def test_the_least_manifest_is_taken_and_filled_in(namespace: Namespace) -> None:
-    made = namespace.post(plain())
+    made = namespace.post(minimal_cluster())
 
     assert dig(made, "spec", "source", "start", "from") == "Earliest"
     assert dig(made, "spec", "source", "tls", "mode") == "Preferred"
@@ -25,7 +25,7 @@ def test_the_least_manifest_is_taken_and_filled_in(namespace: Namespace) -> None
 
 
 def test_every_field_of_the_interface_is_kept(namespace: Namespace) -> None:
-    body = plain()
+    body = minimal_cluster()
     fields: list[tuple[str, object]] = [
         ("spec.image", "registry.example/kingbus:1"),
         ("spec.source.tls", {"mode": "VerifyCA", "secretRef": {"name": "ca"}}),
@@ -44,7 +44,7 @@ def test_every_field_of_the_interface_is_kept(namespace: Namespace) -> None:
         ("spec.paused", True),
     ]
     for path, value in fields:
-        body = changed(body, path, value)
+        body = with_field(body, path, value)
 
     made = namespace.post(body)
 
@@ -56,21 +56,23 @@ def test_every_field_of_the_interface_is_kept(namespace: Namespace) -> None:
             assert found == value, path
 
 
-@pytest.mark.parametrize(("path", "value", "message"), CREATION)
+@pytest.mark.parametrize(("path", "value", "message"), INVALID_CREATES)
 def test_a_manifest_that_makes_no_sense_is_refused_with_advice(
     namespace: Namespace, path: str, value: object, message: str
 ) -> None:
-    assert message in namespace.rejection(changed(plain(), path, value))
+    assert message in namespace.rejection(with_field(minimal_cluster(), path, value))
 
 
-@pytest.mark.parametrize(("path", "value", "message"), CHANGES)
+@pytest.mark.parametrize(("path", "value", "message"), INVALID_UPDATES)
 def test_a_change_that_cannot_be_is_refused_with_advice(
     namespace: Namespace, path: str, value: object, message: str
 ) -> None:
-    body = changed(changed(plain(), "spec.storage.storageClassName", "fast"), "spec.source.flavor", "MySQL")
+    body = with_field(
+        with_field(minimal_cluster(), "spec.storage.storageClassName", "fast"), "spec.source.flavor", "MySQL"
+    )
     namespace.update(body)
 
-    assert message in namespace.rejection(changed(body, path, value))
+    assert message in namespace.rejection(with_field(body, path, value))
 
 
 @pytest.mark.parametrize(
@@ -87,9 +89,9 @@ def test_a_change_that_cannot_be_is_refused_with_advice(
     ],
 )
 def test_what_may_change_can_be_changed(namespace: Namespace, path: str, value: object) -> None:
-    namespace.update(plain())
+    namespace.update(minimal_cluster())
 
-    made = namespace.update(changed(plain(), path, value))
+    made = namespace.update(with_field(minimal_cluster(), path, value))
 
     assert dig(made, "metadata", "generation") == 2
 
@@ -98,11 +100,11 @@ def test_what_may_change_can_be_changed(namespace: Namespace, path: str, value: 
     "gtids", [f"{UUID}:1-5", f"{UUID}:1-5:7,\n{UUID}:tag:1-3", UUID.replace("-", "") + ":1", "0-1-5", "0-1-5, 1-2-7"]
 )
 def test_every_form_of_a_gtid_set_is_taken(namespace: Namespace, gtids: str) -> None:
-    namespace.post(changed(plain(), "spec.source.start", {"from": "GtidSet", "gtidSet": gtids}))
+    namespace.post(with_field(minimal_cluster(), "spec.source.start", {"from": "GtidSet", "gtidSet": gtids}))
 
 
 def test_kubectl_scale_works_and_obeys_the_rules(namespace: Namespace) -> None:
-    namespace.update(plain())
+    namespace.update(minimal_cluster())
     scale: Json = {"spec": {"replicas": 5}}
 
     namespace.run(lambda api: api.merge_patch("BinlogCluster", namespace.name, "orders/scale", scale))
@@ -125,6 +127,6 @@ def test_kubectl_scale_works_and_obeys_the_rules(namespace: Namespace) -> None:
 )
 def test_a_map_may_lose_its_keys(namespace: Namespace, path: str, value: Json) -> None:
     """Server-side apply, as GitOps does it, makes null of it."""
-    namespace.update(changed(plain(), path, value))
-    left = dig(namespace.update(changed(plain(), path, {})), *path.split("."))
+    namespace.update(with_field(minimal_cluster(), path, value))
+    left = dig(namespace.update(with_field(minimal_cluster(), path, {})), *path.split("."))
     assert left in (None, {})

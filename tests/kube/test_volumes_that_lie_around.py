@@ -6,17 +6,17 @@ import asyncio
 from datetime import timedelta
 
 import pytest
-from support.kube.api import Namespace, changed, plain
+from support.kube.api import Namespace, minimal_cluster, with_field
 from support.kube.fake_controllers import set_phase
-from support.kube.harness import Scene, scene
+from support.kube.harness import Harness, new_harness
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
 
-DELETING = changed(plain(), "spec.storage.reclaim", "Delete")
+DELETING = with_field(minimal_cluster(), "spec.storage.reclaim", "Delete")
 
 
-async def claim(it: Scene, name: str, labels: object = None) -> None:
+async def claim(it: Harness, name: str, labels: object = None) -> None:
     """A volume that somebody has bound to a claim of his own."""
     spec: Json = {
         "accessModes": ["ReadWriteOnce"],
@@ -34,13 +34,13 @@ async def claim(it: Scene, name: str, labels: object = None) -> None:
 @pytest.mark.long(but="True-data-orders-3")
 def test_what_the_cluster_does_not_use_is_not_its_own(namespace: Namespace, name: str, from_backup: bool) -> None:
     async def story() -> None:
-        async with scene(namespace, body=DELETING) as it:
+        async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
             labels = dig(await it.get("PersistentVolumeClaim", "data-orders-0"), "metadata", "labels")
             await claim(it, name, labels if from_backup else None)
             for _ in range(5):
                 it.now += timedelta(minutes=2)
-                await it.round()
+                await it.reconcile()
             found = await it.get("PersistentVolumeClaim", name)
             assert dig(found, "metadata", "ownerReferences") is None
             assert dig(found, "metadata", "deletionTimestamp") is None
@@ -51,7 +51,7 @@ def test_what_the_cluster_does_not_use_is_not_its_own(namespace: Namespace, name
 
 def test_nor_is_one_that_a_pod_could_not_use(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace, body=DELETING) as it:
+        async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
             await claim(it, "data-orders-3")
             it.nodes.capacity = 3
@@ -66,11 +66,11 @@ def test_nor_is_one_that_a_pod_could_not_use(namespace: Namespace) -> None:
 
 def test_volumes_of_members_go_with_the_cluster_whatever_labels_they_have(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             bare: Json = {"metadata": {"labels": None}}
             await it.admin.merge_patch("PersistentVolumeClaim", namespace.name, "data-orders-1", bare)
-            await it.admin.apply(namespace.here(DELETING), manager="a-person")
+            await it.admin.apply(namespace.scoped(DELETING), manager="a-person")
             await it.settle(3)
             for found in await it.admin.list("PersistentVolumeClaim", namespace.name):
                 assert dig(found, "metadata", "ownerReferences", 0, "kind") == "BinlogCluster"
@@ -80,7 +80,7 @@ def test_volumes_of_members_go_with_the_cluster_whatever_labels_they_have(namesp
 
 def test_a_new_cluster_has_as_many_pods_as_its_spec_says(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await claim(it, "data-orders-20261224")
             await it.settle()
             assert dig(await it.get("StatefulSet", "orders"), "spec", "replicas") == 3
@@ -93,7 +93,7 @@ def test_volumes_are_kept_whoever_has_written_on_their_claims(namespace: Namespa
     """As `kubectl apply --server-side --force-conflicts` of what was read before does."""
 
     async def story() -> None:
-        async with scene(namespace, body=DELETING) as it:
+        async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
             for ordinal in range(3):
                 found = await it.get("PersistentVolumeClaim", f"data-orders-{ordinal}")
@@ -102,8 +102,8 @@ def test_volumes_are_kept_whoever_has_written_on_their_claims(namespace: Namespa
                 assert metadata["ownerReferences"]
                 del metadata["managedFields"]
                 await it.admin.apply({**found, "apiVersion": "v1", "kind": "PersistentVolumeClaim"}, manager="kubectl")
-            kept = changed(DELETING, "spec.storage.reclaim", "Retain")
-            await it.admin.apply(namespace.here(kept), manager="a-person")
+            kept = with_field(DELETING, "spec.storage.reclaim", "Retain")
+            await it.admin.apply(namespace.scoped(kept), manager="a-person")
             await it.settle(3)
             for found in await it.admin.list("PersistentVolumeClaim", namespace.name):
                 assert not dig(found, "metadata", "ownerReferences")

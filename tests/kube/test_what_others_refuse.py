@@ -6,9 +6,9 @@ import asyncio
 import contextlib
 from datetime import timedelta
 
-from support.kube.api import Namespace, changed, eventually, plain
+from support.kube.api import Namespace, eventually, minimal_cluster, with_field
 from support.kube.fake_controllers import delete_now, kubelet, set_phase, statefulset_controller
-from support.kube.harness import HEALTHY, Scene, scene
+from support.kube.harness import HEALTHY_PDB, Harness, new_harness
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import ApiError
@@ -18,7 +18,7 @@ from kingbus_operator.planning.observed import dig
 _POLICIES = "admissionregistration.k8s.io/v1"
 
 
-async def refuse(it: Scene, operation: str, expression: str) -> None:
+async def refuse(it: Harness, operation: str, expression: str) -> None:
     """A policy about the PersistentVolumeClaims of this namespace, when it is in force."""
     RESOURCES["ValidatingAdmissionPolicy"] = f"{_POLICIES}/validatingadmissionpolicies"
     RESOURCES["ValidatingAdmissionPolicyBinding"] = f"{_POLICIES}/validatingadmissionpolicybindings"
@@ -50,8 +50,8 @@ async def refuse(it: Scene, operation: str, expression: str) -> None:
     await eventually(refused)
 
 
-async def go_on(it: Scene, rounds: int) -> None:
-    budget: Json = {"status": {**HEALTHY, "observedGeneration": 9, "disruptionsAllowed": 1}}
+async def go_on(it: Harness, rounds: int) -> None:
+    budget: Json = {"status": {**HEALTHY_PDB, "observedGeneration": 9, "disruptionsAllowed": 1}}
     for _ in range(rounds):
         it.now += timedelta(seconds=30)
         with contextlib.suppress(ApiError):  # told, and tried again
@@ -63,14 +63,16 @@ async def go_on(it: Scene, rounds: int) -> None:
 
 def test_a_lost_volume_is_replaced_although_the_others_may_not_grow(namespace: Namespace) -> None:
     async def story() -> None:
-        async with scene(namespace) as it:
+        async with new_harness(namespace) as it:
             await it.settle()
             RESOURCES["StorageClass"] = "storage.k8s.io/v1/storageclasses"
             grows: Json = {"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "some"}}
             await it.admin.apply({**grows, "provisioner": "x/y", "allowVolumeExpansion": True}, manager="platform")
             same = "object.spec.resources.requests.storage == oldObject.spec.resources.requests.storage"
             await refuse(it, "UPDATE", same)
-            await it.admin.apply(namespace.here(changed(plain(), "spec.storage.size", "60Gi")), manager="a-person")
+            await it.admin.apply(
+                namespace.scoped(with_field(minimal_cluster(), "spec.storage.size", "60Gi")), manager="a-person"
+            )
 
             before = await it.get("PersistentVolumeClaim", "data-orders-1")
             free: Json = {"metadata": {"finalizers": None}}  # nobody is here who does that when the pod is gone
@@ -88,12 +90,12 @@ def test_a_lost_volume_is_replaced_although_the_others_may_not_grow(namespace: N
 
 def test_who_protects_volumes_from_deletion_gets_all_other_changes(namespace: Namespace) -> None:
     async def story() -> None:
-        body = changed(plain(replicas=5), "spec.storage.reclaim", "Delete")
-        async with scene(namespace, body=body) as it:
+        body = with_field(minimal_cluster(replicas=5), "spec.storage.reclaim", "Delete")
+        async with new_harness(namespace, body=body) as it:
             await it.settle(16)
             await refuse(it, "DELETE", "false")
-            other = changed(changed(body, "spec.replicas", 3), "spec.image", "kingbus:fixed")
-            await it.admin.apply(namespace.here(other), manager="a-person")
+            other = with_field(with_field(body, "spec.replicas", 3), "spec.image", "kingbus:fixed")
+            await it.admin.apply(namespace.scoped(other), manager="a-person")
             await go_on(it, 25)
             images = [dig(pod, "spec", "containers", 0, "image") for pod in await it.admin.list("Pod", namespace.name)]
             assert images == ["kingbus:fixed"] * 3

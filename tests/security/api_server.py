@@ -22,9 +22,9 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube.resources import OPTIONAL, RESOURCES
 from kingbus_operator.planning.observed import dig
 
-_KINDS = {where.rpartition("/")[2]: kind for kind, where in RESOURCES.items() if kind not in OPTIONAL}
+_KINDS = {resource.rpartition("/")[2]: kind for kind, resource in RESOURCES.items() if kind not in OPTIONAL}
 _STATUSES = 400, 401, 403, 404, 409, 410, 422, 429, 500, 503
-_NONSENSE = (
+_MALFORMED = (
     b"", b"null", b"[]", b"5", b'"x"', b"{}", b"<html>", b"\xff\xfe", b"[" * 100_000,
     b'{"items": null}', b'{"items": {}}', b'{"items": [null, 5, {"metadata": 5}, {"metadata": {"name": null}}]}',
     b'{"metadata": []}', b'{"metadata": {"name": {}, "labels": 5}, "spec": "x", "status": [], "data": {"token": 5}}',
@@ -32,7 +32,7 @@ _NONSENSE = (
 
 
 @dataclass
-class Place:
+class Route:
     """The target of a request: a collection, an object or a subresource."""
 
     kind: str
@@ -44,14 +44,14 @@ class Place:
 class ApiServer:
     """The fake server on a free loopback port, as a context manager.
 
-    `lying`: the fraction of responses that are faulty. `deleted`: the last state of each deleted object.
+    `fault_rate`: the fraction of responses that are faulty. `deleted`: the last state of each deleted object.
     """
 
     def __init__(self, seed: int = 0) -> None:
         self.objects: dict[tuple[str, str, str], Json] = {}
         self.deleted: list[Json] = []
-        self.lying = 0.0
-        self.lies = 0
+        self.fault_rate = 0.0
+        self.faults = 0
         self.random = random.Random(seed)
         self.version = 100
         self._history: list[tuple[int, str, Json]] = []
@@ -68,7 +68,7 @@ class ApiServer:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._server.ended = True
+        self._server.stopped = True
         self._server.shutdown()
         self._thread.join()
         self._server.server_close()
@@ -108,7 +108,7 @@ class ApiServer:
                 self._changed.wait(0.2)
             return []
 
-    def any_old(self, kind: str) -> Json:
+    def random_past(self, kind: str) -> Json:
         """Return a random past version of an object of this kind, or an empty object."""
         with self._changed:
             old = [body for _, _, body in self._history if body["kind"] == kind]
@@ -122,7 +122,7 @@ class _Server(ThreadingHTTPServer):
     def __init__(self, api: ApiServer) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
         self.api = api
-        self.ended = False
+        self.stopped = False
 
 
 class _Handler(BaseHTTPRequestHandler):
@@ -142,19 +142,19 @@ class _Handler(BaseHTTPRequestHandler):
         url = urlsplit(self.path)
         content = self.rfile.read(int(self.headers.get("Content-Length") or 0))
         query = {name: values[0] for name, values in parse_qs(url.query).items()}
-        place = _place(url.path)
+        route = _route(url.path)
         watching = "kopf" in self.headers.get("User-Agent", "")  # kopf takes seconds to restart after each fault
-        lies = api.random.random() < api.lying * (0.1 if watching else 1.0)
-        api.lies += lies
-        if place is not None and query.get("watch"):
-            self._watch(place, int(query.get("resourceVersion") or 0), lies=lies)
-        elif lies and (self.command == "GET" or api.random.random() < 0.5):
-            self._lie()
-        elif place is None:
+        faulty = api.random.random() < api.fault_rate * (0.1 if watching else 1.0)
+        api.faults += faulty
+        if route is not None and query.get("watch"):
+            self._watch(route, int(query.get("resourceVersion") or 0), faulty=faulty)
+        elif faulty and (self.command == "GET" or api.random.random() < 0.5):
+            self._send_fault()
+        elif route is None:
             self._send_json(200, _discovery(url.path))
         else:
-            status, response = self._carry_out(place, json.loads(content) if content else {}, query)
-            self._lie() if lies else self._send_json(status, response)  # applied, but reported wrongly
+            status, response = self._execute(route, json.loads(content) if content else {}, query)
+            self._send_fault() if faulty else self._send_json(status, response)  # applied, but reported wrongly
 
     def _send_json(self, status: int, response: object) -> None:
         self._send(status, json.dumps(response).encode())
@@ -168,27 +168,27 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(data)
 
-    def _lie(self) -> None:
-        choice = self.server.api.random
-        match choice.randrange(4):
+    def _send_fault(self) -> None:
+        rng = self.server.api.random
+        match rng.randrange(4):
             case 0:
-                status = choice.choice(_STATUSES)
+                status = rng.choice(_STATUSES)
                 self._send_json(status, {"kind": "Status", "code": status, "reason": "Conflict", "message": "no"})
             case 1:
                 self._send(200, b'{"kind": "PodList", "items": [{"meta', length=5000)
-            case 2 if choice.random() < 0.1:
+            case 2 if rng.random() < 0.1:
                 self._send(200, b'{"items": [' + b"0," * (40 << 20) + b"0]}")
             case _:
-                self._send(choice.choice((200, 200, 409)), choice.choice(_NONSENSE))
+                self._send(rng.choice((200, 200, 409)), rng.choice(_MALFORMED))
 
-    def _watch(self, place: Place, version: int, *, lies: bool) -> None:
+    def _watch(self, route: Route, version: int, *, faulty: bool) -> None:
         api = self.server.api
         self.send_response(200)
         self.end_headers()
         gone = {"type": "ERROR", "object": {"kind": "Status", "code": 410, "reason": "Expired", "message": "too old"}}
-        while not self.server.ended:
-            if lies:
-                old = api.any_old(place.kind)
+        while not self.server.stopped:
+            if faulty:
+                old = api.random_past(route.kind)
                 message = api.random.choice((
                     gone, {"type": "MODIFIED", "object": old}, {"type": "DELETED", "object": old}, {"type": "WHAT"},
                     {"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "1"}}},
@@ -198,34 +198,34 @@ class _Handler(BaseHTTPRequestHandler):
                     return
                 time.sleep(0.05)
                 continue
-            for seen, event, body in api.since(version, place.kind, place.namespace):
+            for seen, event, body in api.since(version, route.kind, route.namespace):
                 self.wfile.write(json.dumps({"type": event, "object": body}).encode() + b"\n")
                 version = seen
 
-    def _carry_out(self, place: Place, sent: object, query: dict[str, str]) -> tuple[int, Json]:
+    def _execute(self, route: Route, sent: object, query: dict[str, str]) -> tuple[int, Json]:
         api = self.server.api
-        key = place.kind, place.namespace, place.name
+        key = route.kind, route.namespace, route.name
         missing: Json = {"kind": "Status", "code": 404, "reason": "NotFound", "message": "not found"}
-        if self.command == "GET" and not place.name:
+        if self.command == "GET" and not route.name:
             labels = [part.partition("=") for part in query.get("labelSelector", "").split(",") if part]
             found = [
                 body
                 for (kind, namespace, _), body in api.objects.items()
-                if kind == place.kind
-                and place.namespace in ("", namespace)
+                if kind == route.kind
+                and route.namespace in ("", namespace)
                 and all(dig(body, "metadata", "labels", label) == value for label, _, value in labels)
             ]
             return 200, {"metadata": {"resourceVersion": str(api.version)}, "items": found}
         if self.command == "POST":
             assert isinstance(sent, dict)
-            return 201, api.put({"kind": place.kind, **sent})
+            return 201, api.put({"kind": route.kind, **sent})
         present = api.objects.get(key)
         if present is None and (self.command != "PATCH" or "apply" not in self.headers["Content-Type"]):
             return 404, missing
         if self.command == "DELETE":
             api.delete(key)
         elif self.command in ("PUT", "PATCH") and isinstance(sent, dict):
-            named: Json = {"kind": place.kind, "metadata": {"name": place.name, "namespace": place.namespace}}
+            named: Json = {"kind": route.kind, "metadata": {"name": route.name, "namespace": route.namespace}}
             changed = _merged(present or named, sent)
             if present is None or dig(changed, "spec") != dig(present, "spec") or changed != present:
                 return 200, api.put(changed)
@@ -242,7 +242,7 @@ def _merged(old: object, new: object) -> Json:
     return result
 
 
-def _place(path: str) -> Place | None:
+def _route(path: str) -> Route | None:
     parts = [unquote(part) for part in path.strip("/").split("/")]
     rest = parts[2:] if parts[0] == "api" else parts[3:]
     namespace = ""
@@ -250,7 +250,7 @@ def _place(path: str) -> Place | None:
         namespace, rest = rest[1], rest[2:]
     if not rest or rest[0] not in _KINDS:
         return None
-    return Place(_KINDS[rest[0]], namespace, *[*rest[1:3], "", ""][:2])
+    return Route(_KINDS[rest[0]], namespace, *[*rest[1:3], "", ""][:2])
 
 
 def _discovery(path: str) -> Json:

@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import Iterator
 from pathlib import Path
 
-LONGEST = 200
+OVERLAP = 200
 """The length of the longest encoding. Chunks of a large file overlap by this many bytes."""
 _CHUNK = 1 << 20
 
@@ -69,4 +69,4 @@ class Canaries:
             before = b""
             while chunk := content.read(_CHUNK):
                 self.scan(str(file), before + chunk)
-                before = chunk[-LONGEST:]
+                before = chunk[-OVERLAP:]

@@ -12,7 +12,7 @@ from enum import Enum
 
 from kingbus_node.binlog.constants import MAX_PACKET, EventFlag, EventType
 
-_AGREES_ON_SEMI_SYNC = b"SET @rpl_semi_sync"
+_SET_SEMI_SYNC = b"SET @rpl_semi_sync"
 
 
 class Phase(Enum):
@@ -24,35 +24,35 @@ class Phase(Enum):
 
 
 _QUERY = 0x03
-_HEADS = EventType.ROTATE, EventType.FORMAT_DESCRIPTION, EventType.HEARTBEAT, EventType.HEARTBEAT_V2
+_HEADER_EVENTS = EventType.ROTATE, EventType.FORMAT_DESCRIPTION, EventType.HEARTBEAT, EventType.HEARTBEAT_V2
 _PHASES = {_QUERY: Phase.RESULT, 0x12: Phase.DUMP, 0x1E: Phase.DUMP}
 
 
 @dataclass(frozen=True, slots=True)
-class Lie:
-    """A fault. `play` injects it, and the connection closes when that returns.
+class Fault:
+    """A fault. `inject` injects it, and the connection closes when that returns.
 
-    `noticed`: a regular expression for the error in the node's status ('' for any error), or None if the behavior is
+    `error`: a regular expression for the error in the node's status ('' for any error), or None if the behavior is
     valid and harmless.
     """
 
     name: str
-    play: Callable[[Stage], None]
-    noticed: str | None
+    inject: Callable[[FaultyStream], None]
+    error: str | None
     phase: Phase = Phase.DUMP
 
 
-class Stage:
+class FaultyStream:
     """One connection on which a fault is injected."""
 
     def __init__(
-        self, node: socket.socket, server: socket.socket, *, sequence: int, semi_sync: bool, known: int
+        self, node: socket.socket, server: socket.socket, *, sequence: int, semi_sync: bool, position: int
     ) -> None:
-        self.known = known
+        self.position = position
         self.semi_sync = semi_sync
-        self.head = b""
+        self.format_event = b""
         """The latest FORMAT_DESCRIPTION event."""
-        self.wanted = False
+        self.wants_ack = False
         """Whether the source requested an acknowledgement for the latest event."""
         self._node = node
         self._server = server
@@ -69,28 +69,28 @@ class Stage:
                     break
             if payload[:1] != b"\0":
                 raise EOFError
-            self.wanted = self.semi_sync and bool(payload[2])
+            self.wants_ack = self.semi_sync and bool(payload[2])
             event = payload[3 if self.semi_sync else 1 :]
             if event[4] == EventType.FORMAT_DESCRIPTION:
-                self.head = event
+                self.format_event = event
             yield event
 
     def new_events(self) -> Iterator[bytes]:
         """Yield the events that the node does not have yet, and forward the others unchanged."""
         for event in self.events():
             flags, log_pos = int.from_bytes(event[17:19], "little"), int.from_bytes(event[13:17], "little")
-            if event[4] in _HEADS or flags & EventFlag.ARTIFICIAL or log_pos <= self.known:
+            if event[4] in _HEADER_EVENTS or flags & EventFlag.ARTIFICIAL or log_pos <= self.position:
                 self.send_event(event)
             else:
                 yield event
 
-    def send_event(self, event: bytes, *, wanted: bool | None = None) -> None:
-        """Send an event as the server would. `wanted` overrides the server's request for an acknowledgement."""
-        self.raw(self.framed(event, wanted=wanted))
+    def send_event(self, event: bytes, *, wants_ack: bool | None = None) -> None:
+        """Send an event as the server would. `wants_ack` overrides the server's request for an acknowledgement."""
+        self.raw(self.framed(event, wants_ack=wants_ack))
 
-    def framed(self, event: bytes, *, wanted: bool | None = None) -> bytes:
+    def framed(self, event: bytes, *, wants_ack: bool | None = None) -> bytes:
         """Return the packets of an event."""
-        wants = self.wanted if wanted is None else wanted
+        wants = self.wants_ack if wants_ack is None else wants_ack
         payload = b"\0" + (bytes((0xEF, wants)) if self.semi_sync else b"") + event
         parts = range(0, len(payload) + 1, MAX_PACKET)
         return b"".join(self._packet(payload[at : at + MAX_PACKET]) for at in parts)
@@ -114,7 +114,7 @@ class Stage:
         self._node.sendall(data)
 
 
-class Forger:
+class FaultProxy:
     """The proxy, as a context manager. It listens on the loopback `port` and forwards to the port `target`.
 
     `injections`: how many times the current fault was started.
@@ -122,15 +122,15 @@ class Forger:
 
     def __init__(self, target: int) -> None:
         self.injections = 0
-        self._lie: Lie | None = None
-        self._known = 0
+        self._fault: Fault | None = None
+        self._position = 0
         self._target = target
         self._open: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
         self._thread = threading.Thread(target=self._accept, daemon=True)
 
-    def __enter__(self) -> Forger:
+    def __enter__(self) -> FaultProxy:
         if not self._thread.is_alive():
             self._thread.start()
         return self
@@ -139,17 +139,17 @@ class Forger:
         _shutdown(self._listener)
         self._thread.join(30)
         self._listener.close()
-        self.hang_up()
+        self.disconnect()
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """Close all connections."""
         for connection in tuple(self._open):
             _shutdown(connection)
 
-    def play(self, lie: Lie | None, known: int = 0) -> None:
-        """Inject this fault from now on, or none. `known`: the node's position in the source's last file."""
-        self._lie, self._known, self.injections = lie, known, 0
-        self.hang_up()
+    def set_fault(self, fault: Fault | None, position: int = 0) -> None:
+        """Inject this fault from now on, or none. `position`: the node's position in the source's last file."""
+        self._fault, self._position, self.injections = fault, position, 0
+        self.disconnect()
 
     def _accept(self) -> None:
         while True:
@@ -157,41 +157,43 @@ class Forger:
                 node, _ = self._listener.accept()
             except OSError:
                 return
-            threading.Thread(target=self._serve, args=(node, self._lie), daemon=True).start()
+            threading.Thread(target=self._serve, args=(node, self._fault), daemon=True).start()
 
-    def _serve(self, node: socket.socket, lie: Lie | None) -> None:
+    def _serve(self, node: socket.socket, fault: Fault | None) -> None:
         server = socket.create_connection(("127.0.0.1", self._target))
         self._open |= {node, server}
         with contextlib.suppress(OSError, EOFError), node, server:
             try:
-                if lie is self._lie:  # otherwise the fault changed just after this connection was accepted
-                    self._speak(node, server, lie)
+                if fault is self._fault:  # otherwise the fault changed just after this connection was accepted
+                    self._forward(node, server, fault)
             finally:
                 self._open -= {node, server}
 
-    def _speak(self, node: socket.socket, server: socket.socket, lie: Lie | None) -> None:
+    def _forward(self, node: socket.socket, server: socket.socket, fault: Fault | None) -> None:
         """Forward packets in both directions until the fault's phase begins."""
-        if lie is not None and lie.phase is Phase.GREETING:
-            self._inject(lie, Stage(node, server, sequence=0, semi_sync=False, known=self._known))
+        if fault is not None and fault.phase is Phase.GREETING:
+            self._inject(fault, FaultyStream(node, server, sequence=0, semi_sync=False, position=self._position))
         semi_sync = False
         while True:
             for ready in select.select((node, server), (), ())[0]:
                 head, payload = read_packet(ready)
                 command = payload[0] if ready is node and head[3] == 0 else None
-                semi_sync |= command == _QUERY and payload[1:].startswith(_AGREES_ON_SEMI_SYNC)
+                semi_sync |= command == _QUERY and payload[1:].startswith(_SET_SEMI_SYNC)
                 phase = None if command is None else _PHASES.get(command)
                 if phase is Phase.RESULT and not payload[1:].startswith(b"SELECT"):
                     phase = None
-                if lie is None or phase is not lie.phase:
+                if fault is None or phase is not fault.phase:
                     (server if ready is node else node).sendall(head + payload)
                     continue
                 if phase is Phase.DUMP:
                     server.sendall(head + payload)
-                self._inject(lie, Stage(node, server, sequence=1, semi_sync=semi_sync, known=self._known))
+                self._inject(
+                    fault, FaultyStream(node, server, sequence=1, semi_sync=semi_sync, position=self._position)
+                )
 
-    def _inject(self, lie: Lie, stage: Stage) -> None:
+    def _inject(self, fault: Fault, stream: FaultyStream) -> None:
         self.injections += 1
-        lie.play(stage)
+        fault.inject(stream)
         raise EOFError
 
 

@@ -11,7 +11,7 @@ import ssl
 from types import TracebackType
 from typing import Self
 
-from support.clusters.lab import soon
+from support.clusters.lab import new_deadline
 
 from kingbus_node.cluster.journal import Draft
 from kingbus_node.cluster.options import TlsFiles
@@ -26,7 +26,7 @@ TERM = 99
 _TIMEOUT = 60.0
 
 
-def credentials(files: TlsFiles | None) -> ssl.SSLContext:
+def tls_context(files: TlsFiles | None) -> ssl.SSLContext:
     """Return a TLS context that verifies nothing and presents the given certificate, if any."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -36,7 +36,7 @@ def credentials(files: TlsFiles | None) -> ssl.SSLContext:
     return context
 
 
-class Liar:
+class RoguePeer:
     """A link to a node, claiming to be from `address`. Raises OSError or RaftError if the node rejects it."""
 
     def __init__(self, node: str, address: str, tls: ssl.SSLContext | None) -> None:
@@ -52,17 +52,17 @@ class Liar:
             raise
 
     def _open(self, purpose: Purpose, link: int) -> socket.socket:
-        connection = handshake.connect(self._node, soon(), self._opened.append)
+        connection = handshake.connect(self._node, new_deadline(), self._opened.append)
         if self._tls is not None:
             connection = self._tls.wrap_socket(connection)
             self._opened.append(connection)
         first = Hello(purpose, link, 5, self._address, self._node, "friend")
         connection.sendall(hello.encode(first))
-        handshake.receive_hello(connection, soon())
+        handshake.receive_hello(connection, new_deadline())
         connection.settimeout(_TIMEOUT)
         return connection
 
-    def rule(self, source: str) -> None:
+    def take_over(self, source: str) -> None:
         """Act as the node's leader in a new term, and make it commit another source."""
         self._send(Append(TERM, 1, 0, 0, 0))
         last = self._receive().received

@@ -44,20 +44,20 @@ def _own_key() -> rsa.RSAPrivateKey:
     return rsa.generate_private_key(65537, 2048)
 
 
-class Thief:
+class RogueSource:
     """The fake source on a free loopback port, as a context manager.
 
     `tls`: a certificate, or a directory in which to create one. With either, the server offers TLS.
-    `shows`: the public key to present instead of its own.
+    `public_key`: the public key to present instead of its own.
     `received`: the packets that it received, decrypted where possible.
     """
 
-    def __init__(self, flow: AuthFlow, tls: Path | TlsFiles | None = None, shows: bytes | None = None) -> None:
+    def __init__(self, flow: AuthFlow, tls: Path | TlsFiles | None = None, public_key: bytes | None = None) -> None:
         self.flow = flow
         self.received: list[bytes] = []
         self.logins = 0
         self._key = _own_key()
-        self._shows = shows or self._key.public_key().public_bytes(
+        self._public_key = public_key or self._key.public_key().public_bytes(
             serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
         )
         self._tls: ssl.SSLContext | None = None
@@ -72,10 +72,10 @@ class Thief:
     def endpoint(self) -> Address:
         return Address("127.0.0.1", self._listener.getsockname()[1])
 
-    def knows(self, password: str) -> bool:
+    def has_password(self, password: str) -> bool:
         return any(password.encode() in packet for packet in self.received)
 
-    def __enter__(self) -> Thief:
+    def __enter__(self) -> RogueSource:
         self._thread.start()
         return self
 
@@ -91,34 +91,34 @@ class Thief:
             except OSError:
                 return
             connection.settimeout(30)
-            with contextlib.suppress(OSError, EOFError), contextlib.closing(_Line(connection)) as line:
-                self._meet(line)
+            with contextlib.suppress(OSError, EOFError), contextlib.closing(_Connection(connection)) as peer:
+                self._handshake(peer)
 
-    def _meet(self, line: _Line) -> None:
+    def _handshake(self, peer: _Connection) -> None:
         self.logins += 1
         first, then = self.flow.value
         flags = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH
         if self._tls is not None:
             flags |= Capability.SSL
-        line.write(ServerGreeting("9.7.4", 7, SCRAMBLE, flags, first, mariadb=False, charset=255).encode())
-        response = line.read()
+        peer.write(ServerGreeting("9.7.4", 7, SCRAMBLE, flags, first, mariadb=False, charset=255).encode())
+        response = peer.read()
         if len(response) == 32 and self._tls is not None:
-            line.encrypt(self._tls)
-            response = line.read()
-        self._listen(response)
+            peer.encrypt(self._tls)
+            response = peer.read()
+        self._record(response)
         plugin = then or first
         if plugin.encode() not in response:  # the client started with another plugin
-            line.write(auth_switch(plugin, SCRAMBLE))
-            response = self._listen(line.read())
+            peer.write(auth_switch(plugin, SCRAMBLE))
+            response = self._record(peer.read())
         if plugin == "caching_sha2_password":
-            line.write(more_data(bytes((FULL_AUTH,))))
-            response = self._listen(line.read())
+            peer.write(more_data(bytes((FULL_AUTH,))))
+            response = self._record(peer.read())
         if response in _KEY_REQUESTS:
-            line.write(more_data(self._shows))
-            self._listen(line.read())
-        line.write(_DENIED)
+            peer.write(more_data(self._public_key))
+            self._record(peer.read())
+        peer.write(_DENIED)
 
-    def _listen(self, packet: bytes) -> bytes:
+    def _record(self, packet: bytes) -> bytes:
         self.received.append(packet)
         with contextlib.suppress(ValueError):
             clear = self._key.decrypt(packet, _OAEP)
@@ -126,7 +126,7 @@ class Thief:
         return packet
 
 
-class _Line:
+class _Connection:
     """Packets over a socket."""
 
     def __init__(self, connection: socket.socket) -> None:

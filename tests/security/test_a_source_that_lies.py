@@ -13,7 +13,7 @@ import pytest
 from support.servers.chain import SOURCE, Chain
 from support.servers.files import assert_files_equal
 from support.servers.fixtures import Pool
-from support.servers.processes import forget_peaks, peak_memory
+from support.servers.processes import peak_memory, reset_peak_memory
 from support.servers.semi_sync import OPTIONS
 from support.servers.workload import Workload
 
@@ -26,8 +26,8 @@ from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
-from security.forger import Forger, Lie
-from security.lies import LIES
+from security.forger import Fault, FaultProxy
+from security.lies import FAULTS
 
 pytestmark = pytest.mark.exec_nodes
 
@@ -35,7 +35,7 @@ MOST = 300 << 20
 """Bytes that a process of a node has at most, whatever it is told."""
 
 
-def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, Forger]:
+def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, FaultProxy]:
     """A source, and a node that hears of it through a forger.
 
     MySQL waits for acknowledgements, but not long. MariaDB does not: while a semi-sync replica came again and again,
@@ -44,7 +44,7 @@ def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, Forger]:
     options = {name: 50 if name.endswith("timeout") else value for name, value in OPTIONS[flavor].items()}
     source = pool.server(SOURCE[flavor], options if flavor is Flavor.MYSQL else None)
     work = Workload(source).create()
-    forger = Forger(source.port)
+    forger = FaultProxy(source.port)
     settings = {"source": {"endpoints": [f"127.0.0.1:{forger.port}"], "tls": {"mode": "disabled"}}}
     with contextlib.ExitStack() as undo:
         undo.enter_context(forger)
@@ -60,32 +60,32 @@ def source_of(node: NodeProcess) -> dict[str, object]:
     return source
 
 
-def tell(chain: Chain, forger: Forger, lie: Lie) -> None:
+def tell(chain: Chain, forger: FaultProxy, lie: Fault) -> None:
     """The lie, until the node has noticed; then the truth, which can only go on where nothing of the lie was taken."""
     node = chain.node
     chain.wait_node()
-    forget_peaks(node)
-    forger.play(lie, int(str(source_of(node)["position"])))
+    reset_peak_memory(node)
+    forger.set_fault(lie, int(str(source_of(node)["position"])))
     try:
         chain.workload.small(3)
         wait_until(lambda: forger.injections, 90, "the node to come back", found=node.log_tail)
-        if lie.noticed is None:
+        if lie.error is None:
             chain.wait_node()
         else:
-            pattern = re.compile(lie.noticed)
-            what = f"{lie.noticed!r} in the status"
+            pattern = re.compile(lie.error)
+            what = f"{lie.error!r} in the status"
             wait_until(lambda: pattern.search(str(source_of(node)["error"])), 90, what, found=node.log_tail)
         assert max(peak_memory(node).values()) < MOST
     finally:
-        forger.play(None)
+        forger.set_fault(None)
     chain.wait_node()
 
 
 @pytest.mark.parametrize(
-    ("flavor", "lies"), [(Flavor.MYSQL, LIES[::2]), (Flavor.MARIADB, LIES[1::2])], ids=list(Flavor)
+    ("flavor", "lies"), [(Flavor.MYSQL, FAULTS[::2]), (Flavor.MARIADB, FAULTS[1::2])], ids=list(Flavor)
 )
 @pytest.mark.long(but="mariadb")
-def test_lies_are_noticed_and_change_nothing(pool: Pool, flavor: Flavor, lies: Sequence[Lie]) -> None:
+def test_lies_are_noticed_and_change_nothing(pool: Pool, flavor: Flavor, lies: Sequence[Fault]) -> None:
     """One half each; `make hostile` tells everybody all."""
     chain, forger = deceived(pool, flavor)
     with forger:

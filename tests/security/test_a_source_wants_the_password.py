@@ -19,12 +19,12 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Refused
 from kingbus_node.util.wakeup import Wakeup
-from security.source import AuthFlow, Thief
+from security.source import AuthFlow, RogueSource
 
 SECRET = "s3cret-of-the-source"
 
 
-def refusal(thief: Thief, directory: Path, mode: str, **settings: object) -> str:
+def refusal(thief: RogueSource, directory: Path, mode: str, **settings: object) -> str:
     """Why nobody logs in there."""
     (directory / "password").write_text(SECRET)
     values = SourceSettings.model_validate(
@@ -45,10 +45,10 @@ def refusal(thief: Thief, directory: Path, mode: str, **settings: object) -> str
 @pytest.mark.parametrize("ask", AuthFlow, ids=lambda ask: ask.name.lower())
 def test_nobody_gets_the_password_by_asking(mode: str, ask: AuthFlow, tmp_path: Path) -> None:
     for offers_tls in (False, True):
-        with Thief(ask, tmp_path / "his" if offers_tls else None) as thief:
+        with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
             refusal(thief, tmp_path, mode)
         assert thief.logins
-        assert not thief.knows(SECRET)
+        assert not thief.has_password(SECRET)
 
 
 @pytest.mark.parametrize("mode", get_args(TlsMode))
@@ -59,9 +59,9 @@ def test_a_pinned_key_is_no_use_to_others(mode: str, ask: AuthFlow, tmp_path: Pa
     """Nor does it help them to show it as their own."""
     for offers_tls in (False, True):
         for shows in (None, real_key.read_bytes()):
-            with Thief(ask, tmp_path / "his" if offers_tls else None, shows) as thief:
+            with RogueSource(ask, tmp_path / "his" if offers_tls else None, shows) as thief:
                 refusal(thief, tmp_path, mode, public_key_file=real_key, get_public_key=True)
-            assert not thief.knows(SECRET)
+            assert not thief.has_password(SECRET)
 
 
 @pytest.fixture
@@ -79,9 +79,9 @@ def real_key(tmp_path: Path) -> Path:
 )
 def test_he_would_get_it_if_everybody_were_trusted(offers_tls: bool, ask: AuthFlow, tmp_path: Path) -> None:
     """So the tests above can fail."""
-    with Thief(ask, tmp_path / "his" if offers_tls else None) as thief:
+    with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
         assert "a reason of mine" in refusal(thief, tmp_path, "preferred", get_public_key=True)
-    assert thief.knows(SECRET)
+    assert thief.has_password(SECRET)
 
 
 @pytest.mark.parametrize("ask", [AuthFlow.CACHING, AuthFlow.SHA256], ids=lambda ask: ask.name)
@@ -95,17 +95,17 @@ def test_the_authority_of_the_source_vouches_for_a_name_only(ask: AuthFlow, tmp_
         ("verify-identity", client, True),
         ("verify-identity", namesake, False),  # at an address that only the log names
     ):
-        with Thief(ask, files) as thief:
+        with RogueSource(ask, files) as thief:
             refusal(thief, tmp_path, mode, tls={"mode": mode, "ca": authority.ca}, get_public_key=named)
         assert thief.logins
-        assert not thief.knows(SECRET)
-    with Thief(ask, namesake) as thief:
+        assert not thief.has_password(SECRET)
+    with RogueSource(ask, namesake) as thief:
         refusal(thief, tmp_path, mode, tls={"mode": "verify-identity", "ca": authority.ca}, get_public_key=True)
-    assert thief.knows(SECRET), "so the test can fail"
+    assert thief.has_password(SECRET), "so the test can fail"
 
 
 def test_the_refusal_says_what_was_asked_for_and_the_three_ways_out(tmp_path: Path) -> None:
-    with Thief(AuthFlow.CACHING) as thief:
+    with RogueSource(AuthFlow.CACHING) as thief:
         told = refusal(thief, tmp_path, "preferred")
     assert "asks for the password itself" in told
     for way in (
@@ -122,7 +122,7 @@ def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(poo
     source = pool.server("mysql-8.4")
     node = pool.node(source, {"source": {"get_public_key": True, "public_key_file": None}})
     for ask, directory in ((AuthFlow.CACHING, None), (AuthFlow.SHA256, tmp_path / "his")):
-        with Thief(ask, directory) as thief:
+        with RogueSource(ask, directory) as thief:
             address = str(thief.endpoint)
             with pytest.raises(urllib.error.HTTPError) as refused:
                 node.command("POST", "/v1/source/switch", {"endpoints": [address], "force": True})
@@ -132,8 +132,8 @@ def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(poo
             wait_until(lambda: refuses(node.status()), 60, "the source to be refused", found=lambda: str(node.status()))
             node.command("PUT", "/v1/source", {"endpoints": [f"127.0.0.1:{source.port}"]})
         assert thief.logins > 1
-        assert thief.knows(REPLICATION_USER)
-        assert not thief.knows(REPLICATION_PASSWORD)
+        assert thief.has_password(REPLICATION_USER)
+        assert not thief.has_password(REPLICATION_PASSWORD)
 
 
 def refuses(status: dict[str, object]) -> bool:

@@ -21,7 +21,7 @@ from schemathesis.specs.openapi.checks import (
 )
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
-from support.servers.processes import forget_peaks, peak_memory
+from support.servers.processes import peak_memory, reset_peak_memory
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
@@ -223,7 +223,7 @@ HARMS = (
 @pytest.mark.parametrize("harm", HARMS, ids=lambda harm: harm.__name__)
 def test_who_speaks_no_proper_http_does_no_harm(node: NodeProcess, harm: Callable[[NodeProcess], None]) -> None:
     before = state(node)
-    forget_peaks(node)
+    reset_peak_memory(node)
     harm(node)
     assert requests.get(f"{url(node)}/livez", timeout=60).status_code == 200
     assert state(node) == before

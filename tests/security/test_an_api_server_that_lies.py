@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.kube.api import changed, plain
+from support.kube.api import minimal_cluster, with_field
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
@@ -63,9 +63,9 @@ def cluster(api: ApiServer, name: str) -> None:
     for secret, keys in ((f"{name}-source", ("username", "password")), (f"{name}-replicas", ("somebody",))):
         data = {key: base64.b64encode(f"canary-{secret}-{key}".encode()).decode() for key in keys}
         api.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata(secret), "data": data})
-    body = changed(plain(name), "metadata", metadata(name))
-    body = changed(body, "spec.source.credentialsSecretRef.name", f"{name}-source")
-    api.put(changed(body, "spec.access.usersSecretRef.name", f"{name}-replicas"))
+    body = with_field(minimal_cluster(name), "metadata", metadata(name))
+    body = with_field(body, "spec.source.credentialsSecretRef.name", f"{name}-source")
+    api.put(with_field(body, "spec.access.usersSecretRef.name", f"{name}-replicas"))
 
 
 def metadata(name: str) -> Json:
@@ -79,8 +79,8 @@ def is_made(api: ApiServer, name: str) -> bool:
 def lied_to(api: ApiServer) -> bool:
     """Enough; until then there is always something new to look at."""
     body = api.objects["BinlogCluster", "default", "second"]
-    api.put(changed(body, "spec.podLabels", {"lies": str(api.lies)}))
-    return api.lies > LIES
+    api.put(with_field(body, "spec.podLabels", {"lies": str(api.faults)}))
+    return api.faults > LIES
 
 
 def secrets(api: ApiServer) -> Iterator[bytes]:
@@ -97,7 +97,7 @@ def test_the_operator_outlives_all_answers(api: ApiServer, operator: subprocess.
     cluster(api, "first")
     wait_until(lambda: is_made(api, "first"), 90, "the first cluster", found=log.read_text)
 
-    of_others = [changed(copy.deepcopy(body), "metadata", metadata(name.replace("first", "taken")))
+    of_others = [with_field(copy.deepcopy(body), "metadata", metadata(name.replace("first", "taken")))
                  for (kind, _, name), body in list(api.objects.items())
                  if kind in ("Service", "ConfigMap", "StatefulSet")]  # fmt: skip
     for body in of_others:
@@ -105,10 +105,10 @@ def test_the_operator_outlives_all_answers(api: ApiServer, operator: subprocess.
     before = copy.deepcopy(of_others)
     cluster(api, "taken")
 
-    api.lying = 0.3
+    api.fault_rate = 0.3
     cluster(api, "second")
-    wait_until(lambda: lied_to(api) or operator.poll() is not None, 240, f"{LIES} lies", found=lambda: str(api.lies))
-    api.lying = 0.0
+    wait_until(lambda: lied_to(api) or operator.poll() is not None, 240, f"{LIES} lies", found=lambda: str(api.faults))
+    api.fault_rate = 0.0
     cluster(api, "third")
     for name in ("second", "third"):
         wait_until(lambda name=name: is_made(api, name), 240, f"the {name} cluster", found=log.read_text)  # type: ignore[misc]

@@ -13,7 +13,7 @@ from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.auth import FULL_AUTH, auth_switch, more_data
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.handshake import ServerGreeting
-from security.source import SCRAMBLE, AuthFlow, Thief
+from security.source import SCRAMBLE, AuthFlow, RogueSource
 
 SECRET = "s3cret-of-the-source"
 ED25519 = b"\xfeclient_ed25519\0" + bytes(32)
@@ -21,22 +21,22 @@ PARSEC = b"\xfeparsec\0" + bytes(32)
 SALT = bytes(18)
 
 
-class ScriptedServer(Thief):
+class ScriptedServer(RogueSource):
     """A server that answers each packet of a login with the next one of a script."""
 
     def __init__(self, script):
         super().__init__(AuthFlow.THEN_CLEAR)
         self._script = script
 
-    def _meet(self, line):
+    def _handshake(self, peer):
         flags = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH
-        line.write(
+        peer.write(
             ServerGreeting("11.8.9", 7, SCRAMBLE, flags, "mysql_native_password", mariadb=False, charset=45).encode()
         )
-        self._listen(line.read())
+        self._record(peer.read())
         for packet in self._script:
-            line.write(packet)
-            self._listen(line.read())
+            peer.write(packet)
+            self._record(peer.read())
 
 
 @pytest.mark.parametrize(
@@ -60,4 +60,4 @@ def test_the_login_ends_without_giving_the_password_away(script, error, tmp_path
         with pytest.raises(SourceError, match=error):
             SourceConnection.open(server.endpoint, settings, Wakeup())
     assert len(server.received) > 1
-    assert not server.knows(SECRET)
+    assert not server.has_password(SECRET)

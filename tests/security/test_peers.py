@@ -18,7 +18,7 @@ from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.store.log import Log
-from security.peers import Liar, credentials
+from security.peers import RoguePeer, tls_context
 
 HOST = "127.0.0.1"
 LIAR = f"{HOST}:1"
@@ -86,18 +86,18 @@ def settings(node: NodeProcess) -> object:
 def strangers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | None]]:
     """What they show, and what they hear; None for what TLS says in words of its own, or by hanging up."""
     yield None, None
-    yield credentials(None), None
+    yield tls_context(None), None
     create_certificates(directory / "foreign", [HOST])
-    yield credentials(files(directory / "foreign" / HOST)), None
+    yield tls_context(files(directory / "foreign" / HOST)), None
     ours = Authority(directory / "certs")
     client, server = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH
     for who, purposes in (("a replica", [client]), ("a server", [client, server]), ("somebody", [])):
-        yield credentials(ours.issue(who, [HOST], purposes)), "certificate is not a node certificate"
+        yield tls_context(ours.issue(who, [HOST], purposes)), "certificate is not a node certificate"
 
 
 def rule(node: NodeProcess, tls: ssl.SSLContext | None, source: str) -> None:
-    with Liar(node.raft_address, LIAR, tls) as liar:
-        liar.rule(source)
+    with RoguePeer(node.raft_address, LIAR, tls) as liar:
+        liar.take_over(source)
 
 
 def test_a_stranger_changes_nothing_and_learns_nothing(
@@ -121,7 +121,7 @@ def test_a_stranger_changes_nothing_and_learns_nothing(
 
 def test_a_certificate_of_a_node_is_what_keeps_him_out(node: NodeProcess, thief: socket.socket, tmp_path: Path) -> None:
     """The same lies of one who has it: so the test above would notice, and `kingbus certs` is not for everybody."""
-    mine = credentials(files(tmp_path / "certs" / HOST))
+    mine = tls_context(files(tmp_path / "certs" / HOST))
     rule(node, mine, f"{HOST}:{thief.getsockname()[1]}")
     thief.settimeout(90)
     thief.accept()[0].close()

@@ -25,7 +25,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caug
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import RaftError
 from security.canaries import Canaries, key_forms
-from security.peers import Liar, credentials
+from security.peers import RoguePeer, tls_context
 
 pytestmark = pytest.mark.exec_nodes
 
@@ -151,7 +151,7 @@ def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
         url = f"http://{HOST}:{node.admin_port}/v1/status"
         assert requests.get(url, headers={"Authorization": f"Bearer {wrong_token}"}, timeout=60).status_code == 401
         with pytest.raises((OSError, RaftError)):
-            Liar(node.raft_address, f"{HOST}:1", credentials(None))
+            RoguePeer(node.raft_address, f"{HOST}:1", tls_context(None))
         with socket.create_connection((HOST, node.port)) as cut:
             cut.recv(10)
     first.command("POST", "/v1/source/switch", {"endpoints": [f"{HOST}:{next_source.port}"]})

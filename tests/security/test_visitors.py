@@ -13,13 +13,13 @@ import pytest
 import yaml
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
-from support.servers.processes import children, forget_peaks, peak_memory
+from support.servers.processes import children, peak_memory, reset_peak_memory
 from support.servers.raw import dump, file_command
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
-from security.visitors import HARMS, NOBODY, BadClient, Harm
+from security.visitors import ABUSES, UNPRIVILEGED, Abuse, BadClient
 
 pytestmark = pytest.mark.exec_nodes
 
@@ -69,7 +69,7 @@ class Witness:
 def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
     """A node with some binlog, and a user who may do nothing."""
     users = directory / "users.yaml"
-    everybody = {"user": REPLICATION_USER}, {"user": NOBODY, "privileges": []}
+    everybody = {"user": REPLICATION_USER}, {"user": UNPRIVILEGED, "privileges": []}
     users.write_text(yaml.safe_dump([{**user, "password": REPLICATION_PASSWORD} for user in everybody]))
     chain = Chain.start(pool, flavor, settings={"serve": {"users_file": str(users), "workers": 1}})
     chain.workload.small(20)
@@ -77,11 +77,11 @@ def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
     return chain
 
 
-def bother(chain: Chain, harm: Harm, seed: int = 0) -> float:
+def bother(chain: Chain, harm: Abuse, seed: int = 0) -> float:
     """Let somebody do harm; returns how long an honest client had to wait at most, in seconds."""
     node = chain.node
     workers = children(node.pid)
-    forget_peaks(node)
+    reset_peak_memory(node)
     with Witness(node.port) as witness:
         wait_until(lambda: witness.rounds or witness.problem, 90, "an honest client")
         with BadClient(node.port, seed) as visitor:
@@ -95,10 +95,10 @@ def bother(chain: Chain, harm: Harm, seed: int = 0) -> float:
 
 
 @pytest.mark.parametrize(
-    ("flavor", "harms"), [(Flavor.MYSQL, HARMS[::2]), (Flavor.MARIADB, HARMS[1::2])], ids=list(Flavor)
+    ("flavor", "harms"), [(Flavor.MYSQL, ABUSES[::2]), (Flavor.MARIADB, ABUSES[1::2])], ids=list(Flavor)
 )
 @pytest.mark.long(but="mysql")
-def test_others_are_served_all_the_while(pool: Pool, flavor: Flavor, harms: Sequence[Harm], tmp_path: Path) -> None:
+def test_others_are_served_all_the_while(pool: Pool, flavor: Flavor, harms: Sequence[Abuse], tmp_path: Path) -> None:
     """One half each; `make hostile` does everybody all."""
     chain = bothered(pool, flavor, tmp_path)
     for harm in harms:

@@ -18,7 +18,7 @@ from kingbus_node.binlog.constants import MAX_PACKET
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.source.requests import semi_sync_ack
 
-NOBODY = "nobody"
+UNPRIVILEGED = "nobody"
 """A user without any privilege, with the replicas' password."""
 _QUERY = b"\x03"
 _SERVER_ID = 4_000_000_000
@@ -40,7 +40,7 @@ class BadClient:
     ) -> None:
         self._held.close()
 
-    def knock(self) -> socket.socket:
+    def connect(self) -> socket.socket:
         """Open a connection and send nothing."""
         sock = self._held.enter_context(socket.create_connection(("127.0.0.1", self.port), timeout=30))
         sock.settimeout(1)
@@ -56,8 +56,8 @@ class BadClient:
                 sock.settimeout(1)
                 return sock
 
-    def bytes(self, most: int) -> bytes:
-        return self.random.randbytes(self.random.randint(0, most))
+    def random_bytes(self, max_size: int) -> random_bytes:
+        return self.random.randbytes(self.random.randint(0, max_size))
 
 
 def send(sock: socket.socket, payload: bytes, sequence: int = 0, *, length: int | None = None) -> None:
@@ -74,47 +74,47 @@ def receive(sock: socket.socket) -> bytes:
     return b""
 
 
-def says_nothing(client: BadClient) -> None:
+def idle_connections(client: BadClient) -> None:
     """Open more idle connections than the node allows."""
     for _ in range(1500):
-        client.knock()
+        client.connect()
 
 
-def half_a_login(client: BadClient) -> None:
+def truncated_login(client: BadClient) -> None:
     login = struct.pack("<IIB23x", 0x000FA285, 1 << 24, 45) + b"repl\0\x14" + bytes(20) + b"caching_sha2_password\0"
     for _ in range(100):
-        sock = client.knock()
+        sock = client.connect()
         receive(sock)
         cut = client.random.randrange(len(login))
         send(sock, login[:cut], 1, length=client.random.choice((len(login), cut, MAX_PACKET)))
 
 
-def garbage_instead_of_a_login(client: BadClient) -> None:
+def garbage_login(client: BadClient) -> None:
     for _ in range(100):
-        sock = client.knock()
+        sock = client.connect()
         receive(sock)
-        send(sock, client.bytes(300), client.random.randrange(256))
+        send(sock, client.random_bytes(300), client.random.randrange(256))
 
 
 def giant_packets(client: BadClient) -> None:
     """Send a login and a statement whose packets never end."""
-    anonymous, user = client.knock(), client.log_in()
+    anonymous, user = client.connect(), client.log_in()
     for sock, begin, sequence in ((anonymous, b"", 1), (user, _QUERY, 0)):
         for number in range(8):
             send(sock, begin + bytes(MAX_PACKET - len(begin)), sequence + number)
 
 
-def commands_that_are_cut(client: BadClient) -> None:
+def truncated_commands(client: BadClient) -> None:
     """Send every command code with truncated or random arguments."""
-    for user in (NOBODY, REPLICATION_USER):
+    for user in (UNPRIVILEGED, REPLICATION_USER):
         sock = client.log_in(user)
         for command in range(256):
-            send(sock, bytes((command,)) + client.bytes(40))
+            send(sock, bytes((command,)) + client.random_bytes(40))
             if not receive(sock):
                 sock = client.log_in(user)
 
 
-def gtid_sets(client: BadClient) -> None:
+def invalid_gtid_sets(client: BadClient) -> None:
     """Send a GTID set of 100 MB, and invalid ones."""
     sock = client.log_in()
     huge = gtid_command(struct.pack("<Q", 1) + bytes(16) + struct.pack("<Q", 6_000_000) + bytes(100_000_000))
@@ -135,7 +135,7 @@ def gtid_sets(client: BadClient) -> None:
         receive(sock)
 
 
-def lengths_of_dumps(client: BadClient) -> None:
+def invalid_dump_lengths(client: BadClient) -> None:
     """Send dump commands whose length fields exceed the data."""
     for size in (0, 1, 511, 1 << 20, (1 << 32) - 1):
         for command in (
@@ -148,7 +148,7 @@ def lengths_of_dumps(client: BadClient) -> None:
             receive(sock)
 
 
-def takes_nothing(client: BadClient) -> None:
+def never_reads(client: BadClient) -> None:
     """Request dumps and results repeatedly, and read nothing."""
     for number in range(30):
         sock = client.log_in()
@@ -171,7 +171,7 @@ def false_acknowledgements(client: BadClient) -> None:
         with contextlib.suppress(OSError):
             sock.sendall(semi_sync_ack(file, position))
     for _ in range(1000):
-        send(sock, client.bytes(50))
+        send(sock, client.random_bytes(50))
 
 
 def wrong_sequence_numbers(client: BadClient) -> None:
@@ -182,7 +182,7 @@ def wrong_sequence_numbers(client: BadClient) -> None:
         send(sock, _QUERY + b"SELECT 1", number)
 
 
-def reads_without_a_right(client: BadClient) -> None:
+def unprivileged_reads(client: BadClient) -> None:
     """Assert that a user without privileges can read no binlog data."""
     for command in (
         file_command(""),
@@ -190,23 +190,23 @@ def reads_without_a_right(client: BadClient) -> None:
         _QUERY + b"SHOW BINLOG EVENTS",
         _QUERY + b"SHOW BINARY LOGS",
     ):
-        sock = client.log_in(NOBODY)
+        sock = client.log_in(UNPRIVILEGED)
         send(sock, command)
         response = receive(sock)
         assert response[4:5] == b"\xff", f"{command!r} was answered with {response[:60]!r}"
 
 
-Harm = Callable[[BadClient], None]
-HARMS: tuple[Harm, ...] = (
-    says_nothing,
-    half_a_login,
-    garbage_instead_of_a_login,
+Abuse = Callable[[BadClient], None]
+ABUSES: tuple[Abuse, ...] = (
+    idle_connections,
+    truncated_login,
+    garbage_login,
     giant_packets,
-    commands_that_are_cut,
-    gtid_sets,
-    lengths_of_dumps,
-    takes_nothing,
+    truncated_commands,
+    invalid_gtid_sets,
+    invalid_dump_lengths,
+    never_reads,
     false_acknowledgements,
     wrong_sequence_numbers,
-    reads_without_a_right,
+    unprivileged_reads,
 )

@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 from .checks import ViolationError
 from .mutations import MUTATIONS
-from .story import Story
+from .story import SeededRun
 from .world import Rules
 
 
 @dataclass(frozen=True, slots=True)
-class Played:
+class SeedResult:
     """The result of one seed: the violation and fault schedule, if it failed, and how much was committed."""
 
     seed: int
@@ -27,28 +27,28 @@ class Played:
     cancelled: int
 
 
-def play(seed: int, mutation: str | None = None) -> Played:
+def run_seed(seed: int, mutation: str | None = None) -> SeedResult:
     """Run one seed."""
-    story = Story(seed, MUTATIONS[mutation].rules if mutation else Rules())
+    run = SeededRun(seed, MUTATIONS[mutation].rules if mutation else Rules())
     message = None
     try:
-        story.run()
+        run.run()
     except ViolationError as violation:
         message = str(violation)
-    ledger = story.world.ledger
-    schedule = story.world.schedule if message is not None else []
-    return Played(seed, message, schedule, ledger.length, ledger.transactions.done, ledger.transactions.cancelled)
+    ledger = run.world.ledger
+    schedule = run.world.schedule if message is not None else []
+    return SeedResult(seed, message, schedule, ledger.length, ledger.transactions.done, ledger.transactions.cancelled)
 
 
-def play_stories(core: str) -> int:
+def run_stories(core: str) -> int:
     """Print every story as it runs on the given Raft core, and return how many have a violation."""
-    from .peer import PeerTheatre  # a development-only dependency
-    from .theatre import STORIES, Theatre
+    from .peer import PysyncobjRunner  # a development-only dependency
+    from .theatre import STORIES, StoryRunner
 
     broken = 0
     for story in STORIES:
-        stage = PeerTheatre() if core == "pysyncobj" else Theatre()
-        text = stage.play(story.read_text())
+        runner = PysyncobjRunner() if core == "pysyncobj" else StoryRunner()
+        text = runner.run(story.read_text())
         print(f"{story.stem}\n\n{text}\n")
         broken += "VIOLATION" in text
     print(f"{len(STORIES)} stories, {broken} with a violation")
@@ -66,10 +66,10 @@ def main() -> int:
     parser.add_argument("--stop", action="store_true", help="stop at the first failing seed")
     arguments = parser.parse_args()
     if arguments.core is not None:
-        return play_stories(arguments.core)
+        return run_stories(arguments.core)
     if arguments.seed is not None:
         rules = MUTATIONS[arguments.without].rules if arguments.without else Rules()
-        Story(arguments.seed, rules, trace=print).run()
+        SeededRun(arguments.seed, rules, trace=print).run()
         print("no violation")
         return 0
     logging.disable(logging.CRITICAL)
@@ -85,17 +85,17 @@ def main() -> int:
         )
 
     with ProcessPoolExecutor(arguments.jobs) as pool:
-        for played in pool.map(play, seeds, [arguments.without] * len(seeds), chunksize=4):
+        for result in pool.map(run_seed, seeds, [arguments.without] * len(seeds), chunksize=4):
             done += 1
-            committed += played.entries
-            transactions += played.transactions
-            cancelled += played.cancelled
-            if played.violation is not None:
+            committed += result.entries
+            transactions += result.transactions
+            cancelled += result.cancelled
+            if result.violation is not None:
                 failed += 1
-                print(f"seed {played.seed}: {played.violation}")
+                print(f"seed {result.seed}: {result.violation}")
                 if not arguments.without:
-                    print("\n".join(played.schedule))
-                    print(f"replay it with: python -m tests.simulation --seed {played.seed}", flush=True)
+                    print("\n".join(result.schedule))
+                    print(f"replay it with: python -m tests.simulation --seed {result.seed}", flush=True)
                 if arguments.stop:
                     pool.shutdown(cancel_futures=True)
                     break

@@ -23,7 +23,7 @@ class ViolationError(AssertionError):
     """An invariant was violated."""
 
 
-class Checked(Protocol):
+class CheckedNode(Protocol):
     """The part of a running node that the checks read."""
 
     @property
@@ -50,7 +50,7 @@ class Ledger:
         self.leaders: dict[int, str] = {}
         self._states: list[int] = [0]
         self._written: dict[tuple[int, int], tuple[int, bytes]] = {}
-        self._places: dict[bytes, int] = {}
+        self._indexes: dict[bytes, int] = {}
         self._transactions = [Transactions()]
 
     @property
@@ -80,8 +80,8 @@ class Ledger:
             if self.committed[kept] != (entry.term, bytes_of(entry)):
                 break
             kept += 1
-        for data in {data for _, data in self.committed[kept:]} & self._places.keys():
-            del self._places[data]
+        for data in {data for _, data in self.committed[kept:]} & self._indexes.keys():
+            del self._indexes[data]
         del self.committed[kept:], self._states[kept + 1 :], self._transactions[kept + 1 :]
         self.cluster = disk.identity().cluster
 
@@ -89,7 +89,7 @@ class Ledger:
 
     def appended(self, disk: Disk, entry: Entry) -> None:
         """Check log matching (section 3.5): an index and a term identify one entry and everything before it."""
-        if disk.beside:
+        if disk.diverged:
             return
         before = disk.term_at(entry.index - 1)
         found = (-1 if before is None else before, bytes_of(entry))
@@ -101,14 +101,14 @@ class Ledger:
 
     def removed(self, disk: Disk, entry: Entry) -> None:
         """Check that no committed entry is deleted."""
-        if disk.beside:
+        if disk.diverged:
             return
         if entry.index <= self.length and self.committed[entry.index - 1] == (entry.term, bytes_of(entry)):
             raise ViolationError(f"committed entry {entry.index} was deleted by {disk.address}")
 
     def replaced(self, disk: Disk, snapshot: Snapshot) -> None:
         """Check that a snapshot covers only committed entries."""
-        if disk.beside:
+        if disk.diverged:
             return
         if snapshot.index > self.length:
             raise ViolationError(
@@ -121,10 +121,10 @@ class Ledger:
 
     # Called after every step
 
-    def check(self, node: Checked, disks: Mapping[str, Disk]) -> None:
+    def check(self, node: CheckedNode, disks: Mapping[str, Disk]) -> None:
         """Check one node against the ledger. `disks` holds all disks by address."""
         raft, disk = node.raft, node.disk
-        if disk.beside:
+        if disk.diverged:
             return
         cluster = disk.identity().cluster
         if cluster not in ("", self.cluster):
@@ -163,7 +163,7 @@ class Ledger:
                     f"leader completeness: {raft.address} leads in term {raft.term} without entry {self.length}"
                 )
 
-    def _check_commit(self, node: Checked, disks: Mapping[str, Disk]) -> None:
+    def _check_commit(self, node: CheckedNode, disks: Mapping[str, Disk]) -> None:
         raft = node.raft
         for index in range(node.checked_commit + 1, raft.commit_index + 1):
             entry = node.disk.entry(index)
@@ -181,7 +181,7 @@ class Ledger:
                 self._first_commit(node, index, entry, disks)
         node.checked_commit = raft.commit_index
 
-    def _first_commit(self, node: Checked, index: int, entry: Entry, disks: Mapping[str, Disk]) -> None:
+    def _first_commit(self, node: CheckedNode, index: int, entry: Entry, disks: Mapping[str, Disk]) -> None:
         if index != self.length + 1:
             raise ViolationError(f"{node.address} commits entry {index} before entry {self.length + 1}")
         voters = node.raft.configuration.voters
@@ -192,13 +192,13 @@ class Ledger:
                 f"which is on the disks of {holders} out of {voters}"
             )
         data = bytes_of(entry)
-        if entry.kind is Kind.DATA and self._places.setdefault(data, index) != index:
-            raise ViolationError(f"exactly once: {data!r} is committed at {self._places[data]} and at {index}")
-        sum_ = copy(self.transactions)
-        if entry.kind is Kind.DATA and (wrong := sum_.add(data)) is not None:
-            raise ViolationError(wrong)
+        if entry.kind is Kind.DATA and self._indexes.setdefault(data, index) != index:
+            raise ViolationError(f"exactly once: {data!r} is committed at {self._indexes[data]} and at {index}")
+        total = copy(self.transactions)
+        if entry.kind is Kind.DATA and (violation := total.add(data)) is not None:
+            raise ViolationError(violation)
         if entry.kind is Kind.CONFIGURATION:
             self.members = Configuration.decode(data)
-        self._transactions.append(sum_)
+        self._transactions.append(total)
         self.committed.append((entry.term, data))
         self._states.append(fold(self._states[-1], entry))

@@ -78,8 +78,8 @@ class Disk:
         self.address = address
         self.full = False
         self.low_on_space = False
-        self.unlucky = False
-        self.beside = False
+        self.loses_all_unsynced = False
+        self.diverged = False
         """Whether this disk holds a diverged history, because its node cannot reach the real cluster for now."""
         self._lost: dict[tuple[int, int], Entry] = {}
         self._watcher = watcher
@@ -103,7 +103,7 @@ class Disk:
         """Simulate a process crash. With `power`, also lose the unsynced entries from a random point on."""
         if power:
             durable = sum(number <= self._durable_writes for number, _ in self._entries)
-            torn_at = durable if self.unlucky else self._rng.randint(durable, len(self._entries))
+            torn_at = durable if self.loses_all_unsynced else self._rng.randint(durable, len(self._entries))
             self._cut(torn_at)
         self._durable_writes = self._writes  # opening the log syncs it
         self._commit_floor = min(self._rng.choice([0, self._recorded_commit, self._recorded_commit]), self.last_index)
@@ -127,9 +127,9 @@ class Disk:
 
     def replace(self, image: Image | None) -> None:
         """Replace the disk with one that holds `image`, or with an empty one."""
-        if not self.beside:
+        if not self.diverged:
             self._lost |= {(e.index, e.term): e for number, e in self._entries if number <= self._durable_writes}
-        self.beside = False
+        self.diverged = False
         self._format()
         if image is not None:
             self._load(image)

@@ -54,7 +54,7 @@ class Bounds(NamedTuple):
     restored_disks: int = 0
 
 
-class Memory:
+class MemoryStorage:
     """An in-memory ``Storage`` whose fields are immutable values, so that copies are cheap."""
 
     first_index = 1
@@ -116,10 +116,10 @@ class Memory:
         self._identity = identity
 
 
-class _Dice(random.Random):
+class _FixedRandom(random.Random):
     """A deterministic generator: a disk's next incarnation follows from its current one."""
 
-    def __init__(self, disk: Memory) -> None:
+    def __init__(self, disk: MemoryStorage) -> None:
         super().__init__(0)
         self._disk = disk
 
@@ -132,44 +132,44 @@ class _Dice(random.Random):
 
 # Node states are copied and compared generically, whatever attributes the core has.
 
-_PARTS = (Raft, Leadership, DataDirectory, Progress, Memory, _Dice)
+_PARTS = (Raft, Leadership, DataDirectory, Progress, MemoryStorage, _FixedRandom)
 
 
 def _attributes(part: object) -> list[str]:
     return [f.name for f in fields(part)] if is_dataclass(part) else sorted(vars(part))
 
 
-def _copy(thing: T, done: dict[int, Any]) -> T:
-    if id(thing) in done:
-        return cast("T", done[id(thing)])
-    if isinstance(thing, _PARTS):
-        new = type(thing).__new__(type(thing))
-        done[id(thing)] = new
-        for name in _attributes(thing):
-            setattr(new, name, _copy(getattr(thing, name), done))
+def _copy(obj: T, done: dict[int, Any]) -> T:
+    if id(obj) in done:
+        return cast("T", done[id(obj)])
+    if isinstance(obj, _PARTS):
+        new = type(obj).__new__(type(obj))
+        done[id(obj)] = new
+        for name in _attributes(obj):
+            setattr(new, name, _copy(getattr(obj, name), done))
         return new
-    if isinstance(thing, dict):
-        return cast("T", {key: _copy(value, done) for key, value in thing.items()})
-    if isinstance(thing, list | set | deque):
-        return cast("T", type(thing)(_copy(value, done) for value in thing))
-    return thing
+    if isinstance(obj, dict):
+        return cast("T", {key: _copy(value, done) for key, value in obj.items()})
+    if isinstance(obj, list | set | deque):
+        return cast("T", type(obj)(_copy(value, done) for value in obj))
+    return obj
 
 
-def _freeze(thing: Any, known: set[int]) -> Hashable:
+def _freeze(obj: Any, known: set[int]) -> Hashable:
     """Return a hashable value that is equal for equal states."""
-    if isinstance(thing, _PARTS):
-        if id(thing) in known:
+    if isinstance(obj, _PARTS):
+        if id(obj) in known:
             return None
-        known.add(id(thing))
-        return tuple(_freeze(getattr(thing, name), known) for name in _attributes(thing))
-    if isinstance(thing, dict):
-        items = [(key, _freeze(value, known)) for key, value in thing.items()]
+        known.add(id(obj))
+        return tuple(_freeze(getattr(obj, name), known) for name in _attributes(obj))
+    if isinstance(obj, dict):
+        items = [(key, _freeze(value, known)) for key, value in obj.items()]
         return tuple(sorted(items, key=lambda item: str(item[0])) if items and isinstance(items[0][0], str) else items)
-    if isinstance(thing, set):
-        return frozenset(thing)
-    if isinstance(thing, list | deque):
-        return tuple(_freeze(value, known) for value in thing)
-    return None if isinstance(thing, Settings) else thing
+    if isinstance(obj, set):
+        return frozenset(obj)
+    if isinstance(obj, list | deque):
+        return tuple(_freeze(value, known) for value in obj)
+    return None if isinstance(obj, Settings) else obj
 
 
 Channel: TypeAlias = tuple[int, ...]
@@ -201,7 +201,7 @@ class State(NamedTuple):
 class _NodeSummary:
     """The part of a node's state that the search reads."""
 
-    leads: int
+    leader_term: int
     log: tuple[int, ...]
     committed: tuple[int, ...]
     peers: frozenset[int]
@@ -246,7 +246,7 @@ class Scenario:
     _message_numbers: dict[Hashable, int] = field(init=False, default_factory=dict)
     _entry_numbers: dict[Entry, int] = field(init=False, default_factory=dict)
     _greetings: dict[tuple[int, int], Greeting] = field(init=False, default_factory=dict)
-    _useless: dict[tuple[int, int], bool] = field(init=False, default_factory=dict)
+    _stale: dict[tuple[int, int], bool] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
         at_once = {"_before_election": lambda raft: raft._become_candidate(transferred=False)}
@@ -257,19 +257,19 @@ class Scenario:
     def _name(self, node: int) -> str:
         return f"n{node + 1}"
 
-    def _boot(self, node: int, disk: Memory) -> Raft:
-        raft = self.raft_class(self._name(node), disk, _SETTINGS, _Dice(disk), NOW)
+    def _boot(self, node: int, disk: MemoryStorage) -> Raft:
+        raft = self.raft_class(self._name(node), disk, _SETTINGS, _FixedRandom(disk), NOW)
         raft._startup_delay_end = NOW  # the startup delay may end at any time
         return raft
 
-    def _number(self, raft: Raft) -> int:
+    def _intern(self, raft: Raft) -> int:
         key = _freeze(raft, set())
         number = self._known.get(key)
         if number is None:
             number = self._known[key] = len(self._nodes)
             self._nodes.append(raft)
             disk = raft.storage
-            assert isinstance(disk, Memory)
+            assert isinstance(disk, MemoryStorage)
             log = tuple(self._entry_numbers.setdefault(entry, len(self._entry_numbers)) for entry in disk.entries)
             peers = frozenset(int(peer[1:]) - 1 for peer in raft.peers)
             self._summaries.append(
@@ -289,16 +289,16 @@ class Scenario:
         key = node, event, argument
         known = self._steps.get(key)
         if known is None:
-            known = self._steps[key] = self._play(at, self._nodes[node], event, argument)
+            known = self._steps[key] = self._run_step(at, self._nodes[node], event, argument)
         return known
 
-    def _play(self, at: int, before: Raft, event: str, argument: Argument) -> Step | str:
+    def _run_step(self, at: int, before: Raft, event: str, argument: Argument) -> Step | str:
         raft: Raft = _copy(before, {})
         label = raft.data_dir.label
         try:
             raft = self._act(at, raft, event, argument)
         except OutdatedLogError:  # the node continues with an empty disk
-            raft = self._boot(at, Memory(100 + raft.data_dir.identity.incarnation))
+            raft = self._boot(at, MemoryStorage(100 + raft.data_dir.identity.incarnation))
         except (ConsensusError, ProtocolError) as error:
             if isinstance(error, DivergedError):
                 return str(error)
@@ -314,11 +314,11 @@ class Scenario:
             raft.sync_finished(NOW)
             out += raft.messages(NOW)
         sent = tuple((int(peer[1:]) - 1, self._message(message)) for peer, message in out)
-        return self._number(raft), sent, reconnect
+        return self._intern(raft), sent, reconnect
 
     def _act(self, at: int, raft: Raft, event: str, argument: Argument) -> Raft:
         disk = raft.storage
-        assert isinstance(disk, Memory)
+        assert isinstance(disk, MemoryStorage)
         match event:
             case "arrives":
                 raft.step(self._name(argument[0]), self._messages[argument[1]], NOW)
@@ -347,10 +347,10 @@ class Scenario:
                 disk.entries = disk.entries[: raft.durable_index]
                 return self._boot(at, disk)
             case "loses its disk":
-                return self._boot(at, Memory(100 + disk.identity().incarnation))
+                return self._boot(at, MemoryStorage(100 + disk.identity().incarnation))
             case "goes back":
                 earlier = _copy(self._nodes[argument[0]].storage, {})
-                assert isinstance(earlier, Memory)
+                assert isinstance(earlier, MemoryStorage)
                 return self._boot(at, earlier)
         return raft
 
@@ -365,7 +365,7 @@ class Scenario:
     # The global state
 
     def _initial_state(self) -> State:
-        nodes = tuple(self._number(self._boot(node, Memory(node + 1))) for node in range(self.size))
+        nodes = tuple(self._intern(self._boot(node, MemoryStorage(node + 1))) for node in range(self.size))
         return State(nodes, ((),) * self.size**2, Bounds())
 
     def _events(self, state: State) -> Iterator[tuple[str, State | str]]:
@@ -380,7 +380,7 @@ class Scenario:
             raft = self._nodes[nodes[node]]
             if raft.leadership is not None:
                 yield from self._next(state, node, "tends")
-                if left.joins and (outside := self._outside(raft)) is not None:
+                if left.joins and (outside := self._non_member(raft)) is not None:
                     yield from self._next(state, node, "takes in", (outside,), left=left._replace(joins=left.joins - 1))
                 if left.proposals:
                     yield from self._next(state, node, "proposes", left=left._replace(proposals=left.proposals - 1))
@@ -391,9 +391,9 @@ class Scenario:
             for other in range(node):
                 if not (node in self._summaries[nodes[other]].peers and other in self._summaries[nodes[node]].peers):
                     yield from self._connect(state, node, other)
-            yield from self._misfortunes(state, node, raft)
+            yield from self._faults(state, node, raft)
 
-    def _misfortunes(self, state: State, node: int, raft: Raft) -> Iterator[tuple[str, State | str]]:
+    def _faults(self, state: State, node: int, raft: Raft) -> Iterator[tuple[str, State | str]]:
         left = state.left
         if left.bootstraps and raft.data_dir.is_new and self._may_bootstrap(state, node):
             yield from self._next(state, node, "is founded", left=left._replace(bootstraps=left.bootstraps - 1))
@@ -401,14 +401,14 @@ class Scenario:
             yield from self._next(
                 state, node, "loses power", left=left._replace(power_failures=left.power_failures - 1), dies=True
             )
-        if left.lost_disks and self._is_bearable(state, node):
+        if left.lost_disks and self._is_survivable(state, node):
             yield from self._next(
                 state, node, "loses its disk", left=left._replace(lost_disks=left.lost_disks - 1), dies=True
             )
         if left.snapshots and state.snapshot[0] < 0 and raft.data_dir.admitted:
             after = state._replace(left=left._replace(snapshots=left.snapshots - 1), snapshot=(node, state.nodes[node]))
             yield f"a snapshot is taken of {self._name(node)}", after
-        if left.restored_disks and state.snapshot[0] == node and self._may_go_back(state, node):
+        if left.restored_disks and state.snapshot[0] == node and self._may_roll_back(state, node):
             fewer = left._replace(restored_disks=left.restored_disks - 1)
             yield from self._next(state, node, "goes back", state.snapshot[1:], left=fewer, dies=True)
 
@@ -440,7 +440,7 @@ class Scenario:
         if reconnect or dies:
             for other in range(self.size):
                 channels[other * self.size + node] = ()
-        yield label, self._judge(state, nodes, self._send(nodes, channels, node, sent), left or state.left, (node,))
+        yield label, self._check(state, nodes, self._send(nodes, channels, node, sent), left or state.left, (node,))
 
     def _connect(self, state: State, a: int, b: int) -> Iterator[tuple[str, State | str]]:
         greetings = {a: self._greeting(state.nodes[a], b), b: self._greeting(state.nodes[b], a)}
@@ -459,21 +459,19 @@ class Scenario:
         for here in (a, b):
             self._send(nodes, channels, here, sent[here])
         label = f"{self._name(a)} and {self._name(b)} are connected"
-        yield label, self._judge(state, tuple(nodes), channels, state.left, (a, b))
+        yield label, self._check(state, tuple(nodes), channels, state.left, (a, b))
 
     def _send(self, nodes: Sequence[int], channels: list[Channel], node: int, sent: Sent) -> list[Channel]:
         """Queue the messages that a node sends, and drop those that can no longer affect their receiver."""
         for target, message in sent:
-            if node in self._summaries[nodes[target]].peers and not self._is_useless(nodes[target], message):
+            if node in self._summaries[nodes[target]].peers and not self._is_stale(nodes[target], message):
                 channels[node * self.size + target] += (message,)
         for at in range(node, len(channels), self.size):
             if channels[at]:
-                channels[at] = tuple(
-                    [message for message in channels[at] if not self._is_useless(nodes[node], message)]
-                )
+                channels[at] = tuple([message for message in channels[at] if not self._is_stale(nodes[node], message)])
         return channels
 
-    def _judge(
+    def _check(
         self, before: State, nodes: tuple[int, ...], channels: list[Channel], left: Bounds, changed: tuple[int, ...]
     ) -> State | str:
         """Return the state after a step, or the invariant that it violates."""
@@ -484,16 +482,16 @@ class Scenario:
                 return f"committed entries: others are committed on {self._name(node)}"
             if len(summary.committed) > len(committed):
                 committed = summary.committed
-            if summary.leads and (summary.leads, node) not in leaders:
-                if any(term == summary.leads for term, _ in leaders):
-                    return f"election safety: {self._name(node)} leads in term {summary.leads}, and so did another one"
-                leaders = tuple(sorted((*leaders, (summary.leads, node))))
+            if summary.leader_term and (summary.leader_term, node) not in leaders:
+                if any(term == summary.leader_term for term, _ in leaders):
+                    return f"election safety: {self._name(node)} leads in term {summary.leader_term}, and so did another one"
+                leaders = tuple(sorted((*leaders, (summary.leader_term, node))))
         if (leaders, committed) != (before.leaders, before.committed):
             for node, number in enumerate(nodes):
                 summary = self._summaries[number]
-                if summary.leads and summary.log[: len(committed)] != committed:
+                if summary.leader_term and summary.log[: len(committed)] != committed:
                     newest = max(self._term_of(other, len(committed), committed) for other in nodes)
-                    if newest <= summary.leads:
+                    if newest <= summary.leader_term:
                         return f"leader completeness: {self._name(node)} leads without entry {len(committed)}"
         return State(nodes, tuple(channels), left, leaders, committed, before.snapshot)
 
@@ -502,22 +500,22 @@ class Scenario:
             return 0
         return self._nodes[node].storage.term_at(index) or 0
 
-    def _is_useless(self, node: int, message: int) -> bool:
+    def _is_stale(self, node: int, message: int) -> bool:
         """Return whether a response is too old ever to affect that node."""
         key = node, message
-        known = self._useless.get(key)
+        known = self._stale.get(key)
         if known is None:
             raft, response = self._nodes[node], self._messages[message]
             late = isinstance(response, AppendReply | VoteReply) and (
                 response.term < raft.term
                 or (response.term == raft.term and isinstance(response, VoteReply) and raft.role.value != "candidate")
             )
-            known = self._useless[key] = late
+            known = self._stale[key] = late
         return known
 
     # Preconditions of events
 
-    def _outside(self, raft: Raft) -> str | None:
+    def _non_member(self, raft: Raft) -> str | None:
         names = [self._name(node) for node in range(self.size)]
         return next((name for name in names if raft.configuration.get(name) is None), None)
 
@@ -529,8 +527,8 @@ class Scenario:
         connected = {self._name(peer) for peer in there if node in self._summaries[state.nodes[peer]].peers}
         return not clusters or bool(clusters & connected)
 
-    def _is_bearable(self, state: State, lost: int) -> bool:
-        """Return whether the cluster must survive the loss of this node's disk. See ``Losses``."""
+    def _is_survivable(self, state: State, lost: int) -> bool:
+        """Return whether the cluster must survive the loss of this node's disk. See ``DiskFaults``."""
         rafts = {raft.address: raft for raft in (self._nodes[number] for number in state.nodes)}
         known = [item for raft in rafts.values() for item in raft._configurations]
         since = max(
@@ -546,11 +544,11 @@ class Scenario:
                     return False
         return True
 
-    def _may_go_back(self, state: State, node: int) -> bool:
-        """Return whether all other nodes remember a later state of the disk than the backup. See ``Losses``."""
+    def _may_roll_back(self, state: State, node: int) -> bool:
+        """Return whether all other nodes remember a later state of the disk than the backup. See ``DiskFaults``."""
         old = self._nodes[state.snapshot[1]]
         remembered = [self._greeting(number, node).history for other, number in enumerate(state.nodes) if other != node]
-        return self._is_bearable(state, node) and all(
+        return self._is_survivable(state, node) and all(
             DataDirectory.is_rolled_back(old.data_dir, known, old.term) for known in remembered
         )
 
@@ -558,23 +556,23 @@ class Scenario:
 
     def prepared(self) -> State:
         """Return the initial state of the search."""
-        state = self._quiet(self._initial_state())
+        state = self._settle(self._initial_state())
         for wanted in self.prepare:
-            state = self._quiet(self._happens(state, wanted))
+            state = self._settle(self._apply(state, wanted))
         for wanted in self.then:
-            state = self._happens(state, wanted)
+            state = self._apply(state, wanted)
         return state._replace(left=self.bounds)
 
-    def _quiet(self, state: State) -> State:
+    def _settle(self, state: State) -> State:
         """Return the state after all connections, deliveries and syncs have finished."""
         while True:
-            by_itself = [after for label, after in self._events(state._replace(left=Bounds())) if "tends" not in label]
-            if not by_itself:
+            automatic = [after for label, after in self._events(state._replace(left=Bounds())) if "tends" not in label]
+            if not automatic:
                 return state
-            assert isinstance(by_itself[0], State), by_itself[0]
-            state = by_itself[0]
+            assert isinstance(automatic[0], State), automatic[0]
+            state = automatic[0]
 
-    def _happens(self, state: State, wanted: str) -> State:
+    def _apply(self, state: State, wanted: str) -> State:
         state = state._replace(left=Bounds(*[1] * len(Bounds._fields)))
         after = next(after for label, after in self._events(state) if label.startswith(wanted))
         assert isinstance(after, State), after

@@ -59,10 +59,10 @@ class JournaledDisk(Disk):
         self._log._lock_file.close()
         self._open()
         self._commit_floor = self._journal.commit_floor
-        _agree("what was committed", self._commit_floor, self._recorded_commit)
-        _agree("the last entry", self._journal.last_index, self.last_index)
-        _agree("the term and the vote", self._journal.hard_state(), self._hard_state)
-        _agree("the disk's identity", self._journal.identity(), self._identity)
+        _assert_same("what was committed", self._commit_floor, self._recorded_commit)
+        _assert_same("the last entry", self._journal.last_index, self.last_index)
+        _assert_same("the term and the vote", self._journal.hard_state(), self._hard_state)
+        _assert_same("the disk's identity", self._journal.identity(), self._identity)
 
     def replace(self, image: Image | None) -> None:
         super().replace(None)
@@ -89,36 +89,36 @@ class JournaledDisk(Disk):
 
     def term_at(self, index: int) -> int | None:
         result = super().term_at(index)
-        _agree(f"the term of entry {index}", self._journal.term_at(index), result)
+        _assert_same(f"the term of entry {index}", self._journal.term_at(index), result)
         return result
 
     def last_at_most(self, index: int, term: int) -> int:
         result = super().last_at_most(index, term)
-        _agree(f"the last entry of term {term} before {index}", self._journal.last_at_most(index, term), result)
+        _assert_same(f"the last entry of term {term} before {index}", self._journal.last_at_most(index, term), result)
         return result
 
     def append(self, entries: Sequence[Entry]) -> None:
         self._journal.append([self._real(entry) for entry in entries])
         super().append(entries)
-        _agree("the last entry", self._journal.last_index, self.last_index)
+        _assert_same("the last entry", self._journal.last_index, self.last_index)
 
     def truncate_from(self, index: int) -> None:
         super().truncate_from(index)
         self._journal.truncate_from(index)
-        _agree("the last entry", self._journal.last_index, self.last_index)
+        _assert_same("the last entry", self._journal.last_index, self.last_index)
 
     def read(self, index: int, max_bytes: int) -> Sequence[Entry]:
         result = super().read(index, max_bytes)
-        there = self._journal.read(index, 1 << 20)  # up to the end of a segment
-        for ours, theirs in zip(result, there, strict=False):
-            wanted = store.parse(bytes_of(self._real(ours)))
-            found = store.parse(bytes_of(theirs))
-            _agree(f"entry {ours.index}", (found.header.term, found.meta), (wanted.header.term, wanted.meta))
+        stored = self._journal.read(index, 1 << 20)  # up to the end of a segment
+        for simulated, real in zip(result, stored, strict=False):
+            wanted = store.parse(bytes_of(self._real(simulated)))
+            found = store.parse(bytes_of(real))
+            _assert_same(f"entry {simulated.index}", (found.header.term, found.meta), (wanted.header.term, wanted.meta))
         return result
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
         result = super().configurations()
-        _agree("the configurations", list(self._journal.configurations()), list(result))
+        _assert_same("the configurations", list(self._journal.configurations()), list(result))
         return result
 
     def save_hard_state(self, state: HardState) -> None:
@@ -139,5 +139,5 @@ class JournaledDisk(Disk):
         return Entry(real.index, real.term, real.kind, (bytes_of(real),), real.size)
 
 
-def _agree(what: str, journal: object, model: object) -> None:
+def _assert_same(what: str, journal: object, model: object) -> None:
     assert journal == model, f"{what}: the journal says {journal}, the model {model}"

@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from .world import Node, World
 
 
-class Losses:
+class DiskFaults:
     """The tracker of disk faults. Disks are identified by incarnation; no two machines hold copies of the same one."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._removed: dict[int, Image] = {}
-        self._brought_back: set[str] = set()
+        self._restored: set[str] = set()
         """The addresses whose disk was used before, or was restored from a backup."""
-        self._went_back: dict[str, tuple[Image, int]] = {}
+        self._rolled_back: dict[str, tuple[Image, int]] = {}
         """Undetected rollbacks by address: the restored image, and how many entries were committed at that time."""
 
     def take(self, address: str) -> Image:
@@ -41,18 +41,18 @@ class Losses:
 
     def put(self, address: str, image: Image | None = None) -> None:
         """Give a stopped machine a disk that holds `image`, or an empty one."""
-        self._went_back.pop(address, None)
-        self._brought_back.discard(address)
+        self._rolled_back.pop(address, None)
+        self._restored.discard(address)
         if image is not None:
-            self._brought_back.add(address)
+            self._restored.add(address)
         if image is not None and self._is_old(image):
-            self._went_back[address] = image, self._world.ledger.length
+            self._rolled_back[address] = image, self._world.ledger.length
         self._world.disks[address].replace(image)
         self.refresh(address)
 
-    def may_give_up(self, address: str) -> bool:
+    def may_discard(self, address: str) -> bool:
         """Return whether the node may discard its disk. It must never discard one that no fault has touched."""
-        return address in self._brought_back
+        return address in self._restored
 
     def _is_old(self, image: Image) -> bool:
         """Return whether that incarnation has changed since the image was taken."""
@@ -63,21 +63,21 @@ class Losses:
         incarnation = image.identity.incarnation
         return next((disk for disk in self._world.disks.values() if disk.identity().incarnation == incarnation), None)
 
-    def are_bearable(self, *lost: str) -> bool:
+    def can_survive(self, *lost: str) -> bool:
         """Return whether the cluster stays available and loses nothing if these nodes lose their disks now."""
-        return all(self.has_majority(configuration, *lost) for configuration in self._in_effect())
+        return all(self.has_majority(configuration, *lost) for configuration in self._possible_configurations())
 
     def has_majority(self, configuration: Configuration, *lost: str) -> bool:
         """Return whether a majority of the voters, not counting `lost`, has the expected incarnation."""
-        there = [v for v in configuration.voters if v not in lost and self._is_whole(v, configuration)]
-        return not configuration.voters or len(there) >= configuration.quorum
+        intact = [v for v in configuration.voters if v not in lost and self._is_intact(v, configuration)]
+        return not configuration.voters or len(intact) >= configuration.quorum
 
-    def _is_whole(self, address: str, configuration: Configuration) -> bool:
+    def _is_intact(self, address: str, configuration: Configuration) -> bool:
         identity = self._world.disks[address].identity()
         known = identity.admitted and configuration.has_incarnation(address, identity.incarnation)
-        return known and address not in self._went_back
+        return known and address not in self._rolled_back
 
-    def _in_effect(self) -> list[Configuration]:
+    def _possible_configurations(self) -> list[Configuration]:
         """Return the last committed configuration and its possible successors. The leader may promote a node before it
         learns that the node's disk is gone.
         """
@@ -98,26 +98,26 @@ class Losses:
         that relies on it is running and remembers a later state.
         """
         user = self._user_of(image)
-        if self.unnoticed is not None or (user is not None and user.address != address):
+        if self.undetected is not None or (user is not None and user.address != address):
             return False
         if image.configuration.voters == (address,):
             return False  # it would lead after a short time without peers: see the cases solo-disk and first-disk
-        there = [self._world.nodes.get(other) for other in self._who_names(address, image.identity.incarnation)]
-        return not self._is_old(image) or all(node is not None and _remembers(node, address, image) for node in there)
+        peers = [self._world.nodes.get(other) for other in self._nodes_expecting(address, image.identity.incarnation)]
+        return not self._is_old(image) or all(node is not None and _remembers(node, address, image) for node in peers)
 
-    def may_return_to_first_days(self, address: str, image: Image) -> bool:
+    def may_restore_first_disk(self, address: str, image: Image) -> bool:
         """Return whether the first node may get its original disk back: all other voters run and can detect that."""
         members = self._world.ledger.members
         others = [self._world.nodes.get(voter) for voter in members.voters if voter != address]
         return (
-            self.unnoticed is None
+            self.undetected is None
             and len(others) > 1
             and self._is_old(image)
-            and self.are_bearable(address)
+            and self.can_survive(address)
             and all(node is not None and node.raft.commit_index >= node.raft.configuration_index > 0 for node in others)
         )
 
-    def _who_names(self, address: str, incarnation: int) -> set[str]:
+    def _nodes_expecting(self, address: str, incarnation: int) -> set[str]:
         """Return the other nodes whose configuration has this incarnation at `address`."""
         last = {other: disk.configuration.get(address) for other, disk in self._world.disks.items() if other != address}
         return {other for other, member in last.items() if member is not None and member.incarnation == incarnation}
@@ -126,42 +126,42 @@ class Losses:
         """Check after a step whether a rollback has become harmless: the disk has a new incarnation, no configuration
         refers to it, or a leader has sent it everything that was committed.
         """
-        if address in self._went_back:
-            image, committed = self._went_back[address]
+        if address in self._rolled_back:
+            image, committed = self._rolled_back[address]
             incarnation = image.identity.incarnation
-            node, beside = self._world.nodes.get(address), self._world.disks[address].beside
+            node, diverged = self._world.nodes.get(address), self._world.disks[address].diverged
             if (
                 self._world.disks[address].identity().incarnation != incarnation
-                or (not beside and not self._who_names(address, incarnation))
+                or (not diverged and not self._nodes_expecting(address, incarnation))
                 or (
-                    not beside
+                    not diverged
                     and node is not None
                     and node.raft.leader is not None
                     and node.raft.readable_index >= committed
                 )
             ):
-                del self._went_back[address]
+                del self._rolled_back[address]
 
     @property
-    def unnoticed(self) -> str | None:
+    def undetected(self) -> str | None:
         """The node whose disk was rolled back and that has not detected it yet."""
-        return next(iter(self._went_back), None)
+        return next(iter(self._rolled_back), None)
 
     def may_start(self, address: str) -> bool:
         """Return whether this node may start, and so remember nothing about its peers."""
-        back = self.unnoticed
-        if back in (None, address):
+        rolled_back = self.undetected
+        if rolled_back in (None, address):
             return True
-        return address not in self._who_names(back, self._went_back[back][0].identity.incarnation)
+        return address not in self._nodes_expecting(rolled_back, self._rolled_back[rolled_back][0].identity.incarnation)
 
     def may_stop(self, address: str) -> bool:
         """Return whether this node may stop, because another one can still detect the rollback."""
-        back = self.unnoticed
-        if back in (None, address):
+        rolled_back = self.undetected
+        if rolled_back in (None, address):
             return True
-        image, _ = self._went_back[back]
-        others = self._world.nodes.keys() - {address, back}
-        return any(_remembers(self._world.nodes[other], back, image) for other in others)
+        image, _ = self._rolled_back[rolled_back]
+        others = self._world.nodes.keys() - {address, rolled_back}
+        return any(_remembers(self._world.nodes[other], rolled_back, image) for other in others)
 
 
 def next_configurations(configuration: Configuration) -> Iterator[Configuration]:

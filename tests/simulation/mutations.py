@@ -32,12 +32,12 @@ class Mutation:
     """A rule that is switched off.
 
     :param rules: the classes to run with
-    :param story: a failing seed, or the name of a failing case
+    :param trigger: a failing seed, or the name of a failing case
     :param expected: the allowed prefixes of the violation message
     """
 
     rules: Rules
-    story: int | str
+    trigger: int | str
     expected: tuple[str, ...]
 
 
@@ -106,14 +106,14 @@ class CountOldResponses(Raft):
         return isinstance(message, AppendReply) or super()._is_current(message)
 
 
-class StandAtOnce(Raft):
+class SkipPreVote(Raft):
     """Correction 6: campaigns without a pre-vote."""
 
     def _start_pre_vote(self) -> None:
         self._become_candidate(transferred=False)
 
 
-class HelpAnybody(Raft):
+class AlwaysVote(Raft):
     """Grants pre-votes and votes while it still hears from the leader (4.2.3)."""
 
     def _has_leader(self) -> bool:
@@ -127,7 +127,7 @@ class LeadAlone(Leadership):
         return False
 
 
-class SpareTheFull(Leadership):
+class SkipLowSpace(Leadership):
     """Sends nothing to followers that are low on space, even if the quorum needs them."""
 
     def quorum_lacks_space(self) -> bool:
@@ -243,7 +243,7 @@ class SyncCoversReplaced(Raft):
         self._syncing = syncing
 
 
-class NobodyForgets(DataDirectory):
+class NoReincarnate(DataDirectory):
     """A node that lost its disk continues under the old incarnation."""
 
     def update_admission(self, configuration: Configuration) -> None:
@@ -256,7 +256,7 @@ class NobodyForgets(DataDirectory):
         return False
 
 
-class TakeAnyDisk(Raft):
+class AnyDiskVote(Raft):
     """Counts the vote of a peer with an unexpected incarnation."""
 
     def _has_right_incarnation(self, peer: str) -> bool:
@@ -285,14 +285,14 @@ class IgnoreSuccessors(DataDirectory):
         return False
 
 
-class BelieveInLength(Raft):
+class DivergeByIndex(Raft):
     """A sole voter detects divergence by comparing configuration indexes, not by whether it knows the peer."""
 
     def _has_diverged(self, peer: str, greeting: Greeting) -> bool:
         return self._is_sole_voter and self.configuration_index < greeting.history.both_voters_index
 
 
-class Everybody(tuple[int, ...]):
+class ContainsAll(tuple[int, ...]):
     """A tuple that contains every incarnation."""
 
     __slots__ = ()
@@ -301,14 +301,14 @@ class Everybody(tuple[int, ...]):
         return True
 
 
-class BelieveAnyLog(Raft):
+class RetireUnknown(Raft):
     """Reports a non-member as removed, even if the local log never had it as a member."""
 
     def greeting(self, peer: str) -> Greeting:
         greeting, (index, members) = super().greeting(peer), self._stable_configuration
         if not index or members.get(peer) is not None:
             return greeting
-        return replace(greeting, history=replace(greeting.history, retired=Everybody()))
+        return replace(greeting, history=replace(greeting.history, retired=ContainsAll()))
 
 
 class ReportLastDiskOnly(Raft):
@@ -319,7 +319,7 @@ class ReportLastDiskOnly(Raft):
         return replace(greeting, history=replace(greeting.history, incarnations=greeting.history.incarnations[-1:]))
 
 
-class CountWhoeverLeft(Raft):
+class CountDisconnected(Raft):
     """Counts the vote of an unexpected incarnation once that peer has disconnected."""
 
     def _record_vote(self, peer: str, granted: bool) -> None:
@@ -405,7 +405,7 @@ class ReadOn(Reader):
             super().poll()
 
 
-class BelieveTheIndex(LeaderTerm):
+class CommitByIndex(LeaderTerm):
     """Reports a proposal as committed once its index is, even after the leader term has ended."""
 
     def is_committed(self, index: int) -> bool:
@@ -426,7 +426,7 @@ class SitOutWhenRemoved(Raft):
         return super()._may_campaign() and self.configuration.is_voter(self.address)
 
 
-class ServeWhenInTouch(ReadLease):
+class ServeWhileBehind(ReadLease):
     """A node serves as soon as it has quorum contact, even if it has not caught up."""
 
     def renew(self) -> None:
@@ -443,7 +443,7 @@ class CountFromNow(ReadLease):
             self._caught_up_at = self._clock()
 
 
-class BelieveNewLeaders(Leadership):
+class TrustNewLeaders(Leadership):
     """A follower counts as caught up with a new leader that does not know the commit index yet."""
 
     def _heartbeat(self, progress: Progress) -> None:
@@ -452,7 +452,7 @@ class BelieveNewLeaders(Leadership):
         self.noop_index = known
 
 
-class AloneInThePast(Raft):
+class StaleSoleVoter(Raft):
     """A node that is copying the log from a time when it was the sole voter considers itself a majority."""
 
     @property
@@ -460,7 +460,7 @@ class AloneInThePast(Raft):
         return self.configuration.voters == (self.address,)
 
 
-class ServeWhatIsKnown(Raft):
+class ServeBeforeCommit(Raft):
     """A restarted sole voter serves before it has committed its log."""
 
     def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
@@ -508,10 +508,10 @@ MUTATIONS: dict[str, Mutation] = {
     "vote-for-any-log": Mutation(_raft(VoteForAnyLog), 1, SAFETY),
     "commit-older-terms": Mutation(_leadership(CommitOlderTerms), "older-term", SAFETY),
     "count-old-responses": Mutation(_raft(CountOldResponses), "old-answer", SAFETY),
-    "skip-pre-vote": Mutation(_raft(StandAtOnce), 2, ("disturbance",)),
-    "always-vote": Mutation(_raft(HelpAnybody), 3, ("disturbance",)),
+    "skip-pre-vote": Mutation(_raft(SkipPreVote), 2, ("disturbance",)),
+    "always-vote": Mutation(_raft(AlwaysVote), 3, ("disturbance",)),
     "lead-alone": Mutation(_leadership(LeadAlone), 0, ("stale leader",)),
-    "skip-low-space": Mutation(_leadership(SpareTheFull), "all-full", ("liveness",)),
+    "skip-low-space": Mutation(_leadership(SkipLowSpace), "all-full", ("liveness",)),
     "next-goes-back": Mutation(_progress(NextGoesBack), 0, ("waste",)),
     "never-goes-back": Mutation(_progress(NeverGoesBack), 0, ("liveness",)),
     "keep-what-was-received": Mutation(_progress(KeepWhatWasReceived), "unsynced-lost", ("liveness",)),
@@ -525,15 +525,15 @@ MUTATIONS: dict[str, Mutation] = {
     "configure-when-committed": Mutation(_raft(ConfigureWhenCommitted), 1, SAFETY),
     "keep-truncated-configuration": Mutation(_raft(KeepTruncatedConfiguration), 30, SAFETY),
     "sync-covers-replaced": Mutation(_raft(SyncCoversReplaced), 133, SAFETY),
-    "no-reincarnate": Mutation(_disk(NobodyForgets), 7, SAFETY),
-    "any-disk-vote": Mutation(_raft(TakeAnyDisk), "exchanged-disk", SAFETY),
+    "no-reincarnate": Mutation(_disk(NoReincarnate), 7, SAFETY),
+    "any-disk-vote": Mutation(_raft(AnyDiskVote), "exchanged-disk", SAFETY),
     "ignore-rollback": Mutation(_disk(IgnoreRollback), "restored-disk", SAFETY),
     "vote-at-once": Mutation(_raft(VoteAtOnce), "late-report", SAFETY),
     "ignore-successors": Mutation(_disk(IgnoreSuccessors), "removed-majority", SAFETY),
-    "diverge-by-index": Mutation(_raft(BelieveInLength), "diverged-log", ("liveness",)),
-    "retire-unknown": Mutation(_raft(BelieveAnyLog), "diverged-log", SAFETY),
+    "diverge-by-index": Mutation(_raft(DivergeByIndex), "diverged-log", ("liveness",)),
+    "retire-unknown": Mutation(_raft(RetireUnknown), "diverged-log", SAFETY),
     "report-last-disk-only": Mutation(_raft(ReportLastDiskOnly), "backup-of-previous-disk", SAFETY),
-    "count-disconnected": Mutation(_raft(CountWhoeverLeft), "replaced-disk-vote", SAFETY),
+    "count-disconnected": Mutation(_raft(CountDisconnected), "replaced-disk-vote", SAFETY),
     "greet-once": Mutation(_disk(GreetOnce), "second-init", SAFETY),
     "auto-bootstrap": Mutation(_raft(AutoBootstrap), 3, SAFETY),
     "bootstrap-when-claimed": Mutation(_raft(BootstrapWhenClaimed), 6, SAFETY),
@@ -544,15 +544,15 @@ MUTATIONS: dict[str, Mutation] = {
     "read-at-once": Mutation(Rules(reader_class=ReadAtOnce), 10, SAFETY),
     "read-on": Mutation(Rules(reader_class=ReadOn), 24, SAFETY),
     "commit-by-index": Mutation(
-        Rules(tracker_class=type("Believing", (LeaderTermTracker,), {"leader_term_class": BelieveTheIndex})),
+        Rules(tracker_class=type("Believing", (LeaderTermTracker,), {"leader_term_class": CommitByIndex})),
         7,
         ("honest answers",),
     ),
-    "serve-while-behind": Mutation(Rules(lease_class=ServeWhenInTouch), 3, ("late, never wrong",)),
+    "serve-while-behind": Mutation(Rules(lease_class=ServeWhileBehind), 3, ("late, never wrong",)),
     "count-from-now": Mutation(Rules(lease_class=CountFromNow), 40, ("late, never wrong",)),
-    "trust-new-leaders": Mutation(_leadership(BelieveNewLeaders), 47, ("late, never wrong",)),
-    "stale-sole-voter": Mutation(_raft(AloneInThePast), "slow-copy", ("late, never wrong",)),
-    "serve-before-commit": Mutation(_raft(ServeWhatIsKnown), 5, ("late, never wrong",)),
+    "trust-new-leaders": Mutation(_leadership(TrustNewLeaders), 47, ("late, never wrong",)),
+    "stale-sole-voter": Mutation(_raft(StaleSoleVoter), "slow-copy", ("late, never wrong",)),
+    "serve-before-commit": Mutation(_raft(ServeBeforeCommit), 5, ("late, never wrong",)),
     "transfer-prevote": Mutation(_raft(TransferPreVote), 0, ("liveness",)),
     "sit-out-when-removed": Mutation(_raft(SitOutWhenRemoved), "removed-leader", ("liveness",)),
 }

@@ -28,7 +28,7 @@ from .theatre import parse_story
 _TICK: Final = 0.02
 _STEP_SECONDS: Final = 1.0
 _NEVER: Final = 1e9
-_WRITTEN_BACK: Final = 30.0
+_WRITEBACK_SECONDS: Final = 30.0
 """Seconds after which Linux writes back dirty pages (``vm.dirty_expire_centisecs``)."""
 
 
@@ -53,7 +53,7 @@ class Notes(SyncObj):  # type: ignore[misc]
         """Return all texts in the log, committed or not."""
         return texts_in(self._SyncObj__raftLog[:])
 
-    def stand(self) -> None:
+    def campaign(self) -> None:
         """Make the election timeout expire."""
         self._SyncObj__raftElectionDeadline = 0
 
@@ -63,20 +63,20 @@ class Wire(Transport):  # type: ignore[misc]
 
     ready = True
 
-    def __init__(self, stage: PeerTheatre, name: str) -> None:
+    def __init__(self, runner: PysyncobjRunner, name: str) -> None:
         super().__init__(None, None, [])
-        self.stage, self.name = stage, name
+        self.runner, self.name = runner, name
 
     def send(self, node: Node, message: dict[str, Any]) -> bool:
         """Queue a message for the next tick."""
-        self.stage.send(self.name, node.id, message)
+        self.runner.send(self.name, node.id, message)
         return True
 
     def destroy(self) -> None:
         """Do nothing: there is no socket to close."""
 
 
-class PeerTheatre:
+class PysyncobjRunner:
     """The runner of one story on pysyncobj."""
 
     def __init__(self) -> None:
@@ -87,7 +87,7 @@ class PeerTheatre:
         self._wires: dict[str, Wire] = {}
         self._names: list[str] = []
         self._cut: set[tuple[str, str]] = set()
-        self._mail: list[tuple[str, str, dict[str, Any]]] = []
+        self._in_flight: list[tuple[str, str, dict[str, Any]]] = []
         self._committed: list[str] = []
         self._leaders: dict[int, str] = {}
         self._wanted = ""  # the node that the story expects to lead
@@ -96,19 +96,19 @@ class PeerTheatre:
         self._states: dict[str, str] = {}
         self._messages: list[str] = []
 
-    def play(self, text: str) -> str:
+    def run(self, text: str) -> str:
         """Return the transcript of a story, up to the first unsupported command."""
         clock, pysyncobj.syncobj.monotonicTime = pysyncobj.syncobj.monotonicTime, lambda: self.now
         level = logging.root.manager.disable
         logging.disable(logging.CRITICAL)
         written: list[str] = []
         try:
-            for line, happens in parse_story(text):
-                written += ["", line] if happens else [line]
-                if happens and not self._do(line[1:].split()):
+            for line, is_command in parse_story(text):
+                written += ["", line] if is_command else [line]
+                if is_command and not self._execute(line[1:].split()):
                     written.append("  (pysyncobj does not support this)")
                     break
-                written += [*self._messages, *self._news()] if happens else []
+                written += [*self._messages, *self._state_changes()] if is_command else []
                 self._messages.clear()
             else:
                 self._end()
@@ -120,13 +120,13 @@ class PeerTheatre:
             shutil.rmtree(self._directory)
         return "\n".join([*written, *(f"VIOLATION: {item}" for item in self.violations)]) + "\n"
 
-    def _do(self, words: Sequence[str]) -> bool:
+    def _execute(self, words: Sequence[str]) -> bool:
         match words:
             case ["cluster", *names]:
                 self._names = names
                 for name in names:
                     self._start(name)
-                self._stand(names[0])
+                self._campaign(names[0])
                 self._messages.clear()
             case ["write", *texts, "at", name]:
                 self._write(name, texts)
@@ -137,7 +137,7 @@ class PeerTheatre:
                     return True
                 self._write(max(leaders, key=lambda name: self._nodes[name]._getTerm()), texts)
             case ["stand", name]:
-                self._stand(name)
+                self._campaign(name)
             case ["hand", "over", "to", name]:
                 self._wanted, self._settled = name, False
                 leader = next(node for node in self._nodes.values() if node._isLeader())
@@ -150,7 +150,7 @@ class PeerTheatre:
                 self._stop(name)
             case ["power", "off", name]:
                 self._stop(name)
-                kept = [copy for time, copy in self._on_disk[name] if time <= self.now - _WRITTEN_BACK]
+                kept = [copy for time, copy in self._on_disk[name] if time <= self.now - _WRITEBACK_SECONDS]
                 shutil.rmtree(self._directory / name)
                 shutil.copytree(kept[-1] if kept else self._on_disk[name][0][1], self._directory / name)
             case ["start", name]:
@@ -186,14 +186,14 @@ class PeerTheatre:
 
     def _stop(self, name: str) -> None:
         self._nodes.pop(name).destroy()
-        self._mail = [item for item in self._mail if name not in item[:2]]
+        self._in_flight = [item for item in self._in_flight if name not in item[:2]]
         for other in self._nodes:
             self._wires[other]._onNodeDisconnected(Node(name))
 
-    def _stand(self, name: str) -> None:
+    def _campaign(self, name: str) -> None:
         if 2 * self._reached(name) > len(self._names):  # otherwise it is not expected to win
             self._wanted, self._settled = name, False
-        self._nodes[name].stand()
+        self._nodes[name].campaign()
 
     def _reached(self, name: str) -> int:
         """Return how many nodes this one can reach, including itself."""
@@ -207,7 +207,7 @@ class PeerTheatre:
 
     def send(self, sender: str, receiver: str, message: dict[str, Any]) -> None:
         if receiver in self._nodes:
-            self._mail.append((sender, receiver, message))
+            self._in_flight.append((sender, receiver, message))
 
     def _run(self, seconds: float) -> None:
         end = self.now + seconds
@@ -215,8 +215,10 @@ class PeerTheatre:
             self.now += _TICK
             for name in list(self._nodes):
                 self._nodes[name].doTick(0)
-            due = [item for item in self._mail if item[:2] not in self._cut]
-            self._mail = [item for item in self._mail if item[:2] in self._cut]  # delivered when the partition heals
+            due = [item for item in self._in_flight if item[:2] not in self._cut]
+            self._in_flight = [
+                item for item in self._in_flight if item[:2] in self._cut
+            ]  # delivered when the partition heals
             for sender, receiver, message in due:
                 self._record_message(sender, receiver, message)
                 self._wires[receiver]._onMessageReceived(Node(sender), message)
@@ -270,7 +272,7 @@ class PeerTheatre:
         self._wanted = ""
         for name in self._names:
             if not any(node._isLeader() for node in self._nodes.values()):
-                self._nodes[name].stand()
+                self._nodes[name].campaign()
                 self._run(_STEP_SECONDS)
         self._run(_STEP_SECONDS)
         for name, node in self._nodes.items():
@@ -279,11 +281,11 @@ class PeerTheatre:
             if node._isLeader() and lost:
                 self._add_violation(f"{', '.join(lost)} was committed, and is gone: {name} leads without it")
 
-    def _news(self) -> list[str]:
+    def _state_changes(self) -> list[str]:
         now = {name: self._state(name) for name in self._names}
-        news = [f"{name:4}{state}" for name, state in now.items() if self._states.get(name) != state]
+        changes = [f"{name:4}{state}" for name, state in now.items() if self._states.get(name) != state]
         self._states = now
-        return news
+        return changes
 
     def _state(self, name: str) -> str:
         node = self._nodes.get(name)

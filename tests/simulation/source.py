@@ -19,14 +19,14 @@ if TYPE_CHECKING:
 _POLL_SECONDS = 0.01
 
 
-def part(number: int, at: int, parts: int, written: int) -> bytes:
-    """Return the entry for part `at` (from 1) of a transaction. `written` makes the entry unique."""
-    return b"t %d %d %d %d" % (number, at, parts, written)
+def part(number: int, at: int, parts: int, serial: int) -> bytes:
+    """Return the entry for part `at` (from 1) of a transaction. `serial` makes the entry unique."""
+    return b"t %d %d %d %d" % (number, at, parts, serial)
 
 
-def cancel(written: int) -> bytes:
+def cancel(serial: int) -> bytes:
     """Return the entry that cancels the open transaction."""
-    return b"c %d" % written
+    return b"c %d" % serial
 
 
 class Transactions:
@@ -76,11 +76,11 @@ class Source:
         """Return the number of parts of a transaction, which is the same for every reader."""
         return random.Random(f"source {self.world.seed} {number}").choice([1, 1, 2, 5])
 
-    def read(self, leader: Node) -> None:
+    def start_reader(self, leader: Node) -> None:
         """Start a reader for a new leader."""
         self.world.rules.reader_class(self, leader, leader.terms.leader_term()).poll()
 
-    def written(self) -> int:
+    def next_serial(self) -> int:
         """Return a number that no other entry has."""
         self._written += 1
         return self._written
@@ -97,7 +97,7 @@ class Reader:
 
     def poll(self) -> None:
         """Take one step if possible, and schedule the next."""
-        if not self.source.running or not self.node.alive or self._over():
+        if not self.source.running or not self.node.alive or self._has_ended():
             return
         pause = _POLL_SECONDS
         if self.node.paused_until <= self.source.world.now and self._may_begin():
@@ -105,7 +105,7 @@ class Reader:
             pause = self.source.rng.expovariate(1 / self.source.pace)
         self.source.world.after(pause, self.poll)
 
-    def _over(self) -> bool:
+    def _has_ended(self) -> bool:
         """Rule 2: stop when the leader term ends, even if this node leads again."""
         return self.leader_term.ended
 
@@ -126,12 +126,12 @@ class Reader:
             source.world.log(f"the source's connection is cut inside transaction {number}")
             if self._cancel():
                 self._next = number, 1
-        elif self._write(part(number, at, parts, source.written())):
+        elif self._write(part(number, at, parts, source.next_serial())):
             self._next = (number, at + 1) if at < parts else (number + 1, 1)
 
     def _cancel(self) -> bool:
         """Rule 1: cancel an open transaction before writing anything else."""
-        return self._write(cancel(self.source.written()))
+        return self._write(cancel(self.source.next_serial()))
 
     def _write(self, data: bytes) -> bool:
         world = self.source.world

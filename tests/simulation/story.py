@@ -26,7 +26,7 @@ FAULT_SECONDS = 25.0
 MAX_NODES = 7
 
 
-class Story:
+class SeededRun:
     """The simulation of one seed. ``run`` raises `ViolationError` if an invariant is violated."""
 
     def __init__(self, seed: int, rules: Rules | None = None, trace: Callable[[str], None] | None = None) -> None:
@@ -60,13 +60,13 @@ class Story:
             trace=trace,
         )
         self.load = rng.choice([2, 10, 30])
-        self.calm = rng.choice([0.2, 0.5, 1.5])
+        self.fault_interval = rng.choice([0.2, 0.5, 1.5])
         self._machines = self._wanted = size
         self._images: list[tuple[str, Image]] = []
         self._first: tuple[str, Image] | None = None
         self._faults = self._choose_faults()
-        self._hunted = rng.random() < 0.4
-        self.world.on_leader = self._led
+        self._targets_leaders = rng.random() < 0.4
+        self.world.on_leader = self._on_leader
         self.source = Source(self.world, pace=0.05) if seed % 7 in (3, 5) else None
 
     def run(self) -> None:
@@ -82,21 +82,23 @@ class Story:
             self._inject_fault()
             world.run(FAULT_SECONDS)
             self._faults = []
-            self._hunted = False
+            self._targets_leaders = False
             self.load = 0
             if self.source is not None:
                 self.source.running = False
-            self._fast()
+            self._speed_up()
             self._wanted = 0
             world.network.heal()
-            if not world.run_until(lambda: all(map(world.losses.may_start, world.disks)), 20):
-                raise ViolationError(f"restored disk: {world.losses.unnoticed} does not notice that its disk went back")
+            if not world.run_until(lambda: all(map(world.disk_faults.may_start, world.disks)), 20):
+                raise ViolationError(
+                    f"restored disk: {world.disk_faults.undetected} does not notice that its disk went back"
+                )
             world.heal()
             world.settle()
             world.run(5)  # until half-open connections have timed out too
             world.settle()
             if self.seed % 10 > 7:
-                self._return_to_first_days()
+                self._restore_first_disk()
             self._drill()
         except ViolationError:
             raise
@@ -147,12 +149,12 @@ class Story:
             self._kill,
             self._power_failure,
             self._pause,
-            self._jump,
+            self._jump_clock,
             self._transfer,
             self._join,
             self._remove,
             self._purge,
-            self._fill,
+            self._fill_disk,
             self._lose_disk,
             self._lose_disk,
             self._copy_disk,
@@ -167,38 +169,38 @@ class Story:
         if not self._faults:
             return
         self.rng.choice(self._faults)()
-        self.world.after(self.rng.expovariate(1 / self.calm), self._inject_fault)
+        self.world.after(self.rng.expovariate(1 / self.fault_interval), self._inject_fault)
 
-    def _led(self, leader: Node) -> None:
+    def _on_leader(self, leader: Node) -> None:
         if self.source is not None:
-            self.source.read(leader)
-        self._hunt(leader)
+            self.source.start_reader(leader)
+        self._target_leader(leader)
 
-    def _hunt(self, leader: Node) -> None:
+    def _target_leader(self, leader: Node) -> None:
         """In some seeds, inject a fault into each new leader as it takes over, when Raft is most fragile."""
-        if self._hunted and self.rng.random() < 0.7:
+        if self._targets_leaders and self.rng.random() < 0.7:
             self.world.after(
-                self.rng.expovariate(1 / self.rng.choice([0.002, 0.02, 0.2])), lambda: self._strike(leader.address)
+                self.rng.expovariate(1 / self.rng.choice([0.002, 0.02, 0.2])), lambda: self._fail_leader(leader.address)
             )
 
-    def _strike(self, address: str) -> None:
-        if not self._hunted or address not in self.world.nodes:
+    def _fail_leader(self, address: str) -> None:
+        if not self._targets_leaders or address not in self.world.nodes:
             return
         others = [a for a in sorted(self.world.disks) if a != address]
-        blow = self.rng.choice(["kill", "power", "isolate", "mute", "deafen", "pause"])
+        fault = self.rng.choice(["kill", "power", "isolate", "mute", "deafen", "pause"])
         seconds = self.rng.choice([0.1, 0.5, 2])
-        if blow in ("kill", "power"):
-            self._stop(address, power=blow == "power", seconds=seconds)
-        elif blow == "pause":
+        if fault in ("kill", "power"):
+            self._stop(address, power=fault == "power", seconds=seconds)
+        elif fault == "pause":
             self.world.log(f"the new leader {address} is stopped for {seconds} s")
             self.world.pause(address, seconds)
         else:
             hit = [o for o in others if self.rng.random() < 0.7]
-            self.world.log(f"the new leader {address} is cut off ({blow}) from {', '.join(hit)} for {seconds} s")
+            self.world.log(f"the new leader {address} is cut off ({fault}) from {', '.join(hit)} for {seconds} s")
             for other in hit:
-                if blow in ("mute", "isolate"):
+                if fault in ("mute", "isolate"):
                     self.world.cut(address, other, seconds)
-                if blow in ("deafen", "isolate"):
+                if fault in ("deafen", "isolate"):
                     self.world.cut(other, address, seconds)
 
     def _pick_node(self) -> str | None:
@@ -208,7 +210,7 @@ class Story:
             return leader.address
         return self.rng.choice(nodes) if nodes else None
 
-    def _pair(self) -> tuple[str, str] | None:
+    def _pick_pair(self) -> tuple[str, str] | None:
         machines = sorted(self.world.disks)
         if len(machines) < 2:
             return None
@@ -216,26 +218,26 @@ class Story:
         return a, self.rng.choice([m for m in machines if m != a])
 
     def _drop(self) -> None:
-        if pair := self._pair():
+        if pair := self._pick_pair():
             self.world.log(f"the connection between {pair[0]} and {pair[1]} breaks")
             self.world.drop(*pair)
 
     def _one_way(self) -> None:
-        if pair := self._pair():
+        if pair := self._pick_pair():
             seconds = self.rng.choice([0.05, 0.5, 2, 6])
             self.world.log(f"nothing arrives from {pair[0]} at {pair[1]} for {seconds} s")
             self.world.cut(*pair, seconds)
 
     def _isolate(self) -> None:
         if address := self._pick_node():
-            self._divide([address], self.rng.choice([0.5, 2, 6]))
+            self._partition([address], self.rng.choice([0.5, 2, 6]))
 
     def _split(self) -> None:
         machines = sorted(self.world.disks)
         self.rng.shuffle(machines)
-        self._divide(machines[: len(machines) // 2], self.rng.choice([0.5, 2, 6]))
+        self._partition(machines[: len(machines) // 2], self.rng.choice([0.5, 2, 6]))
 
-    def _divide(self, side: list[str], seconds: float) -> None:
+    def _partition(self, side: list[str], seconds: float) -> None:
         self.world.log(f"{', '.join(sorted(side))} cannot speak to the others for {seconds} s")
         for a in sorted(self.world.disks):
             for b in sorted(self.world.disks):
@@ -249,21 +251,21 @@ class Story:
 
     def _power_failure(self) -> None:
         seconds = self.rng.choice([0.01, 0.5, 3])
-        everybody = self.rng.random() < 0.2
-        victims = sorted(self.world.nodes) if everybody else [self._pick_node()]
+        all_nodes = self.rng.random() < 0.2
+        victims = sorted(self.world.nodes) if all_nodes else [self._pick_node()]
         for address in victims:
             if address is not None:
                 self._stop(address, power=True, seconds=seconds)
 
     def _stop(self, address: str, *, power: bool, seconds: float) -> None:
-        if not self.world.losses.may_stop(address):
+        if not self.world.disk_faults.may_stop(address):
             return
         self.world.log(f"{address} {'loses power' if power else 'is killed'}, back in {seconds} s")
         self.world.kill(address, power=power)
         self.world.after(seconds, lambda: self._restart(address))
 
     def _restart(self, address: str) -> None:
-        if not self.world.losses.may_start(address):
+        if not self.world.disk_faults.may_start(address):
             self.world.after(0.1, lambda: self._restart(address))
         elif address not in self.world.nodes:
             self.world.log(f"{address} starts")
@@ -275,16 +277,16 @@ class Story:
             self.world.log(f"{address} is stopped for {seconds} s")
             self.world.pause(address, seconds)
 
-    def _jump(self) -> None:
+    def _jump_clock(self) -> None:
         """Advance one clock, or all of them, as when a host suspends all its guests."""
         address = self._pick_node()
         if address is None:
             return
         seconds = self.rng.choice([0.3, 1.5, 30])
-        everybody = self.rng.random() < 0.3
-        self.world.log(f"the clock of {'everybody' if everybody else address} jumps by {seconds} s")
-        for jumping in sorted(self.world.nodes) if everybody else [address]:
-            self.world.jump(jumping, seconds)
+        all_nodes = self.rng.random() < 0.3
+        self.world.log(f"the clock of {'everybody' if all_nodes else address} jumps by {seconds} s")
+        for jumping in sorted(self.world.nodes) if all_nodes else [address]:
+            self.world.jump_clock(jumping, seconds)
 
     def _transfer(self) -> None:
         if leader := self.world.leader():
@@ -300,7 +302,7 @@ class Story:
         outside = sorted(self.world.disks.keys() - {m.address for m in leader.raft.configuration.members})
         if outside and self.rng.random() < 0.7:
             address = self.rng.choice(outside)
-        elif self._machines < MAX_NODES and self.world.losses.unnoticed is None:
+        elif self._machines < MAX_NODES and self.world.disk_faults.undetected is None:
             self._machines += 1
             address = f"n{self._machines}:1"
             self.world.add_machine(address)
@@ -317,7 +319,7 @@ class Story:
             return
         configuration = leader.raft.configuration
         address = self.rng.choice([m.address for m in configuration.members])
-        if self.world.losses.has_majority(configuration.without(address)):
+        if self.world.disk_faults.has_majority(configuration.without(address)):
             self.world.log(f"{leader.address} is asked to remove {address}")
             self.world.remove(leader, address)
 
@@ -329,7 +331,7 @@ class Story:
                 self.world.log(f"{address} purges up to entry {upto}")
                 node.disk.purge(upto)
 
-    def _fill(self) -> None:
+    def _fill_disk(self) -> None:
         if (address := self._pick_node()) and (node := self.world.nodes.get(address)) is not None:
             seconds = self.rng.choice([0.2, 2, 5])
             self.world.log(f"the disk of {address} is full for {seconds} s")
@@ -348,11 +350,11 @@ class Story:
     def _lose_disk(self) -> None:
         """Replace a disk with an empty one. The old disk may return later."""
         victim = self.rng.choice(sorted(self.world.disks))
-        losses = self.world.losses
-        if losses.are_bearable(victim) and losses.may_stop(victim):
+        disk_faults = self.world.disk_faults
+        if disk_faults.can_survive(victim) and disk_faults.may_stop(victim):
             self.world.log(f"{victim} loses its disk")
             self._images.append((victim, self._take_disk(victim)))
-            self.world.losses.put(victim)
+            self.world.disk_faults.put(victim)
             self._restart_soon(victim)
 
     def _copy_disk(self) -> None:
@@ -362,51 +364,51 @@ class Story:
 
     def _restore_disk(self) -> None:
         """Replace a node's disk with one of its earlier disks or backups."""
-        losses = self.world.losses
+        disk_faults = self.world.disk_faults
         if not self._images:
             return
         address, image = self.rng.choice(self._images)
-        if losses.are_bearable(address) and losses.may_restore(address, image):
+        if disk_faults.can_survive(address) and disk_faults.may_restore(address, image):
             self.world.log(f"the disk of {address} is restored to entry {image.last_index}")
             self._take_disk(address)
-            losses.put(address, image)
+            disk_faults.put(address, image)
             self._restart_soon(address)
 
     def _exchange_disks(self) -> None:
-        losses = self.world.losses
-        if (pair := self._pair()) and losses.unnoticed is None and losses.are_bearable(*pair):
+        disk_faults = self.world.disk_faults
+        if (pair := self._pick_pair()) and disk_faults.undetected is None and disk_faults.can_survive(*pair):
             self.world.log(f"{pair[0]} and {pair[1]} exchange their disks")
             images = [self._take_disk(address) for address in pair]
             for address, image in zip(pair, reversed(images), strict=True):
-                losses.put(address, image)
+                disk_faults.put(address, image)
                 self._restart_soon(address)
 
-    def _return_to_first_days(self) -> None:
+    def _restore_first_disk(self) -> None:
         """Give the first node back its disk from when it was alone, and isolate it for a while. It writes a diverged
         history, and then reconnects to the others in random order.
         """
-        losses = self.world.losses
-        if self._first is None or not losses.may_return_to_first_days(*self._first):
+        disk_faults = self.world.disk_faults
+        if self._first is None or not disk_faults.may_restore_first_disk(*self._first):
             return
         address, image = self._first
         seconds = 12
         self.world.log(f"{address} has its first disk again, and reaches nobody for {seconds} s")
         self._take_disk(address)
-        losses.put(address, image)
-        self.world.disks[address].beside = True
+        disk_faults.put(address, image)
+        self.world.disks[address].diverged = True
         for other in sorted(self.world.disks.keys() - {address}):
             self.world.cut(address, other, seconds + self.rng.random())
             self.world.cut(other, address, seconds + self.rng.random())
         self._restart_soon(address)
-        self.world.after(1, lambda: self._write_beside(address))
+        self.world.after(1, lambda: self._write_diverged(address))
         self.world.run(seconds + 3)
-        if not self.world.run_until(lambda: losses.unnoticed is None, 20):
+        if not self.world.run_until(lambda: disk_faults.undetected is None, 20):
             raise ViolationError(f"restored disk: {address} does not notice that it writes a second history")
         self.world.settle()
 
-    def _write_beside(self, address: str) -> None:
+    def _write_diverged(self, address: str) -> None:
         """Write data and membership changes at the leader of the diverged history."""
-        if not self.world.disks[address].beside:
+        if not self.world.disks[address].diverged:
             return
         node = self.world.nodes.get(address)
         if node is not None and node.raft.is_leader:
@@ -417,12 +419,12 @@ class Story:
                 self.world.act(node, lambda: node.raft.propose_configuration(wanted, self.world.clock(node)))
             elif self.rng.random() < 0.1:
                 self.world.join(node, "guest:1")
-        self.world.after(self.rng.choice([0.02, 0.2]), lambda: self._write_beside(address))
+        self.world.after(self.rng.choice([0.02, 0.2]), lambda: self._write_diverged(address))
 
     def _take_disk(self, address: str) -> Image:
         if address in self.world.nodes:
             self.world.kill(address, power=True)
-        return self.world.losses.take(address)
+        return self.world.disk_faults.take(address)
 
     def _restart_soon(self, address: str) -> None:
         self.world.after(self.rng.choice([0.01, 0.1, 2]), lambda: self._restart(address))
@@ -445,12 +447,12 @@ class Story:
         voters = [a for a, m in world.members().items() if m.role is MemberRole.VOTER]
         if len(voters) >= 3:
             self._drill_return(voters)
-            self._drill_lonely_leader(voters)
+            self._drill_isolated_leader(voters)
             world.settle()
             self._drill_transfer()
         world.settle()
 
-    def _fast(self) -> None:
+    def _speed_up(self) -> None:
         self.world.network.profile = Profile(delay=(0.0002, 0.0005), spike=0)
         self.world.disk_profile = DiskProfile(usual=0.0005, slow=0)
 
@@ -499,7 +501,7 @@ class Story:
             )
         world.settle()
 
-    def _drill_lonely_leader(self, voters: list[str]) -> None:
+    def _drill_isolated_leader(self, voters: list[str]) -> None:
         """Check that an isolated leader steps down within about one election timeout, and is replaced."""
         world, leader = self.world, self.world.leader()
         assert leader is not None

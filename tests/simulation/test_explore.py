@@ -41,7 +41,7 @@ def test_partial_search_after_disk_loss_finds_no_violation() -> None:
 )
 def test_search_detects_mutation(rule: str, scenario: str, elections: int) -> None:
     """The violation appears long before the search would complete with that many elections."""
-    story = SCENARIOS[scenario]
-    bounds = story.bounds._replace(elections=elections)
-    result = replace(story, bounds=bounds, raft_class=MUTATIONS[rule].rules.raft_class).search(seconds=200)
+    base = SCENARIOS[scenario]
+    bounds = base.bounds._replace(elections=elections)
+    result = replace(base, bounds=bounds, raft_class=MUTATIONS[rule].rules.raft_class).search(seconds=200)
     assert result.violation is not None, f"{result.states} states were visited, and none was wrong"

@@ -15,21 +15,21 @@ from kingbus_node.serve import read_lease
 
 from .checks import ViolationError
 from .mutations import MUTATIONS, SAFETY, Mutation
-from .plots import PLOTS
-from .story import Story
+from .plots import CASES
+from .story import SeededRun
 
 DECISION = ROOT / "docs" / "decisions" / "0010-own-raft-core.md"
 RAFT = Path(kingbus_node.raft.__file__).parent
 _NAMED = re.compile(r"``(?P<mutation>[a-z-]+)``, (?:seed|case) (?P<story>[a-z0-9-]+)")
 
 
-def play(mutation: Mutation) -> str | None:
+def run_mutation(mutation: Mutation) -> str | None:
     """Run the mutation's seed or case, and return the violation, if any."""
     try:
-        if isinstance(mutation.story, int):
-            Story(mutation.story, mutation.rules).run()
+        if isinstance(mutation.trigger, int):
+            SeededRun(mutation.trigger, mutation.rules).run()
         else:
-            PLOTS[mutation.story](mutation.rules)
+            CASES[mutation.trigger](mutation.rules)
     except ViolationError as violation:
         return str(violation)
     return None
@@ -37,9 +37,9 @@ def play(mutation: Mutation) -> str | None:
 
 @pytest.mark.parametrize("name", MUTATIONS)
 def test_simulator_detects_mutation(name: str) -> None:
-    violation = play(MUTATIONS[name])
+    violation = run_mutation(MUTATIONS[name])
     assert violation is not None, (
-        f"{MUTATIONS[name].story!r} no longer fails without the rule; find another seed with: "
+        f"{MUTATIONS[name].trigger!r} no longer fails without the rule; find another seed with: "
         f"python -m tests.simulation --without {name} --stop"
     )
     assert violation.startswith(MUTATIONS[name].expected)
@@ -55,7 +55,7 @@ def test_rule_docstrings_name_their_failing_seed_or_case() -> None:
     ]:
         text = " ".join(source.read_text().split())
         named |= {match["mutation"]: match["story"] for match in _NAMED.finditer(text)}
-    assert named == {name: str(mutation.story) for name, mutation in MUTATIONS.items()}
+    assert named == {name: str(mutation.trigger) for name, mutation in MUTATIONS.items()}
 
 
 def test_decision_record_lists_every_mutation() -> None:
@@ -67,4 +67,4 @@ def test_decision_record_lists_every_mutation() -> None:
 
     table = DECISION.read_text().partition("| rule switched off |")[2].splitlines()
     rows = [line for line in table[2:] if line.startswith("|")]
-    assert rows == [f"| `{name}` | {item.story} | {breaks(item)} |" for name, item in MUTATIONS.items()]
+    assert rows == [f"| `{name}` | {item.trigger} | {breaks(item)} |" for name, item in MUTATIONS.items()]

@@ -11,10 +11,10 @@ from support.paths import ROOT
 
 def test_pysyncobj_still_has_the_known_violations() -> None:
     command = [sys.executable, "-m", "tests.simulation", "--core", "pysyncobj"]
-    played = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)
-    assert played.returncode == 2, played.stderr
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=False)
+    assert result.returncode == 2, result.stderr
     story, found = "", list[tuple[str, str]]()
-    for line in played.stdout.splitlines():
+    for line in result.stdout.splitlines():
         story = line if re.match(r"\d\d-", line) else story
         if line.startswith("VIOLATION: "):
             found.append((story[:2], line.removeprefix("VIOLATION: ")))
@@ -23,4 +23,4 @@ def test_pysyncobj_still_has_the_known_violations() -> None:
         ("06", "n1 and n2 both lead in term 1"),
         ("06", "a, b was committed, and is gone: n2 leads without it"),
     ]
-    assert played.stdout.count("does not support this") == 8, "bootstrap, restored disks, learners"
+    assert result.stdout.count("does not support this") == 8, "bootstrap, restored disks, learners"

@@ -9,9 +9,9 @@ import sys
 import pytest
 from support.paths import ROOT
 
-from .__main__ import play
-from .plots import PLOTS
-from .story import Story
+from .__main__ import run_seed
+from .plots import CASES
+from .story import SeededRun
 from .world import Rules
 
 
@@ -19,8 +19,8 @@ from .world import Rules
 @pytest.mark.parametrize("seeds", [range(50), range(50, 200)], ids=["0-49", "50-199"])
 @pytest.mark.long(but="0-49")
 def test_no_seed_violates_an_invariant(seeds) -> None:
-    results = [play(seed) for seed in seeds]
-    failed = [played for played in results if played.violation is not None]
+    results = [run_seed(seed) for seed in seeds]
+    failed = [result for result in results if result.violation is not None]
     report = [
         line
         for result in failed[:3]
@@ -32,21 +32,21 @@ def test_no_seed_violates_an_invariant(seeds) -> None:
     ]
     assert not failed, "\n".join([f"{len(failed)} of {len(seeds)} seeds fail", *report])
     hardly = "hardly anything was committed: the seeds test nothing"
-    assert sum(played.entries for played in results) > 50 * len(seeds), hardly
-    assert sum(played.transactions for played in results) > 10 * len(seeds), hardly
-    assert sum(played.cancelled for played in results) > len(seeds), "hardly a transaction was cut"
+    assert sum(result.entries for result in results) > 50 * len(seeds), hardly
+    assert sum(result.transactions for result in results) > 10 * len(seeds), hardly
+    assert sum(result.cancelled for result in results) > len(seeds), "hardly a transaction was cut"
 
 
-@pytest.mark.parametrize("name", PLOTS)
+@pytest.mark.parametrize("name", CASES)
 def test_scripted_case_has_no_violation(name: str) -> None:
-    PLOTS[name](Rules())
+    CASES[name](Rules())
 
 
 def test_seed_replays_exactly() -> None:
     first: list[str] = []
     second: list[str] = []
-    Story(7, trace=first.append).run()
-    Story(7, trace=second.append).run()
+    SeededRun(7, trace=first.append).run()
+    SeededRun(7, trace=second.append).run()
     assert first == second
 
 

@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 from support import golden
 
-from .theatre import STORIES, Theatre
+from .theatre import STORIES, StoryRunner
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.stem)
 def test_story_matches_its_transcript(story: Path) -> None:
-    golden.check(story, Theatre().play(story.read_text()))
+    golden.check(story, StoryRunner().run(story.read_text()))

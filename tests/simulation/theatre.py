@@ -40,7 +40,7 @@ from kingbus_node.raft.messages import (
 )
 
 from .disk import Image, bytes_of
-from .plots import Stage
+from .plots import ScriptedWorld
 from .world import Node, Rules, role_of
 
 STORIES = sorted((Path(__file__).parent / "stories").glob("*.txt"))
@@ -57,117 +57,121 @@ def parse_story(text: str) -> Iterator[tuple[str, bool]]:
             yield line, False
 
 
-class Theatre:
+class StoryRunner:
     """The runner of one story on the Kingbus Raft core."""
 
     def __init__(self, rules: Rules | None = None) -> None:
         self._rules = rules or Rules()
-        self.stage: Stage
+        self.world: ScriptedWorld
         self._states: dict[str, str] = {}
         self._messages: list[str] = []
-        self._held: dict[tuple[str, str], str] = {}  # the last acknowledgement between each pair of nodes
+        self._last_acks: dict[tuple[str, str], str] = {}  # the last acknowledgement between each pair of nodes
         self._refusals: list[str] = []
         self._copies: dict[str, Image] = {}
 
-    def play(self, text: str) -> str:
+    def run(self, text: str) -> str:
         """Run a story, and return its text with a regenerated transcript."""
         written: list[str] = []
-        for line, happens in parse_story(text):
-            if not happens:
+        for line, is_command in parse_story(text):
+            if not is_command:
                 written.append(line)
                 continue
             written += ["", line]
-            self._do(line[1:].split())
-            written += [*self._messages, *(f"  refused: {refusal}" for refusal in self._refusals), *self._news()]
+            self._execute(line[1:].split())
+            written += [
+                *self._messages,
+                *(f"  refused: {refusal}" for refusal in self._refusals),
+                *self._state_changes(),
+            ]
             self._messages.clear()
             self._refusals.clear()
         written += ["", "In the end:", *(f"{_name(address):4}{state}" for address, state in self._states.items())]
         return "\n".join(written) + "\n"
 
-    def _do(self, words: Sequence[str]) -> None:
+    def _execute(self, words: Sequence[str]) -> None:
         """Execute one command."""
         match words:
             case ["cluster" | "machines" as what, *names]:
-                self.stage = Stage(len(names), self._rules, bootstrap=what == "machines", empty=True)
-                self.stage.on_arrival = self._record_message
-                self.stage.on_refusal = self._refusals.append
+                self.world = ScriptedWorld(len(names), self._rules, bootstrap=what == "machines", empty=True)
+                self.world.on_arrival = self._record_message
+                self.world.on_refusal = self._refusals.append
                 if what == "cluster":
-                    self._stand(names[0])
-                    self.stage.run(_STEP_SECONDS)
+                    self._campaign(names[0])
+                    self.world.run(_STEP_SECONDS)
                     self._messages.clear()
             case ["begin", "cluster", "at", name]:
-                self.stage.bootstrap(_address(name))
+                self.world.bootstrap(_address(name))
             case ["add", *names]:
                 for name in names:
-                    if _address(name) not in self.stage.disks:
-                        self.stage.add_machine(_address(name))
-                        self.stage.start(_address(name))
-                        self.stage.run(_STEP_SECONDS)
-                    self.stage.join(self._leader(), _address(name))
-                    self.stage.run(_STEP_SECONDS)
+                    if _address(name) not in self.world.disks:
+                        self.world.add_machine(_address(name))
+                        self.world.start(_address(name))
+                        self.world.run(_STEP_SECONDS)
+                    self.world.join(self._leader(), _address(name))
+                    self.world.run(_STEP_SECONDS)
             case ["remove", name]:
-                self.stage.remove(self._leader(), _address(name))
+                self.world.remove(self._leader(), _address(name))
             case ["write", *texts, "at", name]:
-                self._write(self.stage.nodes[_address(name)], texts)
+                self._write(self.world.nodes[_address(name)], texts)
             case ["write", *texts]:
                 self._write(self._leader(), texts)
             case ["stand", name]:
-                self._stand(name)
+                self._campaign(name)
             case ["hand", "over", "to", name]:
                 leader = self._leader()
-                self.stage.act(leader, lambda: leader.raft.transfer(_address(name), self.stage.clock(leader)))
+                self.world.act(leader, lambda: leader.raft.transfer(_address(name), self.world.clock(leader)))
             case ["cut", name, "from", *others]:
-                self.stage.hush(_address(name), *map(_address, others))
+                self.world.hold(_address(name), *map(_address, others))
                 for other in others:
-                    self.stage.hush(_address(other), _address(name))
+                    self.world.hold(_address(other), _address(name))
             case ["heal"]:
-                self.stage.network.heal()
+                self.world.network.heal()
             case ["kill", name]:
-                self.stage.kill(_address(name), power=False)
+                self.world.kill(_address(name), power=False)
             case ["power", "off", name]:
-                self.stage.kill(_address(name), power=True)
+                self.world.kill(_address(name), power=True)
             case ["start", name]:
-                self.stage.start(_address(name))
+                self.world.start(_address(name))
             case ["empty", "disk", "for", name]:
-                self.stage.change_disk(_address(name))
+                self.world.change_disk(_address(name))
             case ["copy", "disk", "of", name]:
-                self._copies[name] = self.stage.disks[_address(name)].image()
+                self._copies[name] = self.world.disks[_address(name)].image()
             case ["old", "disk", "for", name]:
-                self.stage.change_disk(_address(name), self._copies[name])
+                self.world.change_disk(_address(name), self._copies[name])
             case ["wait", seconds]:
-                self.stage.run(float(seconds))
+                self.world.run(float(seconds))
             case _:
                 raise ValueError(f"unknown story command {' '.join(words)!r}: see {__name__}")
-        self.stage.run(_STEP_SECONDS)
+        self.world.run(_STEP_SECONDS)
 
     def _leader(self) -> Node:
-        leader = self.stage.leader()
+        leader = self.world.leader()
         if leader is None:
             raise ValueError("there is no leader")
         return leader
 
-    def _stand(self, name: str) -> None:
-        self.stage.urge(_address(name))
+    def _campaign(self, name: str) -> None:
+        self.world.campaign(_address(name))
 
     def _write(self, node: Node, texts: Sequence[str]) -> None:
         def write() -> int:
-            return [self.stage.offer(node, node.terms.leader_term(), f"={text}".encode()) for text in texts][-1]
+            return [self.world.offer(node, node.terms.leader_term(), f"={text}".encode()) for text in texts][-1]
 
-        self.stage.act(node, write)
+        self.world.act(node, write)
 
     # The transcript
 
     def _record_message(self, sender: str, receiver: str, message: Message) -> None:
-        text = self._in_words(message, sender, receiver)
+        text = self._describe(message, sender, receiver)
         if isinstance(message, AppendReply) and not message.rejected:
-            if self._held.get((sender, receiver)) == text:
+            if self._last_acks.get((sender, receiver)) == text:
                 return
-            self._held[sender, receiver] = text
+            self._last_acks[sender, receiver] = text
         line = f"  {_name(sender)} to {_name(receiver)}: {text}"
         if text and line not in self._messages:
             self._messages.append(line)
 
-    def _in_words(self, message: Message, sender: str, receiver: str) -> str:
+    def _describe(self, message: Message, sender: str, receiver: str) -> str:
         match message:
             case PreVote():
                 return f"would you vote for me in term {message.term}?"
@@ -175,7 +179,7 @@ class Theatre:
                 return f"vote for me in term {message.term}"
             case PreVoteReply() | VoteReply():
                 yes = "yes" if isinstance(message, VoteReply) else "yes, I would"
-                return yes if message.granted else self._why_not(sender, receiver)
+                return yes if message.granted else self._vote_refusal(sender, receiver)
             case TimeoutNow():
                 return "stand for election"
             case Install():
@@ -186,7 +190,7 @@ class Theatre:
                 return f"do you have {self._entry(sender, message.prev_index)}?"
             case Append() if not message.clock:
                 return f"{self._entry(sender, message.commit)} is committed"
-            case AppendReply() if message.term > self.stage.nodes[receiver].raft.term:
+            case AppendReply() if message.term > self.world.nodes[receiver].raft.term:
                 return f"your term is over, this is {message.term}"
             case AppendReply() if message.rejected:
                 return "no, I have not"
@@ -194,9 +198,9 @@ class Theatre:
                 return f"I have {self._entry(sender, message.match)} on my disk"
         return ""
 
-    def _why_not(self, voter: str, candidate: str) -> str:
+    def _vote_refusal(self, voter: str, candidate: str) -> str:
         """Describe why a vote was refused."""
-        raft, disks = self.stage.nodes[voter].raft, self.stage.disks
+        raft, disks = self.world.nodes[voter].raft, self.world.disks
         if raft._has_leader():
             return "no, I lead" if raft.is_leader else f"no, I follow {_name(raft.leader or '')}"
         mine, yours = (disks[address].entry(disks[address].last_index) for address in (voter, candidate))
@@ -205,18 +209,18 @@ class Theatre:
         return "no"
 
     def _entry(self, address: str, index: int) -> str:
-        entry = self.stage.disks[address].entry(index)
+        entry = self.world.disks[address].entry(index)
         return f"entry {index}" if entry is None else _title(entry)
 
-    def _news(self) -> list[str]:
+    def _state_changes(self) -> list[str]:
         """Return a line for each node whose state has changed."""
-        now = {address: self._state(address) for address in sorted(self.stage.disks)}
-        news = [f"{_name(address):4}{state}" for address, state in now.items() if self._states.get(address) != state]
+        now = {address: self._state(address) for address in sorted(self.world.disks)}
+        changes = [f"{_name(address):4}{state}" for address, state in now.items() if self._states.get(address) != state]
         self._states = now
-        return news
+        return changes
 
     def _state(self, address: str) -> str:
-        node, disk = self.stage.nodes.get(address), self.stage.disks[address]
+        node, disk = self.world.nodes.get(address), self.world.disks[address]
         if node is None:
             return "is off"
         raft = node.raft
@@ -252,6 +256,6 @@ def _title(entry: Entry) -> str:
     if entry.kind is Kind.DATA:
         return bytes_of(entry).decode().removeprefix("=")
     members = Configuration.decode(bytes_of(entry)).members
-    votes = [_name(member.address) for member in members if member.role is MemberRole.VOTER]
-    learn = [_name(member.address) for member in members if member.role is not MemberRole.VOTER]
-    return f"({' '.join(votes)} vote{', without ' + ' '.join(learn) if learn else ''})"
+    voters = [_name(member.address) for member in members if member.role is MemberRole.VOTER]
+    learners = [_name(member.address) for member in members if member.role is not MemberRole.VOTER]
+    return f"({' '.join(voters)} vote{', without ' + ' '.join(learners) if learners else ''})"

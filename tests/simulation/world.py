@@ -25,7 +25,7 @@ from kingbus_node.serve.read_lease import ReadLease
 
 from .checks import Ledger, ViolationError
 from .disk import Disk, Text
-from .losses import Losses
+from .losses import DiskFaults
 from .network import Network, Profile
 from .source import Reader
 
@@ -163,9 +163,9 @@ class World:
         self.network = Network(random.Random(f"network {seed}"), self.at, profile or Profile())
         self.disk_profile = disk_profile or DiskProfile()
         self.disks: dict[str, Disk] = {}
-        self.losses = Losses(self)
+        self.disk_faults = DiskFaults(self)
         self.nodes: dict[str, Node] = {}
-        self.patient = True
+        self.startup_delay = True
         """Whether a started node waits for its peers before it votes."""
         self.schedule: list[str] = []
         self.steps = 0
@@ -183,10 +183,12 @@ class World:
             self.add_machine(address)
         if not bootstrap:
             numbers = {address: self.disks[address].identity().incarnation for address in first}
-            founders = Configuration(tuple(Member(address, incarnation=number) for address, number in numbers.items()))
+            configuration = Configuration(
+                tuple(Member(address, incarnation=number) for address, number in numbers.items())
+            )
             for address, number in numbers.items():
-                self.disks[address].save_identity(Identity(number, True, founders, "the first"))
-            self.ledger.bootstrapped("the first", founders)
+                self.disks[address].save_identity(Identity(number, True, configuration, "the first"))
+            self.ledger.bootstrapped("the first", configuration)
         for address in first:
             self.start(address)
 
@@ -244,7 +246,7 @@ class World:
         rng = random.Random(f"node {address} {self._starts} {self.seed}")
         ahead = rng.uniform(0, 1000)
         raft = self.rules.raft_class(address, disk, self.settings, rng, self.now + ahead)
-        if not self.patient:
+        if not self.startup_delay:
             raft._startup_delay_end = float("-inf")
         node = Node(
             address, disk, raft, rng, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.data_dir.label
@@ -256,24 +258,24 @@ class World:
         self._after_step(node)
         self._report_progress(node)
         isolation = ISOLATION * self.settings.election_timeout
-        self._guard(node, self.rules.lease_class(node, node, isolation, lambda: self.clock(node)), isolation)
+        self._check_lease(node, self.rules.lease_class(node, node, isolation, lambda: self.clock(node)), isolation)
         for other in sorted(self.disks):
             if other != address:
                 self._dial_later(address, other)
 
-    def _guard(self, node: Node, lease: ReadLease, isolation: float) -> None:
+    def _check_lease(self, node: Node, lease: ReadLease, isolation: float) -> None:
         """Check the read lease: a serving node has everything that was committed `isolation` seconds ago."""
         if not node.alive:
             return
         if node.paused_until <= self.now:
             lease.renew()
         expected = bisect_left(self._committed_at, self.now - isolation)
-        if lease.unready_reason() is None and node.raft.readable_index < expected and not node.disk.beside:
+        if lease.unready_reason() is None and node.raft.readable_index < expected and not node.disk.diverged:
             raise ViolationError(
                 f"late, never wrong: {node.address} serves up to entry {node.raft.readable_index}, and {expected} was "
                 f"committed more than {isolation:g} s ago"
             )
-        self.after(isolation / 12, lambda: self._guard(node, lease, isolation))
+        self.after(isolation / 12, lambda: self._check_lease(node, lease, isolation))
 
     def kill(self, address: str, *, power: bool) -> None:
         """Kill the process (`kill -9`), or with `power` cut the machine's power."""
@@ -328,11 +330,11 @@ class World:
         """Send SIGSTOP, and SIGCONT after `seconds`."""
         self.nodes[address].paused_until = self.now + seconds
 
-    def jump(self, address: str, seconds: float) -> None:
+    def jump_clock(self, address: str, seconds: float) -> None:
         """Make the node's clock jump ahead."""
         node = self.nodes[address]
         node.clock_ahead += seconds
-        self._arm(node)
+        self._arm_timer(node)
 
     def clock(self, node: Node) -> float:
         """Return the time on the node's clock."""
@@ -412,13 +414,13 @@ class World:
     def _restart_empty(self, node: Node, error: OutdatedLogError) -> None:
         """Treat a rolled-back disk as lost and restart with an empty one, as the real node does."""
         if not node.raft.data_dir.identity.outdated:  # otherwise this was checked when the node detected it
-            self._check_forgotten(node.address, error)
+            self._check_may_discard(node.address, error)
         self.log(f"{node.address} goes on with an empty disk: {error}")
         self.kill(node.address, power=False)
-        self.losses.put(node.address)
-        self.after(0.01, lambda: self._begins(node.address))
+        self.disk_faults.put(node.address)
+        self.after(0.01, lambda: self._ensure_started(node.address))
 
-    def _begins(self, address: str) -> None:
+    def _ensure_started(self, address: str) -> None:
         if address not in self.nodes:
             self.start(address)
 
@@ -433,12 +435,12 @@ class World:
         member = self.ledger.members.get(node.address)
         counts = member is not None and member.role is MemberRole.VOTER and member.incarnation == before
         if node.greeted_as[0] != before and counts:
-            self._check_forgotten(node.address, "it changed its incarnation")
+            self._check_may_discard(node.address, "it changed its incarnation")
         for peer in sorted(node.peers):
             self._break(node, peer)
 
-    def _check_forgotten(self, address: str, why: object) -> None:
-        if not self.losses.may_give_up(address):
+    def _check_may_discard(self, address: str, why: object) -> None:
+        if not self.disk_faults.may_discard(address):
             raise ViolationError(f"healthy disk: {address} discards its log: {why}")
 
     def _break(self, node: Node, peer: str) -> None:
@@ -451,13 +453,13 @@ class World:
         raft = node.raft
         node.terms.refresh()
         node.terms.notify_listeners()
-        self.losses.refresh(node.address)
+        self.disk_faults.refresh(node.address)
         self._reconnect_if_changed(node)
         for peer, message in raft.messages(self.clock(node)):
             self.network.send(node.address, peer, message, self.now, self._arrived)
         if raft.unsynced and not node.syncing:
             self._sync(node)
-        new = raft.is_leader and raft.term not in self.ledger.leaders and not node.disk.beside
+        new = raft.is_leader and raft.term not in self.ledger.leaders and not node.disk.diverged
         self.ledger.check(node, self.disks)
         self._committed_at += [self.now] * (self.ledger.length - len(self._committed_at))
         if new:
@@ -467,7 +469,7 @@ class World:
         node.terms.refresh()
         node.terms.notify_listeners()
         self._check_proposals(node)
-        self._arm(node)
+        self._arm_timer(node)
 
     def _check_proposals(self, node: Node) -> None:
         """Check that every proposal that a leader term reports as committed really is."""
@@ -476,7 +478,7 @@ class World:
             try:
                 if not leader_term.is_committed(index):
                     waiting.append((leader_term, index, data))
-                elif not node.disk.beside and self.ledger.committed[index - 1] != (leader_term.term, data):
+                elif not node.disk.diverged and self.ledger.committed[index - 1] != (leader_term.term, data):
                     there = self.ledger.committed[index - 1]
                     raise ViolationError(
                         f"honest answers: {node.address} says that entry {index} of term {leader_term.term} is committed, "
@@ -528,7 +530,7 @@ class World:
 
         self.after(seconds, finished)
 
-    def _arm(self, node: Node) -> None:
+    def _arm_timer(self, node: Node) -> None:
         when = node.raft.deadline - node.clock_ahead + 1e-6  # rounding must not wake it too early
         if when >= node.armed and node.armed > self.now:
             return
@@ -555,7 +557,7 @@ class World:
 
     def leaders(self) -> list[Node]:
         """Return the nodes that consider themselves leader, newest term first."""
-        leading = [n for n in self.nodes.values() if n.raft.is_leader and not n.disk.beside]
+        leading = [n for n in self.nodes.values() if n.raft.is_leader and not n.disk.diverged]
         return sorted(leading, key=lambda n: -n.raft.term)
 
     def leader(self) -> Node | None:

@@ -20,60 +20,60 @@ from collections import Counter
 from contextlib import closing, suppress
 
 from support.servers import semi_sync
-from support.servers.archives import LITTLE, kingbus, wait_gone, wait_stored
+from support.servers.archives import TINY_STORAGE, kingbus, wait_archived, wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.files import assert_files_equal
 from support.servers.fixtures import Pool
-from support.servers.gate import Fate, Gate
+from support.servers.gate import Fault, S3Proxy
 from support.servers.object_store import ObjectStore
 from support.servers.processes import peak_memory
-from support.servers.running import Report, own_pool, teller
+from support.servers.running import Report, progress_printer, temporary_pool
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.waiting import wait_until
 
-_BAD = (Fate.LOST, Fate.UNANSWERED, Fate.CUT, Fate.LATE, Fate.CONFLICT, Fate.THROTTLED)
-_OUTAGES = (Fate.HANGS, Fate.THROTTLED, Fate.FULL, Fate.LOST)
+_FAULTS = (Fault.REQUEST_LOST, Fault.RESPONSE_LOST, Fault.RESPONSE_CUT, Fault.DELAYED, Fault.CONFLICT, Fault.THROTTLED)
+_OUTAGES = (Fault.HANGS, Fault.THROTTLED, Fault.FULL, Fault.REQUEST_LOST)
 _STEPS = ("before the store has the object", "before it receives the response", "while it reads the bucket")
 
 
-class _Trap:
+class _Injector:
     """A fault injector for the proxy, which can also hold the next request that reaches a given step."""
 
-    def __init__(self, gate: Gate, rng: random.Random) -> None:
-        self.dealt: Counter[str] = Counter()
+    def __init__(self, gate: S3Proxy, rng: random.Random) -> None:
+        self.counts: Counter[str] = Counter()
         self._rng = rng
         self._step = ""
-        self._holds, self._goes_on = threading.Event(), threading.Event()
-        gate.fate = self._fate
-        gate.on_response = lambda request: self._come_to(_STEPS[1 if request.method == "PUT" else 2])
+        self._held, self._released = threading.Event(), threading.Event()
+        gate.choose_fault = self._fate
+        gate.on_response = lambda request: self._reach_step(_STEPS[1 if request.method == "PUT" else 2])
 
     def hold(self, step: str) -> None:
-        self._holds, self._goes_on = threading.Event(), threading.Event()
+        self._held, self._released = threading.Event(), threading.Event()
         self._step = step
-        assert self._holds.wait(180), f"no upload came to that step: {step}"
+        assert self._held.wait(180), f"no upload came to that step: {step}"
 
-    def let_go(self) -> None:
-        self._goes_on.set()
+    def release(self) -> None:
+        self._released.set()
 
-    def _fate(self, method: str) -> Fate:
-        if method == "PUT" and self._come_to(_STEPS[0]):
-            return Fate.PASSES
-        fate = self._rng.choice(_BAD) if self._rng.random() < 0.25 else Fate.PASSES
-        self.dealt[fate] += 1
+    def _fate(self, method: str) -> Fault:
+        if method == "PUT" and self._reach_step(_STEPS[0]):
+            return Fault.NONE
+        fate = self._rng.choice(_FAULTS) if self._rng.random() < 0.25 else Fault.NONE
+        self.counts[fate] += 1
         return fate
 
-    def _come_to(self, step: str) -> bool:
+    def _reach_step(self, step: str) -> bool:
         if step != self._step:
             return False
-        self._step, goes_on = "", self._goes_on
-        self._holds.set()
-        return goes_on.wait(300)
+        self._step, released = "", self._released
+        self._held.set()
+        return released.wait(300)
 
 
-def _created(gate: Gate) -> Counter[str]:
+def _created(gate: S3Proxy) -> Counter[str]:
     return Counter(
         request.path
         for request in gate.requests
@@ -81,9 +81,9 @@ def _created(gate: Gate) -> Counter[str]:
     )
 
 
-def _lose_leader(cluster: ClusterProcess, gate: Gate, trap: _Trap, step: str, *, killed: bool) -> None:
+def _lose_leader(cluster: ClusterProcess, gate: S3Proxy, injector: _Injector, step: str, *, killed: bool) -> None:
     """Kill or pause the leader at `step`. Its held request continues once the next leader has uploaded an object."""
-    trap.hold(step)
+    injector.hold(step)
     leader, before = cluster.wait_leader(), len(_created(gate))
     if killed:
         with suppress(ProcessLookupError):
@@ -94,39 +94,39 @@ def _lose_leader(cluster: ClusterProcess, gate: Gate, trap: _Trap, step: str, *,
     try:
         wait_until(lambda: len(_created(gate)) > before, 180, "the next leader to store something")
     finally:
-        trap.let_go()
+        injector.release()
         if not killed:
             leader.resume()
     leader.start()
 
 
-def _check_whole(pool: Pool, workload: Workload, cluster: ClusterProcess, gate: Gate) -> None:
+def _check_archive(pool: Pool, workload: Workload, cluster: ClusterProcess, gate: S3Proxy) -> None:
     for node in cluster.nodes:
-        wait_stored(node)
-        wait_gone(node)
+        wait_archived(node)
+        wait_purged_locally(node)
         assert_files_equal(Chain(pool, workload, node))
     found = kingbus(cluster.nodes[0], "archive", "verify")
     assert found.returncode == 0, found.stdout + found.stderr
     assert set(_created(gate).values()) == {1}
 
 
-def play(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int, log: Report) -> None:
+def run_leader_faults(pool: Pool, store: ObjectStore, flavor: Flavor, rounds: int, seed: int, log: Report) -> None:
     """Lose the leader during an upload in each round, and then check the archive."""
     workload = Workload(pool.server(SOURCE[flavor])).create()
-    with closing(Gate(store.port)) as gate:
-        settings = {"archive": store.settings(gate.port, url=f"s3://binlogs/rough-{flavor}"), "storage": LITTLE}
+    with closing(S3Proxy(store.port)) as gate:
+        settings = {"archive": store.settings(gate.port, url=f"s3://binlogs/rough-{flavor}"), "storage": TINY_STORAGE}
         cluster = pool.cluster(workload.source, 3, settings)
-        trap = _Trap(gate, random.Random(seed))
+        injector = _Injector(gate, random.Random(seed))
         with workload.in_background():
             for number, step in zip(range(rounds), itertools.cycle(_STEPS)):
-                _lose_leader(cluster, gate, trap, step, killed=bool(number % 2))
+                _lose_leader(cluster, gate, injector, step, killed=bool(number % 2))
                 workload.blobs((300_000,))
                 workload.flush_logs()
                 log(f"{number + 1:3}  the leader {'is killed' if number % 2 else 'hangs'} {step}")
         gate.heal()
-        _check_whole(pool, workload, cluster, gate)
+        _check_archive(pool, workload, cluster, gate)
         refused = sum(request.status == 412 and "/probe/" not in request.path for request in gate.requests)
-        log(", ".join(f"{fate}: {count}" for fate, count in trap.dealt.most_common()))
+        log(", ".join(f"{fate}: {count}" for fate, count in injector.counts.most_common()))
         log(f"{len(_created(gate))} objects, each created once, {refused} second ones refused; all bytes are equal")
 
 
@@ -146,15 +146,15 @@ def _commits(workload: Workload, cluster: ClusterProcess, seconds: float) -> str
 def run_outage(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, log: Report) -> None:
     """Make the store hang, throttle, fill up and lose requests, each for a quarter of the time."""
     workload = Workload(pool.server(SOURCE[flavor], semi_sync.OPTIONS[flavor])).create()
-    with closing(Gate(store.port)) as gate:
+    with closing(S3Proxy(store.port)) as gate:
         archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}", interval="10s")
-        cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": LITTLE})
+        cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": TINY_STORAGE})
         chain = Chain(pool, workload, cluster.nodes[0])
         replica = chain.replica()
         semi_sync.wait_for_node(workload.source)
         log(f"the store is well: {_commits(workload, cluster, 3 * minutes)}")
         for fate in _OUTAGES:
-            gate.fate = lambda _, fate=fate: fate  # type: ignore[misc]
+            gate.choose_fault = lambda _, fate=fate: fate  # type: ignore[misc]
             log(f"{fate}: {_commits(workload, cluster, 60 * minutes / len(_OUTAGES))}")
             chain.converge(replica)
             log(f"    {chain.node.status()['verdict']}")
@@ -162,9 +162,9 @@ def run_outage(pool: Pool, store: ObjectStore, flavor: Flavor, minutes: float, l
         assert semi_sync.variable(workload.source, "status") == "ON"
         gate.heal()
         started = time.monotonic()
-        wait_stored(chain.node)
+        wait_archived(chain.node)
         log(f"all is stored {time.monotonic() - started:.0f} s after the store came back")
-        _check_whole(pool, workload, cluster, gate)
+        _check_archive(pool, workload, cluster, gate)
         log(f"{len(_created(gate))} objects, each created once; all bytes are equal")
 
 
@@ -174,15 +174,15 @@ def main() -> None:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--away", type=float, metavar="MINUTES")
-    chosen, log = parser.parse_args(), teller()
-    with own_pool("archives") as pool:
+    args, log = parser.parse_args(), progress_printer()
+    with temporary_pool("archives") as pool:
         store = ObjectStore(pool.directory / "store")
         try:
-            if chosen.away:
-                run_outage(pool, store.start(), chosen.flavor, chosen.away, log)
+            if args.away:
+                run_outage(pool, store.start(), args.flavor, args.away, log)
             else:
-                log(f"{chosen.rounds} rounds, seed {chosen.seed}, {chosen.flavor}")
-                play(pool, store.start(), chosen.flavor, chosen.rounds, chosen.seed, log)
+                log(f"{args.rounds} rounds, seed {args.seed}, {args.flavor}")
+                run_leader_faults(pool, store.start(), args.flavor, args.rounds, args.seed, log)
         finally:
             store.stop()
 

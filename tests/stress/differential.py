@@ -45,7 +45,7 @@ from support.servers.requests import (
     mysql_by_position,
     sort_gtid_list,
 )
-from support.servers.running import Report, teller
+from support.servers.running import Report, progress_printer
 from support.servers.switching import promote, reset_binlogs
 from support.servers.workload import Workload
 
@@ -108,7 +108,7 @@ def every_byte(response: Dump) -> object:
     return events, _end(response)
 
 
-def but_names(response: Dump) -> object:
+def without_names(response: Dump) -> object:
     """Return the stored events and their positions, without file names and permitted difference 5."""
     events = [packet.payload for packet in response.events]
     events = [event for event in events if event[4] != EventType.ROTATE or _is_artificial(event)]
@@ -137,17 +137,17 @@ def code_of(response: Dump) -> int:
     return int.from_bytes(end[1:3], "little") if end[:1] == b"\xff" else 0
 
 
-def _shown(one: Dump, other: Dump) -> str:
+def _describe(one: Dump, other: Dump) -> str:
     """Describe a response: its length, its first difference from `other`, and its end."""
     events, others = ([sort_gtid_list(packet.payload) for packet in response.events] for response in (one, other))
     gtids, other_gtids = _gtids(one), _gtids(other)
-    event, gtid = _differ(events, others), _differ(gtids, other_gtids)
+    event, gtid = _first_difference(events, others), _first_difference(gtids, other_gtids)
     first = events[event].hex()[:300] if event < len(events) else "-"
     which = f"{gtids[max(0, gtid - 1) : gtid + 9]} from {gtid} of {len(gtids)}"
     return f"{which}; event {event} of {len(events)}: {first}; end: {_end(one)[:300]!r}"
 
 
-def _goes_on(request: Request, native: Dump, response: Dump) -> bool:
+def _overruns_until(request: Request, native: Dump, response: Dump) -> bool:
     """Return whether this is permitted difference 3, in the case where no transaction follows."""
     begin, end = (request.variables.get(name, b"") for name in ("slave_connect_state", "slave_until_gtid"))
     if not isinstance(begin, bytes) or not isinstance(end, bytes) or not set(begin.split(b",")) & set(end.split(b",")):
@@ -158,13 +158,13 @@ def _goes_on(request: Request, native: Dump, response: Dump) -> bool:
     return reached and events[: len(others)] == others and _gtids(native) == _gtids(response)
 
 
-def _differ(one: Sequence[object], other: Sequence[object]) -> int:
+def _first_difference(one: Sequence[object], other: Sequence[object]) -> int:
     """Return the index of the first difference."""
     pairs = enumerate(zip(one, other, strict=False))
     return next((number for number, (mine, its) in pairs if mine != its), min(len(one), len(other)))
 
 
-class Story:
+class History:
     """The history and comparisons of one seed. `log` announces each phase."""
 
     def __init__(self, pool: Pool, flavor: Flavor, seed: int, log: Report) -> None:
@@ -177,7 +177,7 @@ class Story:
         replicate(self._spare, Upstream(source.port))
         self._chain = Chain(pool, workload, pool.node(source, {"serve": {"server_id": source.server_id}}))
         self._purges = self._rng.random() < 0.5
-        self._orderly = self._mysql or self._rng.random() < 0.5
+        self._in_order = self._mysql or self._rng.random() < 0.5
         self.request_count = 0
         self.differences: list[str] = []
 
@@ -189,13 +189,13 @@ class Story:
     def _mysql(self) -> bool:
         return self._source.flavor is Flavor.MYSQL
 
-    def run(self, chapters: int, requests: int) -> None:
-        """Run `chapters` write phases and then the switch, with `requests` requests after each phase."""
-        for _ in range(chapters):
+    def run(self, phases: int, requests: int) -> None:
+        """Run `phases` write phases and then the switch, with `requests` requests after each phase."""
+        for _ in range(phases):
             self._write()
             self._chain.wait_node()
             self._compare(requests, every_byte)
-        if not self._orderly:
+        if not self._in_order:
             return
         self._switch()
         self._compare(requests, transactions, positions=False)
@@ -203,7 +203,7 @@ class Story:
         self._reset_binlogs()
         self._compare(requests, transactions, positions=False)
         self._compare_new_files(requests)
-        self._happen_silently()
+        self._change_unlogged_gtids()
         self._compare(requests, transactions, positions=False)
 
     # Changes at the source
@@ -218,11 +218,11 @@ class Story:
             workload.flush_logs,
             workload.flush_logs,
             workload.tagged if self._mysql else workload.domains,
-            workload.xa if self._orderly else self._write_out_of_order,
+            workload.xa if self._in_order else self._write_out_of_order,
         ]
-        chosen = [rng.choice(kinds) for _ in range(12)]
+        writes = [rng.choice(kinds) for _ in range(12)]
         self._log("transactions and new files")
-        for kind in chosen:
+        for kind in writes:
             kind()
         if rng.random() < 0.3:
             self._log("the node is killed")
@@ -281,13 +281,13 @@ class Story:
         self._chain.workload.changes()
         self._chain.wait_node()
 
-    def _happen_silently(self) -> None:
+    def _change_unlogged_gtids(self) -> None:
         if self._mysql:
             self._log("the source counts transactions as executed that it never logged")
             self._source.sql(f"SET GLOBAL gtid_purged = '+{_ELSEWHERE}'")
         else:
             self._log("the source forgets a domain")
-            wait_until(self._forgets, 60, "the source to forget domain 8")
+            wait_until(self._try_delete_domain, 60, "the source to forget domain 8")
             self._chain.node.command(
                 "POST", "/v1/binlogs/purge", {"to": list(Binlog.of(self._chain.node.port).positions)[-1]}
             )
@@ -301,7 +301,7 @@ class Story:
             return GtidSet.parse(theirs) - GtidSet.parse(_ELSEWHERE) == GtidSet.parse(ours)
         return self._chain.is_quiet() and set(theirs.split(",")) <= set(ours.split(","))
 
-    def _forgets(self) -> bool:
+    def _try_delete_domain(self) -> bool:
         self._source.sql("FLUSH BINARY LOGS", f"PURGE BINARY LOGS TO '{self._source.binary_logs()[-1]}'")
         try:
             self._source.sql("FLUSH BINARY LOGS DELETE_DOMAIN_ID = (8)")
@@ -313,12 +313,12 @@ class Story:
 
     def _compare(self, requests: int, project: Projection, *, positions: bool = True) -> None:
         binlog = Binlog.of(self._source.port)
-        made = self._by_gtid(binlog) if not positions else self._any(binlog)
+        made = self._by_gtid(binlog) if not positions else self._mixed_requests(binlog)
         for _ in range(requests):
             request = next(made)
             self._compare_request(request, request, project)
 
-    def _any(self, binlog: Binlog) -> Iterator[Request]:
+    def _mixed_requests(self, binlog: Binlog) -> Iterator[Request]:
         by_gtid, by_position = self._by_gtid(binlog), mysql_by_position if self._mysql else mariadb_by_position
         while True:
             yield next(by_gtid) if self._rng.random() < 0.7 else by_position(self._rng, binlog.positions)
@@ -345,7 +345,7 @@ class Story:
                 return
             request = make(self._rng, {name: ours[served]})
             renamed = Request(request.command.replace(name.encode(), served.encode()), request.variables)
-            self._compare_request(request, renamed, but_names)
+            self._compare_request(request, renamed, without_names)
 
     def _compare_request(self, theirs: Request, ours: Request, project: Projection) -> None:
         node, source = self._chain.node, self._source
@@ -354,24 +354,26 @@ class Story:
         response = dump(node.port, ours.command, ours.statements())
         if project(native) == project(response) or (project is not every_byte and self._is_retention(native, response)):
             return
-        if _goes_on(theirs, native, response):
+        if _overruns_until(theirs, native, response):
             return
-        self.differences.append(f"{ours}\n  source: {_shown(native, response)}\n  node:   {_shown(response, native)}")
+        self.differences.append(
+            f"{ours}\n  source: {_describe(native, response)}\n  node:   {_describe(response, native)}"
+        )
 
     def _is_retention(self, native: Dump, response: Dump) -> bool:
         """Return whether this is permitted difference 4."""
         return self._purges and b"purged" in _end(response) and b"purged" not in _end(native)
 
 
-def check(pool: Pool, flavor: Flavor, seed: int, log: Report, *, chapters: int = 3, requests: int = 100) -> int:
+def check(pool: Pool, flavor: Flavor, seed: int, log: Report, *, phases: int = 3, requests: int = 100) -> int:
     """Run one seed, and return the number of requests. Raise AssertionError if any responses differ."""
-    story = Story(pool, flavor, seed, log)
-    story.run(chapters, requests)
-    found = story.differences
-    assert not found, f"seed {seed}, {flavor}: {len(found)} of {story.request_count} answers differ:\n" + "\n".join(
+    history = History(pool, flavor, seed, log)
+    history.run(phases, requests)
+    found = history.differences
+    assert not found, f"seed {seed}, {flavor}: {len(found)} of {history.request_count} answers differ:\n" + "\n".join(
         found[:10]
     )
-    return story.request_count
+    return history.request_count
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
@@ -379,12 +381,12 @@ def main(arguments: Sequence[str] | None = None) -> None:
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor))
-    chosen = parser.parse_args(arguments)
-    started, log = time.monotonic(), teller()
+    args = parser.parse_args(arguments)
+    started, log = time.monotonic(), progress_printer()
 
     failed = 0
-    for seed in count(chosen.seed):
-        for flavor in [chosen.flavor] if chosen.flavor else list(Flavor):
+    for seed in count(args.seed):
+        for flavor in [args.flavor] if args.flavor else list(Flavor):
             log(f"seed {seed}, {flavor}")
             with tempfile.TemporaryDirectory(prefix="kingbus-differential-") as directory:
                 pool = Pool(Path(directory))
@@ -395,7 +397,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
                     log(str(error))
                 finally:
                     pool.close()
-        if time.monotonic() - started > chosen.minutes * 60:
+        if time.monotonic() - started > args.minutes * 60:
             break
     sys.exit(failed > 0)
 

@@ -13,9 +13,9 @@ from collections import Counter
 from pathlib import Path
 
 from support.failover.faults import FAULTS
-from support.failover.testbed import Stage
+from support.failover.testbed import FailoverEnv
 from support.servers.chain import SOURCE
-from support.servers.running import own_pool, teller
+from support.servers.running import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION
@@ -23,37 +23,42 @@ from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 
-_MORE = 3
+_RECOVERY_APPENDS = 3
 """Appends by each client that count as recovery."""
-_REST = 1.0
+_REJOIN_PAUSE = 1.0
 """Seconds between appends while servers rejoin. Without a pause, a rebuilt one never catches up on a busy machine."""
 _ROUNDS = len(FAULTS)
 """Rounds with the same servers. A rebuilt server replays their whole history, which takes ever longer."""
 
 
-def play(stage: Stage, ledger: Ledger, name: str, rng: random.Random) -> float:
+def run_round(testbed: FailoverEnv, ledger: Ledger, name: str, rng: random.Random) -> float:
     """Inject one fault, and return the seconds until clients write again and all their commits are verified."""
-    source = stage.wait_source()
+    source = testbed.wait_source()
     started = time.monotonic()
-    FAULTS[name](stage, source, rng)
-    _wait_writing(stage, ledger)
+    FAULTS[name](testbed, source, rng)
+    _wait_writing(testbed, ledger)
     took = time.monotonic() - started
-    current = stage.wait_source()
+    current = testbed.wait_source()
     missing = ledger.missing(current)
     assert not missing, f"{name}: {'; '.join(missing)}"
-    pause, ledger.pause = ledger.pause, _REST
-    for server in stage.servers:
+    pause, ledger.pause = ledger.pause, _REJOIN_PAUSE
+    for server in testbed.servers:
         if server is not current:
-            stage.rejoin(server)
-    stage.wait_protected(400)
+            testbed.rejoin(server)
+    testbed.wait_protected(400)
     ledger.pause = pause
-    _wait_writing(stage, ledger)
+    _wait_writing(testbed, ledger)
     return took
 
 
-def _wait_writing(stage: Stage, ledger: Ledger) -> None:
+def _wait_writing(testbed: FailoverEnv, ledger: Ledger) -> None:
     now = ledger.progress
-    wait_until(lambda: ledger.progress >= now + _MORE, 120, "all clients to write", found=lambda: str(stage.view()))
+    wait_until(
+        lambda: ledger.progress >= now + _RECOVERY_APPENDS,
+        120,
+        "all clients to write",
+        found=lambda: str(testbed.view()),
+    )
 
 
 def main() -> int:
@@ -65,30 +70,30 @@ def main() -> int:
     parser.add_argument("--release", choices=RELEASES, help="default: mysql-8.4 or mariadb-10.11, by --flavor")
     parser.add_argument("--only", default="", help="faults whose names hold this text")
     parser.add_argument("--pause", type=float, default=0.005, help="seconds between two commits of a client")
-    chosen = parser.parse_args()
-    release = chosen.release or SOURCE[chosen.flavor]
-    log, rng = teller(), random.Random(chosen.seed)
-    names = [name for name in FAULTS if chosen.only in name]
-    log(f"{chosen.rounds} rounds, seed {chosen.seed}, {release}")
+    args = parser.parse_args()
+    release = args.release or SOURCE[args.flavor]
+    log, rng = progress_printer(), random.Random(args.seed)
+    names = [name for name in FAULTS if args.only in name]
+    log(f"{args.rounds} rounds, seed {args.seed}, {release}")
     times: dict[str, list[float]] = {name: [] for name in names}
     evidence: Counter[str] = Counter()
-    missing, deck = 0, list[str]()
-    for first in range(0, chosen.rounds, _ROUNDS):
-        with own_pool("failover") as pool:
-            stage = Stage.start(pool, release, Path(pool.directory) / "stage", servers=3)
-            Ledger.create(stage.wait_source())
+    missing, pending = 0, list[str]()
+    for first in range(0, args.rounds, _ROUNDS):
+        with temporary_pool("failover") as pool:
+            testbed = FailoverEnv.start(pool, release, Path(pool.directory) / "stage", servers=3)
+            Ledger.create(testbed.wait_source())
             log("all is protected")
-            direct = [server.port for server in stage.servers]
-            with Ledger(stage.app_proxy.port, APPLICATION, direct=direct, pause=chosen.pause) as ledger:
-                for number in range(first, min(first + _ROUNDS, chosen.rounds)):
-                    deck = deck or rng.sample(names, len(names))
-                    name = deck.pop()
-                    took = play(stage, ledger, name, rng)
+            direct = [server.port for server in testbed.servers]
+            with Ledger(testbed.app_proxy.port, APPLICATION, direct=direct, pause=args.pause) as ledger:
+                for number in range(first, min(first + _ROUNDS, args.rounds)):
+                    pending = pending or rng.sample(names, len(names))
+                    name = pending.pop()
+                    took = run_round(testbed, ledger, name, rng)
                     times[name].append(took)
                     log(f"{number + 1:4}  {name:28} {took:5.1f} s until all clients wrote again")
-            missing += len(ledger.missing(stage.wait_source()))
+            missing += len(ledger.missing(testbed.wait_source()))
             evidence.update(ledger.evidence)
-            stage.close()
+            testbed.close()
     for name, found in times.items():
         if found:
             log(f"{name:28} {len(found):4} times, median {statistics.median(found):.1f} s, worst {max(found):.1f} s")

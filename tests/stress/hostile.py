@@ -14,14 +14,14 @@ from pathlib import Path
 from random import Random, randrange
 from tempfile import TemporaryDirectory
 
-from security.lies import LIES, noise
+from security.lies import FAULTS, noise
 from security.test_a_source_that_lies import deceived, tell
 from security.test_secrets_stay_secret import live_and_look
 from security.test_visitors import bother, bothered
-from security.visitors import HARMS
+from security.visitors import ABUSES
 from support.servers.files import assert_files_equal
 from support.servers.processes import peak_memory
-from support.servers.running import Report, own_pool, teller
+from support.servers.running import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 
@@ -40,18 +40,18 @@ class Run:
         self._end = time.monotonic() + minutes * 60
 
     @property
-    def over(self) -> bool:
+    def is_over(self) -> bool:
         return time.monotonic() >= self._end
 
     def source(self, seed: int, flavor: Flavor) -> None:
-        """Send every malformed stream in `LIES`, and random noise, from a fake source."""
+        """Send every malformed stream in `FAULTS`, and random noise, from a fake source."""
         random = Random(seed)
-        lies = [*LIES, *(noise(random.randrange(1 << 32)) for _ in range(_NOISES))]
-        with own_pool("hostile") as pool:
+        lies = [*FAULTS, *(noise(random.randrange(1 << 32)) for _ in range(_NOISES))]
+        with temporary_pool("hostile") as pool:
             chain, forger = deceived(pool, flavor)
             with forger:
                 for lie in random.sample(lies, len(lies)):
-                    if self.over:
+                    if self.is_over:
                         break
                     try:
                         tell(chain, forger, lie)
@@ -63,12 +63,12 @@ class Run:
                 assert_files_equal(chain)
 
     def clients(self, seed: int, flavor: Flavor) -> None:
-        """Run every misbehaving client in `HARMS` three times."""
+        """Run every misbehaving client in `ABUSES` three times."""
         random = Random(seed)
-        with own_pool("hostile") as pool, TemporaryDirectory() as directory:
+        with temporary_pool("hostile") as pool, TemporaryDirectory() as directory:
             chain = bothered(pool, flavor, Path(directory))
-            for harm in random.sample(HARMS, len(HARMS)) * 3:
-                if self.over:
+            for harm in random.sample(ABUSES, len(ABUSES)) * 3:
+                if self.is_over:
                     break
                 try:
                     self.longest = max(self.longest, bother(chain, harm, random.randrange(1 << 32)))
@@ -80,7 +80,7 @@ class Run:
 
     def secrets(self, flavor: Flavor) -> None:
         """Search a cluster for leaked secrets. See `live_and_look`."""
-        with own_pool("hostile") as pool, TemporaryDirectory() as directory:
+        with temporary_pool("hostile") as pool, TemporaryDirectory() as directory:
             live_and_look(pool, flavor, Path(directory))
         self.done["searches for secrets"] += 1
 
@@ -93,18 +93,18 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=randrange(1 << 20))
-    given = parser.parse_args()
-    log = teller()
-    run = Run(given.minutes, log)
-    for seed in count(given.seed):
+    args = parser.parse_args()
+    log = progress_printer()
+    run = Run(args.minutes, log)
+    for seed in count(args.seed):
         flavor = list(Flavor)[seed % 2]
         log(f"seed {seed}, {flavor}")
         run.clients(seed, flavor)
         run.source(seed, flavor)
-        if not run.over and (seed - given.seed) % _SECRETS_EVERY == 1:
+        if not run.is_over and (seed - args.seed) % _SECRETS_EVERY == 1:
             run.secrets(flavor)
         log(run.summary())
-        if run.over:
+        if run.is_over:
             return
 
 

@@ -17,11 +17,11 @@ from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from support.servers.archives import LITTLE, restoring, wait_stored
+from support.servers.archives import TINY_STORAGE, restoring, wait_archived
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
-from support.servers.running import own_pool, teller
+from support.servers.running import progress_printer, temporary_pool
 from support.servers.switching import promote
 
 from kingbus_node.binlog.constants import Flavor
@@ -48,10 +48,10 @@ def last_gtid(source: Server, later: int = 0) -> str:
     return f"{head}{dash}{int(number) + later}".replace(":1-", ":")
 
 
-def stored(source: Server, node: NodeProcess) -> None:
+def wait_archived(source: Server, node: NodeProcess) -> None:
     """Wait until the archive has everything that the source has written."""
     wait_until(lambda: node.executed() == executed(source), 90, "the node to have all", found=node.executed)
-    wait_stored(node)
+    wait_archived(node)
 
 
 def wait_applied(server: Server, gtids: str) -> None:
@@ -72,7 +72,7 @@ class Restores:
     def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor, seed: int) -> None:
         self._pool = pool
         self._rng = random.Random(seed)
-        self._settings = {"archive": store.settings(url=f"s3://binlogs/restores-{flavor}"), "storage": LITTLE}
+        self._settings = {"archive": store.settings(url=f"s3://binlogs/restores-{flavor}"), "storage": TINY_STORAGE}
         self._commits = [threading.Lock() for _ in range(CLIENTS)]
         self._done = threading.Event()
         self._source = pool.server(SOURCE[flavor])
@@ -90,14 +90,14 @@ class Restores:
             try:
                 snapshots = [self._snapshot(number, None) for number in range(rounds // 3)]
                 node = self._pool.node(self._source, self._settings)
-                wait_stored(node)  # from now on the node records timestamps
+                wait_archived(node)  # from now on the node records timestamps
                 snapshots += [self._snapshot(number, node) for number in range(rounds // 3, rounds)]
-                self._go_on()
+                self._wait_commits()
             finally:
                 self._done.set()
                 for client in clients:
                     client.result()
-        stored(self._source, node)
+        wait_archived(self._source, node)
         node.kill()
         server, log = self._pool.server(SOURCE[self._source.flavor]), self._pool.directory / "restore.log"
         for number, (end, gtids, tables) in enumerate(snapshots, 1):
@@ -121,7 +121,7 @@ class Restores:
                     cursor.execute(f"UPDATE shop.stock SET n = n + 1 WHERE id = {rng.randrange(3)}")
                     cursor.execute("COMMIT")
 
-    def _go_on(self) -> None:
+    def _wait_commits(self) -> None:
         """Wait for a few more commits."""
         sold = "(SELECT SUM(n) FROM shop.stock)"
         enough = f"SELECT {sold} > {self._source.value(sold)!s} + {self._rng.randrange(40)}"
@@ -131,14 +131,14 @@ class Restores:
         source = self._source
         if self._rng.random() < 0.2:
             source.sql("FLUSH BINARY LOGS")
-        self._go_on()
+        self._wait_commits()
         with ExitStack() as held:
             for commit in self._commits:
                 held.enter_context(commit)
             end = f"--until-gtid={last_gtid(source)}" if number % 4 < 2 else f"--before-gtid={last_gtid(source, 1)}"
             if number % 2 and (node is not None or source.flavor is Flavor.MYSQL):
                 if node is not None and source.flavor is Flavor.MARIADB:
-                    stored(source, node)  # MariaDB restores use the cluster's timestamps
+                    wait_archived(source, node)  # MariaDB restores use the cluster's timestamps
                 end = f"--until={datetime.now(UTC).isoformat()}"
             return Snapshot(end, executed(source), table_sums(source))
 
@@ -148,13 +148,13 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=50)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    chosen = parser.parse_args()
-    log = teller()
-    log(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} restores")
-    with own_pool("restores") as pool:
+    args = parser.parse_args()
+    log = progress_printer()
+    log(f"seed {args.seed}, {args.flavor}, {args.rounds} restores")
+    with temporary_pool("restores") as pool:
         store = ObjectStore(pool.directory / "store")
         try:
-            Restores(pool, store.start(), chosen.flavor, chosen.seed).run(chosen.rounds, log)
+            Restores(pool, store.start(), args.flavor, args.seed).run(args.rounds, log)
         finally:
             store.stop()
     log("all is equal")

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 from support.servers.chain import SOURCE
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
-from support.servers.running import own_pool, teller
+from support.servers.running import progress_printer, temporary_pool
 from support.servers.switching import promote
 
 from kingbus_node.binlog.constants import Flavor
@@ -34,7 +34,7 @@ class Switches:
     def __init__(self, pool: Pool, flavor: Flavor, seed: int, log: Callable[[str], object]) -> None:
         self._rng = random.Random(seed)
         self._log = log
-        self.ensemble = Ensemble.start(pool, flavor)
+        self.ensemble = ClusterChain.start(pool, flavor)
         self._servers = [self.ensemble.source]
         for _ in range(2):
             copy = pool.server(SOURCE[flavor])
@@ -75,7 +75,7 @@ class Switches:
             if server is not new:
                 replicate(server, Upstream(new.port))
         ensemble = self.ensemble
-        self.ensemble = Ensemble(ensemble.pool, ensemble.workload.at(new), ensemble.cluster)
+        self.ensemble = ClusterChain(ensemble.pool, ensemble.workload.at(new), ensemble.cluster)
 
     def _switch(self, new: Server, *, kills: bool) -> None:
         leader = self.ensemble.leader
@@ -99,11 +99,11 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    chosen = parser.parse_args()
-    log = teller()
-    log(f"seed {chosen.seed}, {chosen.flavor}, {chosen.rounds} switches")
-    with own_pool("switches") as pool:
-        Switches(pool, chosen.flavor, chosen.seed, log).run(chosen.rounds)
+    args = parser.parse_args()
+    log = progress_printer()
+    log(f"seed {args.seed}, {args.flavor}, {args.rounds} switches")
+    with temporary_pool("switches") as pool:
+        Switches(pool, args.flavor, args.seed, log).run(args.rounds)
     log("all is equal")
 
 

@@ -19,9 +19,7 @@ def check(path: Path, text: str) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text, encoding="utf-8")
         return
-    there = path.read_text(encoding="utf-8") if path.is_file() else ""
-    differs = "\n".join(
-        difflib.unified_diff(there.splitlines(), text.splitlines(), "the file", "the code", lineterm="")
-    )
-    assert not differs, f"{path.name} is not what the code makes of it (`make docs` writes it anew):\n{differs}"
-    assert there == text
+    actual = path.read_text(encoding="utf-8") if path.is_file() else ""
+    diff = "\n".join(difflib.unified_diff(actual.splitlines(), text.splitlines(), "the file", "the code", lineterm=""))
+    assert not diff, f"{path.name} is not what the code makes of it (`make docs` writes it anew):\n{diff}"
+    assert actual == text

@@ -60,7 +60,7 @@ def grants(rules: Iterable[Object]) -> set[tuple[str, str, str]]:
 
 def violations(spec: Object) -> Iterator[str]:
     """Yield a pod's violations of the restricted Pod Security Standard, and any writable root file system."""
-    whole = mapping(spec.get("securityContext", {}))
+    pod_context = mapping(spec.get("securityContext", {}))
     for field in ("hostNetwork", "hostPID", "hostIPC"):
         if spec.get(field):
             yield field
@@ -79,17 +79,17 @@ def violations(spec: Object) -> Iterator[str]:
             yield f"volume {volume}"
     for container in containers(spec):
         name = container["name"]
-        own = mapping(container.get("securityContext", {}))
-        both = whole | own
-        if own.get("allowPrivilegeEscalation") is not False:
+        context = mapping(container.get("securityContext", {}))
+        effective = pod_context | context
+        if context.get("allowPrivilegeEscalation") is not False:
             yield f"{name}: allowPrivilegeEscalation"
-        if strings(mapping(own.get("capabilities", {})).get("drop")) != ["ALL"]:
+        if strings(mapping(context.get("capabilities", {})).get("drop")) != ["ALL"]:
             yield f"{name}: capabilities"
-        if both.get("runAsNonRoot") is not True or both.get("runAsUser") == 0:
+        if effective.get("runAsNonRoot") is not True or effective.get("runAsUser") == 0:
             yield f"{name}: runAsNonRoot"
-        if mapping(both.get("seccompProfile", {})).get("type") not in ("RuntimeDefault", "Localhost"):
+        if mapping(effective.get("seccompProfile", {})).get("type") not in ("RuntimeDefault", "Localhost"):
             yield f"{name}: seccompProfile"
-        if own.get("privileged"):
+        if context.get("privileged"):
             yield f"{name}: privileged"
-        if own.get("readOnlyRootFilesystem") is not True:
+        if context.get("readOnlyRootFilesystem") is not True:
             yield f"{name}: readOnlyRootFilesystem"

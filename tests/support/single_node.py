@@ -10,12 +10,12 @@ from kingbus_node.cluster.options import ClusterOptions
 from kingbus_node.demo.waiting import Timeout
 from kingbus_node.store.log import Log
 
-__all__ = ["lead_alone"]
+__all__ = ["start_single_member"]
 
 _TIMEOUT = 60.0
 
 
-def lead_alone(log: Log) -> Cluster:
+def start_single_member(log: Log) -> Cluster:
     """Return a one-member cluster once it is leader and accepts proposals. The caller closes it, then the log."""
     ready = threading.Event()
 

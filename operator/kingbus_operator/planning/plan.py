@@ -121,11 +121,11 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     present = current_release(observed)
     delay = delay_reason(desired, observed)
     if delay is not None and present is not None and _is_outdated(observed, inputs):
-        made = objects(replace(inputs, image=present))
-        made = [with_live_template(m, observed, inputs.cluster_id) if m["kind"] == "StatefulSet" else m for m in made]
+        built = objects(replace(inputs, image=present))
+        built = [with_live_template(m, observed, inputs.cluster_id) if m["kind"] == "StatefulSet" else m for m in built]
     else:
-        made, delay = objects(inputs), None
-    manifests = [stamped(manifest) for manifest in made]
+        built, delay = objects(inputs), None
+    manifests = [stamped(manifest) for manifest in built]
     others = [manifest for manifest in manifests if not may_write(desired, _live(observed, manifest))]
     claims = [claim.name for claim in observed.foreign_claims if claim.ordinal < pods]
     if others or claims:

@@ -14,7 +14,7 @@ from pymysqlreplication.row_event import DeleteRowsEvent, UpdateRowsEvent, Write
 warnings.filterwarnings("ignore", "'db' is deprecated", DeprecationWarning)  # the library's own use of PyMySQL
 
 
-def _shown(table: str, values: dict[str, object]) -> list[str | None]:
+def _row_text(table: str, values: dict[str, object]) -> list[str | None]:
     row = list(values.values())  # by position: without binlog_row_metadata=FULL columns have no names
     if table == "rows_":
         return [None if value is None else str(value) for value in row[:3]]
@@ -59,7 +59,7 @@ def main() -> None:
             for key, op in (("before_values", "delete"), ("after_values", "insert"), ("values", "")):
                 if key in row:
                     op = op or ("delete" if isinstance(event, DeleteRowsEvent) else "insert")
-                    shown = _shown(event.table, row[key])
+                    shown = _row_text(event.table, row[key])
                     emit({"table": event.table, "op": op, "row": shown})
                     if event.table == "rows_" and op == "insert" and shown[2] == config["until"]:
                         emit({"end": True})

@@ -61,7 +61,7 @@ class Cluster:
     def up(self, archives: Sequence[Path], names: Sequence[str]) -> None:
         """Remove any previous cluster, start a new one, import the images, and tag the first name with the others."""
         self.down()
-        began = time.monotonic()
+        start = time.monotonic()
         self.directory.mkdir(parents=True)
         self._certificates()
         for node in self.nodes:
@@ -69,7 +69,7 @@ class Cluster:
             node.enter()
         self._link()
         self._start_control_plane()
-        _log(f"an API server answers after {time.monotonic() - began:.0f} s")
+        _log(f"an API server answers after {time.monotonic() - start:.0f} s")
         pause = self.directory / "pause.tar"
         write_archive(pause, "localhost/pause:1", self.bin / "pause")
         for node in self.nodes:
@@ -83,7 +83,7 @@ class Cluster:
         self._wait_ready()
         self._start_dns()
         self._make_volumes()
-        _log(f"two nodes are ready after {time.monotonic() - began:.0f} s")
+        _log(f"two nodes are ready after {time.monotonic() - start:.0f} s")
 
     def down(self) -> None:
         """Stop the cluster and clean up, using the state in its directory. Works from any process."""
@@ -129,8 +129,8 @@ class Cluster:
         # The previous veth pair disappears shortly after its node.
         wait_until(lambda: "cable" not in first.run("ip", "-brief", "link"), 30, "an earlier cable to be gone")
         # Enter only the network namespace: the second node's PID is valid on the host, not in the first node.
-        inside = ["nsenter", f"--target={first.first}", "--net", "ip", "link", "add", "cable", "type", "veth"]
-        _run(*inside, "peer", "name", "eth0", "netns", str(second.first))
+        inside = ["nsenter", f"--target={first.init_pid}", "--net", "ip", "link", "add", "cable", "type", "veth"]
+        _run(*inside, "peer", "name", "eth0", "netns", str(second.init_pid))
         first.run("ip", "link", "set", "cable", "master", "eth0", "up")
         self._address(second, first)
 
@@ -139,7 +139,7 @@ class Cluster:
         node.run("ip", "link", "set", "eth0", "up")
         # Programs find the host's own address through the default route.
         node.run("ip", "route", "add", "default", "dev", "eth0")
-        node.run("ip", "route", "add", other.pods, "via", other.address)
+        node.run("ip", "route", "add", other.pod_cidr, "via", other.address)
 
     # The control plane
 
@@ -208,7 +208,7 @@ class Cluster:
 
     def stop_apiserver(self) -> None:
         """Kill the API server with SIGKILL."""
-        self.nodes[0].end("kube-apiserver")
+        self.nodes[0].kill_program("kube-apiserver")
 
     def kubectl(self, *arguments: str, text: str | None = None) -> str:
         return self.nodes[0].run(self.bin / "kubectl", f"--kubeconfig={self.kubeconfig}", *arguments, text=text)

@@ -73,7 +73,7 @@ class Node:
         return f"10.99.0.{self.number}"
 
     @property
-    def pods(self) -> str:
+    def pod_cidr(self) -> str:
         """The network of its pods."""
         return f"10.244.{self.number}.0/24"
 
@@ -103,21 +103,21 @@ class Node:
         holder = _spawn([*command, "sh", "-ec", _ENTER], self.directory / "init.log", environment)
 
         def entered() -> bool:
-            if _ended(holder):
+            if _has_exited(holder):
                 raise NodeFailed(f"{self.name}: {self.log('init')}")
             return (self.directory / "entered").exists()
 
         wait_until(entered, 30, f"the namespaces of {self.name}")
-        first = _children(holder)[0]
-        network = Path(f"/proc/{first}/ns/net").stat().st_ino
-        state = {"holder": holder, "since": _since(holder), "first": first, "network": network}
+        init_pid = _children(holder)[0]
+        network = Path(f"/proc/{init_pid}/ns/net").stat().st_ino
+        state = {"holder": holder, "since": _start_time(holder), "first": init_pid, "network": network}
         (self.directory / "state.json").write_text(json.dumps(state))
 
     @property
-    def first(self) -> int:
+    def init_pid(self) -> int:
         """The host PID of the init process. Raises NodeFailed if the node is not running."""
         state = self._state()
-        if state is None or _since(state["holder"]) != state["since"]:
+        if state is None or _start_time(state["holder"]) != state["since"]:
             raise NodeFailed(f"{self.name} of {self.cluster} is not running")
         return state["first"]
 
@@ -131,7 +131,7 @@ class Node:
     @property
     def running(self) -> bool:
         try:
-            return self.first > 0
+            return self.init_pid > 0
         except NodeFailed:
             return False
 
@@ -140,13 +140,13 @@ class Node:
         state = self._state()
         if state is None:
             return
-        if _since(state["holder"]) == state["since"]:
+        if _start_time(state["holder"]) == state["since"]:
             os.kill(state["holder"], signal.SIGKILL)
         # Also kill other processes in its network namespace: servers left by a killed test run.
-        for pid in _in_network(state["network"]):
+        for pid in _pids_in_network(state["network"]):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-        wait_until(lambda: not list(_in_network(state["network"])), 60, f"the processes of {self.name} to end")
+        wait_until(lambda: not list(_pids_in_network(state["network"])), 60, f"the processes of {self.name} to end")
         (self.directory / "state.json").unlink()
 
     # Cgroups
@@ -183,7 +183,7 @@ class Node:
 
     def command(self, *command: str | Path) -> list[str]:
         """Return the command line that runs a program in the node."""
-        return ["nsenter", f"--target={self.first}", "--mount", "--net", "--pid", "--", *map(str, command)]
+        return ["nsenter", f"--target={self.init_pid}", "--mount", "--net", "--pid", "--", *map(str, command)]
 
     def environment(self) -> dict[str, str]:
         return {**os.environ, "PATH": f"{self.bin}:{os.environ['PATH']}:/usr/sbin:/sbin"}
@@ -198,30 +198,30 @@ class Node:
         return result.stdout
 
     def start(self, name: str, *command: str | Path) -> None:
-        """Start a program, which runs until the node is killed or `end` is called."""
+        """Start a program, which runs until the node is killed or `kill_program` is called."""
         pid_file = self.directory / f"{name}.pid"
         entered = _spawn(self.command(*command), self.directory / f"{name}.log", self.environment())
 
         def forked() -> int:
-            if _ended(entered):
+            if _has_exited(entered):
                 raise NodeFailed(f"{self.name}: {name} ended: {self.log(name)}")
             return next(iter(_children(entered)), 0)
 
         pid = wait_until(forked, 30, f"{name} to start")
-        pid_file.write_text(json.dumps({"pid": pid, "since": _since(pid)}))
+        pid_file.write_text(json.dumps({"pid": pid, "since": _start_time(pid)}))
 
     def pid(self, name: str) -> int:
         """Return a program's host PID. Raises NodeFailed if it is not running."""
         state = json.loads((self.directory / f"{name}.pid").read_text())
-        if _since(state["pid"]) != state["since"]:
+        if _start_time(state["pid"]) != state["since"]:
             raise NodeFailed(f"{self.name}: {name} ended: {self.log(name)}")
         return int(state["pid"])
 
-    def end(self, name: str) -> None:
+    def kill_program(self, name: str) -> None:
         """Kill one program with SIGKILL."""
         pid = self.pid(name)
         os.kill(pid, signal.SIGKILL)
-        wait_until(lambda: _since(pid) is None, 30, f"{name} to end")
+        wait_until(lambda: _start_time(pid) is None, 30, f"{name} to end")
 
     def log(self, name: str) -> str:
         return (self.directory / f"{name}.log").read_text(errors="replace")[-4000:]
@@ -272,7 +272,7 @@ class Node:
         )
 
     def _bridge(self) -> Mapping[str, object]:
-        ranges = [[{"subnet": self.pods}]]
+        ranges = [[{"subnet": self.pod_cidr}]]
         ipam = {"type": "host-local", "dataDir": "/run/cni", "ranges": ranges, "routes": [{"dst": "0.0.0.0/0"}]}
         # No traffic leaves the nodes, so nothing is masqueraded: servers see the pods' own addresses.
         bridge = {"type": "bridge", "bridge": "pods", "isGateway": True, "hairpinMode": True, "ipam": ipam}
@@ -377,7 +377,7 @@ def _spawn(command: list[str], log: Path, environment: Mapping[str, str]) -> int
         return os.posix_spawn(program, command, environment, file_actions=actions, setsid=True)
 
 
-def _ended(child: int) -> bool:
+def _has_exited(child: int) -> bool:
     return os.waitpid(child, os.WNOHANG)[0] != 0
 
 
@@ -385,7 +385,7 @@ def _children(pid: int) -> list[int]:
     return [int(child) for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
-def _since(pid: int) -> int | None:
+def _start_time(pid: int) -> int | None:
     """Return a process's start time, which detects PID reuse, or None if it is gone or a zombie."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -394,7 +394,7 @@ def _since(pid: int) -> int | None:
     return None if fields[0] in "ZX" else int(fields[19])
 
 
-def _in_network(inode: int) -> Iterator[int]:
+def _pids_in_network(inode: int) -> Iterator[int]:
     """Yield the PIDs in a network namespace."""
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():

@@ -15,7 +15,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-_AGE = timedelta(days=30)
+_LIFETIME = timedelta(days=30)
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,18 +30,18 @@ class Authority:
     def create(cls, directory: Path) -> Authority:
         """Create a CA. Write ca.crt, and sa.key and sa.pub for signing ServiceAccount tokens."""
         key = ec.generate_private_key(ec.SECP256R1())
-        made = cls(directory, key, x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kingbus e2e CA")]))
+        authority = cls(directory, key, x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kingbus e2e CA")]))
         usage = x509.KeyUsage(True, False, False, False, False, True, True, False, False)
-        builder = made._builder(made._name, key.public_key())
+        builder = authority._builder(authority._name, key.public_key())
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        own = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
-        builder = builder.add_extension(usage, critical=True).add_extension(own, critical=False)
+        key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+        builder = builder.add_extension(usage, critical=True).add_extension(key_id, critical=False)
         (directory / "ca.crt").write_bytes(_pem(builder.sign(key, hashes.SHA256())))
         signer = rsa.generate_private_key(public_exponent=65537, key_size=2048)
         (directory / "sa.key").write_bytes(_private(signer))
         public = serialization.PublicFormat.SubjectPublicKeyInfo
         (directory / "sa.pub").write_bytes(signer.public_key().public_bytes(serialization.Encoding.PEM, public))
-        return made
+        return authority
 
     def issue(self, file: str, name: str, group: str = "", hosts: Sequence[str] = ()) -> None:
         """Write FILE.crt and FILE.key, valid for clients and servers."""
@@ -80,7 +80,7 @@ class Authority:
         now = datetime.now(UTC)
         builder = x509.CertificateBuilder().subject_name(subject).issuer_name(self._name).public_key(key)
         builder = builder.serial_number(x509.random_serial_number())
-        return builder.not_valid_before(now - timedelta(minutes=5)).not_valid_after(now + _AGE)
+        return builder.not_valid_before(now - timedelta(minutes=5)).not_valid_after(now + _LIFETIME)
 
 
 def _general_name(host: str) -> x509.GeneralName:

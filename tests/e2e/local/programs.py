@@ -105,7 +105,7 @@ def _unpack_node(cache: Path, directory: Path) -> None:
     (root / "usr/sbin/runc").replace(directory / "runc")
     root.rename(directory / "nftables")
     machine = f"{os.uname().machine}-linux-gnu"
-    libraries = " ".join(f"$own/{place}/{machine}" for place in ("lib", "usr/lib")).replace(" ", ":")
+    libraries = " ".join(f"$own/{prefix}/{machine}" for prefix in ("lib", "usr/lib")).replace(" ", ":")
     (directory / "nft").write_text(
         f'#!/bin/sh\nown=$(dirname "$(readlink -f "$0")")/nftables\n'
         f'exec "$own"/lib*/ld-linux*.so.? --library-path "{libraries}" "$own/usr/sbin/nft" "$@"\n'

@@ -22,16 +22,16 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-from support.servers.running import Report, own_pool, teller
+from support.servers.running import Report, progress_printer, temporary_pool
 from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
 from stress.chaos.faults import FAULTS
-from stress.chaos.play import deck, play, select
+from stress.chaos.play import run_round, schedule, select
 from stress.chaos.report import Round, Run, table, write_into
-from stress.chaos.stage import Stage
+from stress.chaos.stage import ChaosTestbed
 
-_ROUNDS_OF_A_CLUSTER = 40  # then start a new cluster, because comparing ever longer binlogs gets slow
+_ROUNDS_PER_CLUSTER = 40  # then start a new cluster, because comparing ever longer binlogs gets slow
 
 
 def main() -> int:
@@ -47,57 +47,57 @@ def main() -> int:
     parser.add_argument("--report", type=Path, help="a file for the results, as JSON")
     parser.add_argument("--write", type=Path, help="run nothing: write the figures of REPORTS into this document")
     parser.add_argument("reports", type=Path, nargs="*")
-    chosen = parser.parse_args()
-    if chosen.write:
-        write_into(chosen.write, [Run.read(path) for path in chosen.reports], list(FAULTS))
+    args = parser.parse_args()
+    if args.write:
+        write_into(args.write, [Run.read(path) for path in args.reports], list(FAULTS))
         return 0
     root = os.geteuid() == 0
-    names = select(chosen.only, kills=chosen.kills, root=root)
+    names = select(args.only, kills=args.kills, root=root)
     if not names:
-        parser.error(f"no fault has {chosen.only!r} in its name; the faults are: {'; '.join(FAULTS)}")
-    arguments = f"--minutes {chosen.minutes:g}" if chosen.rounds is None else f"--rounds {chosen.rounds}"
-    arguments += f" --seed {chosen.seed} --flavor {chosen.flavor} --nodes {chosen.nodes}"
-    arguments += " --kills" if chosen.kills else ""
-    arguments += f' --only "{chosen.only}"' if chosen.only else ""
+        parser.error(f"no fault has {args.only!r} in its name; the faults are: {'; '.join(FAULTS)}")
+    arguments = f"--minutes {args.minutes:g}" if args.rounds is None else f"--rounds {args.rounds}"
+    arguments += f" --seed {args.seed} --flavor {args.flavor} --nodes {args.nodes}"
+    arguments += " --kills" if args.kills else ""
+    arguments += f' --only "{args.only}"' if args.only else ""
     started_at = datetime.now(UTC).strftime("%Y-%m-%d %H:%M")
-    run = Run(f"make chaos ARGS='{arguments}'", started_at, str(chosen.flavor), chosen.nodes, chosen.seed)
-    log = teller()
+    run = Run(f"make chaos ARGS='{arguments}'", started_at, str(args.flavor), args.nodes, args.seed)
+    log = progress_printer()
     log(run.command)
     for number in (signal.SIGTERM, signal.SIGINT):  # unwind, which stops the servers and nodes
         signal.signal(number, signal.default_int_handler)
     start = time.monotonic()
-    rng = random.Random(chosen.seed)
+    rng = random.Random(args.seed)
     if not root:
         log("skipping network partitions: only root can create network namespaces")
-    plan = deck(rng, names, pairs=not (chosen.only or chosen.kills or chosen.rounds))
+    plan = schedule(rng, names, pairs=not (args.only or args.kills or args.rounds))
 
     def is_over() -> bool:
-        if chosen.rounds is None:
-            return time.monotonic() >= start + chosen.minutes * 60
-        return len(run.rounds) >= chosen.rounds * len(names)
+        if args.rounds is None:
+            return time.monotonic() >= start + args.minutes * 60
+        return len(run.rounds) >= args.rounds * len(names)
 
     while not is_over():
-        for result in _rounds(plan, rng, chosen, log, is_over):
+        for result in _rounds(plan, rng, args, log, is_over):
             run.rounds.append(result)
             run.seconds = time.monotonic() - start
-            if chosen.report:
-                run.write(chosen.report)
+            if args.report:
+                run.write(args.report)
     print(table([run], list(FAULTS)))
     return int(any(result.failure or result.verdict.wrong for result in run.rounds))
 
 
 def _rounds(
-    plan: Iterator[list[str]], rng: random.Random, chosen: argparse.Namespace, log: Report, is_over: Callable[[], bool]
+    plan: Iterator[list[str]], rng: random.Random, args: argparse.Namespace, log: Report, is_over: Callable[[], bool]
 ) -> Iterator[Round]:
     """Yield the rounds of one cluster, up to the first that fails."""
     with ExitStack() as stack:
-        pool = stack.enter_context(own_pool("chaos"))
-        sites = stack.enter_context(Sites("abcdefg"[: chosen.nodes])) if os.geteuid() == 0 else None
-        stage = Stage(pool, chosen.flavor, chosen.nodes, seed=rng.randrange(1 << 30), log=log, sites=sites)
-        stack.callback(stage.close)
-        for number, names in enumerate(itertools.islice(plan, _ROUNDS_OF_A_CLUSTER), 1):
+        pool = stack.enter_context(temporary_pool("chaos"))
+        sites = stack.enter_context(Sites("abcdefg"[: args.nodes])) if os.geteuid() == 0 else None
+        testbed = ChaosTestbed(pool, args.flavor, args.nodes, seed=rng.randrange(1 << 30), log=log, sites=sites)
+        stack.callback(testbed.close)
+        for number, names in enumerate(itertools.islice(plan, _ROUNDS_PER_CLUSTER), 1):
             log(" + ".join(names))
-            result = play(stage, names, number, rng)
+            result = run_round(testbed, names, number, rng)
             counts = result.verdict
             log(
                 f"    {counts.acknowledged} acknowledged, {counts.unknown} unknown, {counts.refused} refused;"
@@ -107,17 +107,17 @@ def _rounds(
             yield result
             if result.failure or counts.wrong:
                 log("\n".join([result.failure, *counts.examples]))
-                _keep(stage, chosen.report, log)
+                _keep_files(testbed, args.report, log)
                 return
             if is_over():
                 return
 
 
-def _keep(stage: Stage, report: Path | None, log: Report) -> None:
+def _keep_files(testbed: ChaosTestbed, report: Path | None, log: Report) -> None:
     """Keep the files of all nodes and servers for debugging."""
     kept = Path(tempfile.mkdtemp(prefix="failed-", dir=report.parent if report else None))
     shutil.copytree(
-        stage.ensemble.source.directory.parent, kept, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.sock")
+        testbed.ensemble.source.directory.parent, kept, dirs_exist_ok=True, ignore=shutil.ignore_patterns("*.sock")
     )
     log(f"all files are in {kept}")
 

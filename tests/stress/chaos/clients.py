@@ -21,7 +21,7 @@ TABLE = "CREATE TABLE chaos.told (client INT, number INT, part INT, t VARCHAR(40
 
 _TOO_LONG = "REPEAT('x', 4001)"
 _PAUSE = 0.01  # leaves CPU time for the system under test
-_GONE = (pymysql.err.OperationalError, pymysql.err.InterfaceError)
+_CONNECTION_ERRORS = (pymysql.err.OperationalError, pymysql.err.InterfaceError)
 
 
 class Clients:
@@ -30,7 +30,7 @@ class Clients:
     def __init__(self, source: Server, seed: int, count: int = 3) -> None:
         self.record: list[Transaction] = []
         self._source = source
-        self._dice = [random.Random(seed * 1_000 + client) for client in range(count)]
+        self._rngs = [random.Random(seed * 1_000 + client) for client in range(count)]
         self._first = 1
         self._stop = threading.Event()
 
@@ -42,7 +42,7 @@ class Clients:
     @property
     def numbers(self) -> range:
         """The client numbers of the current record."""
-        return range(self._first, self._first + len(self._dice))
+        return range(self._first, self._first + len(self._rngs))
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -50,7 +50,7 @@ class Clients:
         self._stop.clear()
         threads = [
             threading.Thread(target=self._run, args=(client, rng), name=f"client-{client}")
-            for client, rng in zip(self.numbers, self._dice, strict=True)
+            for client, rng in zip(self.numbers, self._rngs, strict=True)
         ]
         for thread in threads:
             thread.start()
@@ -65,7 +65,7 @@ class Clients:
                 thread.join()
 
     @property
-    def write(self) -> bool:
+    def is_writing(self) -> bool:
         """Whether the clients are still writing."""
         return not self._stop.is_set()
 
@@ -75,7 +75,7 @@ class Clients:
         while not self._stop.wait(_PAUSE):
             try:
                 connection = connection or self._source.connect(database="chaos")
-            except _GONE:
+            except _CONNECTION_ERRORS:
                 continue
             number += 1
             self.record.append(_write(connection, client, number, rng))
@@ -102,7 +102,7 @@ def _write(connection: Connection[Cursor], client: int, number: int, rng: random
                 outcome, sent = Outcome.UNKNOWN, time.monotonic()
                 cursor.execute("COMMIT")
                 outcome = Outcome.COMMITTED
-    except _GONE:
+    except _CONNECTION_ERRORS:
         if connection.open:  # the source returned an error, but kept the connection
             connection.close()
     return Transaction(rows, outcome, sent, time.monotonic())

@@ -19,22 +19,24 @@ _STEPS = (_HOUR, -_HOUR, 0, 1000 * _HOUR, -1000 * _HOUR)  # longer than the rete
 
 
 @contextmanager
-def stepping(node: NodeProcess, timeout: float) -> Iterator[None]:
+def stepping_clock(node: NodeProcess, timeout: float) -> Iterator[None]:
     """Restart the node with a clock that steps back and forth, and try to make it leader. On exit, restart it with the
     correct time.
     """
-    place, wrong = node.place, node.directory / "clock"
-    wrong.write_text("0")
+    place, offset_file = node.place, node.directory / "clock"
+    offset_file.write_text("0")
     path = f"{Path(__file__).parent / 'clock'}{os.pathsep}{os.environ.get('PYTHONPATH', '')}"
     steps = itertools.cycle(_STEPS)
 
     def step() -> None:
-        wrong.write_text(str(next(steps)))
+        offset_file.write_text(str(next(steps)))
         with suppress(OSError):  # it leads already, or is not ready yet
             node.command("POST", "/v1/leader/transfer", {"to": node.name})
 
     node.kill()
-    node.place = replace(place, command=(*place.command, "env", f"PYTHONPATH={path}", f"CLOCK_IS_WRONG_BY={wrong}"))
+    node.place = replace(
+        place, command=(*place.command, "env", f"PYTHONPATH={path}", f"CLOCK_IS_WRONG_BY={offset_file}")
+    )
     node.launch()
     wait_until(node.is_alive, timeout, f"{node!r} to answer", found=node.log_tail)
     with repeating(step, 0.5):

@@ -17,7 +17,7 @@ from kingbus_node.demo.waiting import wait_until
 _TIMEOUT = 30.0
 
 
-def empty(node: NodeProcess) -> None:
+def wipe(node: NodeProcess) -> None:
     """Wipe the data directory of a stopped node."""
     shutil.rmtree(node.data)
     node.data.mkdir()
@@ -34,7 +34,7 @@ def flipped(data: bytes, rng: random.Random) -> bytes:
     return data[:at] + bytes([data[at] ^ 1 << rng.randrange(8)]) + data[at + 1 :]
 
 
-def halved(data: bytes, rng: random.Random) -> bytes:
+def truncated(data: bytes, rng: random.Random) -> bytes:
     """Return `data` truncated at a random point."""
     return data[: rng.randrange(len(data))]
 

@@ -81,33 +81,33 @@ def compare(record: Iterable[Transaction], rows: Iterable[Row]) -> Counts:
     wrong = []
     for transaction in record:
         first = transaction.rows[0]
-        there = found.pop((first.client, first.number), [])
-        if problem := _judge(counts, transaction, there):
-            wrong.append(f"{problem}: {transaction}, at the replica: {there}")
-    for (client, number), there in found.items():
+        replicated = found.pop((first.client, first.number), [])
+        if problem := _count(counts, transaction, replicated):
+            wrong.append(f"{problem}: {transaction}, at the replica: {replicated}")
+    for (client, number), replicated in found.items():
         counts.differing += 1
-        wrong.append(f"nobody wrote transaction {number} of client {client}: {there[:2]}")
+        wrong.append(f"nobody wrote transaction {number} of client {client}: {replicated[:2]}")
     counts.examples = wrong[:_EXAMPLES]
     return counts
 
 
-def _judge(counts: Counts, transaction: Transaction, there: list[Row]) -> str:
+def _count(counts: Counts, transaction: Transaction, replicated: list[Row]) -> str:
     """Count the transaction, and describe what is wrong with it, if anything."""
     outcome = transaction.outcome
     counts.written += outcome is not Outcome.REFUSED
     counts.acknowledged += outcome is Outcome.COMMITTED
     counts.unknown += outcome is Outcome.UNKNOWN
     counts.refused += outcome is Outcome.REFUSED
-    written, distinct = set(transaction.rows), set(there)
+    written, distinct = set(transaction.rows), set(replicated)
     wrong = []
-    if outcome is Outcome.COMMITTED and {row.part for row in there} != {row.part for row in written}:
+    if outcome is Outcome.COMMITTED and {row.part for row in replicated} != {row.part for row in written}:
         counts.lost += 1
         wrong.append("lost")
-    if len(there) > len(distinct):
+    if len(replicated) > len(distinct):
         counts.repeated += 1
         wrong.append("repeated")
     half = outcome is Outcome.UNKNOWN and 0 < len(distinct) < len(written)
-    if distinct - written or half or (there and outcome is Outcome.REFUSED):
+    if distinct - written or half or (replicated and outcome is Outcome.REFUSED):
         counts.differing += 1
         wrong.append("differing")
     return " and ".join(wrong)

@@ -71,8 +71,8 @@ def by_fault(runs: Iterable[Run]) -> dict[str, dict[str, float]]:
 
 
 def _summary(rounds: Sequence[Round]) -> dict[str, float]:
-    whole = [item for item in rounds if not item.failure]
-    waits = [item.longest_wait for item in whole] or [0.0]
+    passed = [item for item in rounds if not item.failure]
+    waits = [item.longest_wait for item in passed] or [0.0]
     lasted = [item.lasted for item in rounds] or [0.0]
     return {
         "rounds": len(rounds),
@@ -85,7 +85,7 @@ def _summary(rounds: Sequence[Round]) -> dict[str, float]:
         "repeated": sum(item.verdict.repeated for item in rounds),
         "differing": sum(item.verdict.differing for item in rounds),
         "restarts": sum(item.restarts for item in rounds),
-        "failed": len(rounds) - len(whole),
+        "failed": len(rounds) - len(passed),
     }
 
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from support.clusters.certificates import Authority
 from support.servers.chain import SOURCE
-from support.servers.ensemble import Ensemble
+from support.servers.ensemble import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.running import Report
 from support.servers.semi_sync import OPTIONS, wait_for_node, wait_without_replicas
@@ -38,14 +38,14 @@ _NO_CHECKSUMS = b"can not handle replication events with the checksum"
 
 
 @dataclass(frozen=True, slots=True)
-class _Front:
+class _SourceEndpoint:
     """The source's endpoint as the nodes see it, through the proxy."""
 
     port: int
     public_key: Path | None
 
 
-class Stage:
+class ChaosTestbed:
     """A running testbed. Call `close`; the pool stops the servers and nodes."""
 
     def __init__(
@@ -81,8 +81,8 @@ class Stage:
             "source": {"semi_sync": True},
             "storage": {"segment_bytes": "1MiB", "min_free_bytes": 0},
         }
-        cluster = pool.cluster(_Front(self.proxy.port, source.public_key), size, settings, places)
-        self.ensemble = Ensemble(pool, workload, cluster)
+        cluster = pool.cluster(_SourceEndpoint(self.proxy.port, source.public_key), size, settings, places)
+        self.ensemble = ClusterChain(pool, workload, cluster)
         self._rng = random.Random(seed)
         self.service = Forwarder(self._pick_ready_node)
         word = "replica" if flavor is Flavor.MYSQL else "slave"
@@ -90,7 +90,7 @@ class Stage:
         replicate(self.replica, Upstream(self.service.port))
         self.clients = Clients(source, seed)
         self.arrivals = Arrivals(self.replica)
-        self.wait_whole()
+        self.wait_healthy()
 
     def close(self) -> None:
         """Stop the forwarder in front of the cluster."""
@@ -100,12 +100,12 @@ class Stage:
         """Replace the certificates of all running nodes."""
         self._authority.issue("nodes", self._hosts)
 
-    def wait_strict(self) -> None:
+    def wait_semi_sync(self) -> None:
         """Wait until the source acknowledges commits only after a majority of the nodes has them."""
         wait_for_node(self.ensemble.source)
         wait_without_replicas(self.ensemble.source)
 
-    def wait_whole(self) -> None:
+    def wait_healthy(self) -> None:
         """Wait until all nodes are up and are voters, and they and the replica have caught up with the source."""
         self.ensemble.settle()
         wait_caught_up(self.ensemble.source, self.replica)
@@ -118,14 +118,14 @@ class Stage:
         If the connection is reset between two handshake statements, the replica reconnects and continues with the next
         one. It has then lost its checksum and position variables, and is refused or cannot parse the events.
         """
-        now = status(self.replica)
-        if now is None or not now.broken:
+        state = status(self.replica)
+        if state is None or not state.broken:
             return False
         refusals = sum(node.log.read_bytes().count(_NO_CHECKSUMS) for node in self.ensemble.cluster.nodes)
-        if refusals <= self._refusals and "SELECT @master_binlog_checksum" not in now.broken:
+        if refusals <= self._refusals and "SELECT @master_binlog_checksum" not in state.broken:
             return False
         self._refusals = refusals
-        self.log(f"the replica has to be started again: {now.broken}")
+        self.log(f"the replica has to be started again: {state.broken}")
         restart_receiver(self.replica)
         return True
 

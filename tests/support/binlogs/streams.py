@@ -106,7 +106,7 @@ MARIADB_INNER = st.lists(
     max_size=3,
 )  # fmt: skip
 MARIADB_GROUP = st.tuples(ROWS, MARIADB_INNER, MARIADB_END).map(lambda p: [*p[0], *p[1], p[2]])
-MARIADB_ALONE = st.tuples(
+MARIADB_STANDALONE = st.tuples(
     PREPARATION,
     st.lists(st.sampled_from([_MAKER.event(_T.ANNOTATE_ROWS, b"x"), _MAKER.event(_T.TABLE_MAP, b"x" * 9)]), max_size=2),
     st.one_of(
@@ -173,7 +173,7 @@ def transactions(draw: st.DrawFn, flavor: Flavor) -> tuple[list[bytes], Executed
         standalone = draw(st.booleans())
         flags = draw(st.integers(0, 127)) << 1 | (GTID_FLAGS_STANDALONE if standalone else 0)
         head = _MAKER.mariadb_gtid(domain, server, sequence, flags)
-        return [head, *draw(MARIADB_ALONE if standalone else MARIADB_GROUP)], state
+        return [head, *draw(MARIADB_STANDALONE if standalone else MARIADB_GROUP)], state
     gtids = GtidSet()
     if draw(st.integers(0, 5)) == 0:
         head = _MAKER.anonymous_gtid()

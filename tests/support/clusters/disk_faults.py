@@ -11,11 +11,11 @@ import pytest
 from kingbus_node.store import durable
 from support.clusters.lab import Node
 
-CALM = 6.0
+LONG_ELECTION_TIMEOUT = 6.0
 """An election timeout so long that only a disk fault changes the leader, however busy the machine is."""
 
 
-class Disks:
+class FaultyDisks:
     """A replacement for the fdatasync of segments, which can hang or fail for one node."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,20 +19,20 @@ from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
 from support.clusters.network import Network
-from support.clusters.together import belong_together
+from support.clusters.together import create_founder
 
 TIMEOUT = 120.0
 """Seconds to wait for any condition on a busy machine."""
 
 
-def soon() -> float:
+def new_deadline() -> float:
     """Return the deadline for a wait that starts now."""
     return time.monotonic() + TIMEOUT
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
+def poll_until(condition: Callable[[], bool], what: str) -> None:
     """Poll until `condition` holds. Fails the test after a timeout."""
-    deadline = soon()
+    deadline = new_deadline()
     pause = threading.Event()
     while not condition():
         assert time.monotonic() < deadline, f"not within {TIMEOUT:g} s: {what}"
@@ -87,7 +87,7 @@ class Node:
         """Open the log and start Raft."""
         self.log = Log.open(self.directory, segment_bytes=self.lab.segment_bytes)
         self.cluster = Cluster(self.log, self.name, self.options)
-        self.lab.network.behind(self.address, "127.0.0.1", self.cluster.listens_at.port)
+        self.lab.network.set_target(self.address, "127.0.0.1", self.cluster.listens_at.port)
         self.running = True
         return self
 
@@ -98,7 +98,7 @@ class Node:
             self.cluster.close()
             self.log.close()
 
-    def lead(self) -> None:
+    def campaign(self) -> None:
         """Start an election without waiting for the timeout."""
         loop = self.cluster._loop
         with loop.lock:
@@ -143,7 +143,7 @@ class Lab:
         addresses = [self.network.add_proxy() for _ in range(count)]
         nodes = [self.add(address, addresses, **changes).start() for address in addresses]
         if count == 1:
-            nodes[0].lead()
+            nodes[0].campaign()
         else:
             self._unelected = list(nodes)
         return nodes
@@ -155,7 +155,7 @@ class Lab:
             self._unelected = []
         elif nodes and all(len(node.cluster._raft.peers) == len(nodes) - 1 for node in nodes):
             self._unelected = []
-            random.choice(nodes).lead()
+            random.choice(nodes).campaign()
 
     def add(self, address: str, members: Sequence[str] = (), **changes: object) -> Node:
         """Add a node without starting it. Its data directory is empty, or belongs to a cluster of `members`."""
@@ -163,10 +163,10 @@ class Lab:
         options = replace(self.options, address=address, **changes)  # type: ignore[arg-type]
         node = self.nodes[address] = Node(self, name, options)
         if members:
-            belong_together(node.directory, address, members)
+            create_founder(node.directory, address, members)
         return node
 
-    def up(self) -> Iterator[Node]:
+    def running_nodes(self) -> Iterator[Node]:
         """Return the running nodes."""
         return (node for node in self.nodes.values() if node.running)
 
@@ -176,16 +176,16 @@ class Lab:
 
         def leads() -> bool:
             self._skip_first_timeout()
-            nodes = [n for n in (among or list(self.up())) if n.running and n.cluster.is_leader and n.ready]
+            nodes = [n for n in (among or list(self.running_nodes())) if n.running and n.cluster.is_leader and n.ready]
             found[:] = sorted(nodes, key=lambda n: -n.cluster.term)
             return bool(found)
 
-        until(leads, "a leader")
+        poll_until(leads, "a leader")
         return found[0]
 
     def write(self, *texts: str, size: int = 0) -> Node:
         """Commit notes and return the leader. A note may be committed twice if the leader changes meanwhile."""
-        deadline = soon()
+        deadline = new_deadline()
         while True:
             leader = self.leader()
             try:
@@ -198,17 +198,19 @@ class Lab:
 
     def settle(self, *nodes: Node) -> None:
         """Wait until these nodes, by default all, have the same last entry and have committed it."""
-        members = list(nodes) or list(self.up())
+        members = list(nodes) or list(self.running_nodes())
 
         def same() -> bool:
             ends = {(n.log.last_index, n.log.last_term, n.cluster.commit_index) for n in members}
             return len(ends) == 1 and all(last == commit for last, _, commit in ends)
 
-        until(same, f"the same in all logs: {[(n.name, n.log.last_index, n.cluster.commit_index) for n in members]}")
+        poll_until(
+            same, f"the same in all logs: {[(n.name, n.log.last_index, n.cluster.commit_index) for n in members]}"
+        )
 
     def check_equal(self, *nodes: Node) -> None:
         """Assert that the logs of these nodes, by default all, are identical."""
-        members = nodes or tuple(self.up())
+        members = nodes or tuple(self.running_nodes())
         self.settle(*members)
         last = min(node.log.commit_index for node in members)  # the leader may commit a member's name meanwhile
         logs = [contents(node.log, last) for node in members]

@@ -35,22 +35,22 @@ def main() -> None:
         min_free_bytes=1 << 20,
     )
     cluster = Cluster(log, name, options)
-    over = threading.Event()
-    writer = threading.Thread(target=_write, args=(cluster, name, over))
+    stopping = threading.Event()
+    writer = threading.Thread(target=_write, args=(cluster, name, stopping))
     writer.start()
     sys.stdin.read()
-    over.set()
+    stopping.set()
     cluster.close()
     writer.join()
     log.close()
 
 
-def _write(cluster: Cluster, name: str, over: threading.Event) -> None:
+def _write(cluster: Cluster, name: str, stopping: threading.Event) -> None:
     run = f"{name} {time.monotonic_ns()}"
     number = 0
-    while not over.is_set():
+    while not stopping.is_set():
         if not cluster.is_leader:
-            over.wait(0.05)
+            stopping.wait(0.05)
             continue
         with contextlib.suppress(ConsensusError):
             leader_term, texts = cluster.leader_term(), []

@@ -15,9 +15,9 @@ import threading
 
 from kingbus_node.cluster.transport import hello
 
-ANYBODY = "anybody"
-_PIECE = 64 << 10
-_PIECES = 64
+UNKNOWN_SENDER = "anybody"
+_CHUNK_BYTES = 64 << 10
+_MAX_CHUNKS = 64
 
 
 class Network:
@@ -25,7 +25,7 @@ class Network:
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self._shut: set[tuple[str, str]] = set()
+        self._blocked: set[tuple[str, str]] = set()
         self._rates: dict[tuple[str, str], float] = {}
         self._sockets: set[socket.socket] = set()
         self._listeners: list[socket.socket] = []
@@ -34,41 +34,41 @@ class Network:
         self._closing = False
 
     def add_proxy(self, host: str = "127.0.0.1", port: int = 0) -> str:
-        """Open a proxy, and return its address. `behind` sets its target."""
+        """Open a proxy, and return its address. `set_target` sets its target."""
         listener = socket.create_server((host, port), backlog=64)
         address = f"{host}:{listener.getsockname()[1]}"
         self._listeners.append(listener)
         self._start(self._accept, listener, address)
         return address
 
-    def behind(self, address: str, host: str, port: int) -> None:
+    def set_target(self, address: str, host: str, port: int) -> None:
         """Forward the proxy at `address` to this host and port."""
         self._targets[address] = (host, port)
 
     # Faults
 
-    def shut(self, source: str, target: str) -> None:
+    def block(self, source: str, target: str) -> None:
         """Block all bytes from `source` to `target`."""
         with self._changed:
-            self._shut.add((source, target))
+            self._blocked.add((source, target))
 
-    def part(self, *groups: list[str]) -> None:
+    def partition(self, *groups: list[str]) -> None:
         """Block all traffic between the groups."""
         for group in groups:
             for other in groups:
                 if group is not other:
                     for source in group:
                         for target in other:
-                            self.shut(source, target)
+                            self.block(source, target)
 
     def heal(self) -> None:
         """Remove all blocks and rate limits."""
         with self._changed:
-            self._shut.clear()
+            self._blocked.clear()
             self._rates.clear()
             self._changed.notify_all()
 
-    def slow(self, source: str, target: str, bytes_per_second: float) -> None:
+    def throttle(self, source: str, target: str, bytes_per_second: float) -> None:
         """Limit the rate of each connection from `source` to `target`."""
         self._rates[source, target] = bytes_per_second
 
@@ -118,7 +118,7 @@ class Network:
         with self._changed:
             self._sockets.add(outer)
         try:
-            first, source = self._greeted(inner)
+            first, source = self._read_hello(inner)
             self._wait(source, address)
             self._wait(address, source)
             outer.connect(self._targets[address])
@@ -137,7 +137,7 @@ class Network:
             inner.close()
             outer.close()
 
-    def _greeted(self, connection: socket.socket) -> tuple[bytes, str]:
+    def _read_hello(self, connection: socket.socket) -> tuple[bytes, str]:
         first = b""
         wanted = hello.PREAMBLE_SIZE
         while len(first) < wanted:
@@ -146,59 +146,59 @@ class Network:
                 raise ConnectionError
             first += data
             if not hello.MAGIC.startswith(first[: len(hello.MAGIC)]):
-                return first, ANYBODY
+                return first, UNKNOWN_SENDER
             if len(first) == hello.PREAMBLE_SIZE:
                 wanted += hello.body_length(first)
         greeting = hello.decode(first[: hello.PREAMBLE_SIZE], first[hello.PREAMBLE_SIZE :])
-        return first, greeting.sender if isinstance(greeting, hello.Hello) else ANYBODY
+        return first, greeting.sender if isinstance(greeting, hello.Hello) else UNKNOWN_SENDER
 
     def _wait(self, source: str, target: str) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._closing or (source, target) not in self._shut)
+            self._changed.wait_for(lambda: self._closing or (source, target) not in self._blocked)
             if self._closing:
                 raise ConnectionError
 
-    def _pump(self, here: socket.socket, there: socket.socket, source: str, target: str) -> None:
+    def _pump(self, reader: socket.socket, writer: socket.socket, source: str, target: str) -> None:
         """Forward bytes in one direction until either end closes."""
-        under_way: queue.Queue[bytes] = queue.Queue(_PIECES)
-        sender = threading.Thread(target=self._deliver, args=(under_way, here, there, source, target), daemon=True)
+        in_flight: queue.Queue[bytes] = queue.Queue(_MAX_CHUNKS)
+        sender = threading.Thread(target=self._deliver, args=(in_flight, reader, writer, source, target), daemon=True)
         sender.start()
         data = b"-"
         while data:
             try:
-                data = here.recv(_PIECE)
+                data = reader.recv(_CHUNK_BYTES)
             except OSError:
                 data = b""
             if rate := self._rates.get((source, target)):
-                self._pass(len(data) / rate)
-            under_way.put(data)
+                self._sleep(len(data) / rate)
+            in_flight.put(data)
         sender.join()
 
     def _deliver(
         self,
-        under_way: queue.Queue[bytes],
-        here: socket.socket,
-        there: socket.socket,
+        in_flight: queue.Queue[bytes],
+        reader: socket.socket,
+        writer: socket.socket,
         source: str,
         target: str,
     ) -> None:
         data, broken = b"-", False
         while data:
-            data = under_way.get()
+            data = in_flight.get()
             if broken:
                 continue
             try:
                 self._wait(source, target)
                 if data:
-                    there.sendall(data)
+                    writer.sendall(data)
                 else:
-                    there.shutdown(socket.SHUT_WR)
+                    writer.shutdown(socket.SHUT_WR)
             except OSError:
                 broken = True
                 with contextlib.suppress(OSError):
-                    here.shutdown(socket.SHUT_RDWR)
+                    reader.shutdown(socket.SHUT_RDWR)
 
-    def _pass(self, seconds: float) -> None:
+    def _sleep(self, seconds: float) -> None:
         """Sleep, unless the network is closed meanwhile."""
         if seconds > 0:
             with self._changed:

@@ -11,12 +11,12 @@ from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.raft.storage import Identity
 
 
-def belong_together(directory: Path, address: str, addresses: Sequence[str]) -> None:
+def create_founder(directory: Path, address: str, addresses: Sequence[str]) -> None:
     """Create the log directory of `address`, as a founding member of the cluster of `addresses`."""
 
-    def number(of: str) -> int:
-        return zlib.crc32(of.encode()) + 1
+    def incarnation_of(name: str) -> int:
+        return zlib.crc32(name.encode()) + 1
 
-    founders = Configuration(tuple(Member(member, incarnation=number(member)) for member in sorted(addresses)))
+    founders = Configuration(tuple(Member(member, incarnation=incarnation_of(member)) for member in sorted(addresses)))
     directory.mkdir(parents=True)
-    save_identity(directory, Identity(number(address), True, founders, "a cluster of tests"))
+    save_identity(directory, Identity(incarnation_of(address), True, founders, "a cluster of tests"))

@@ -1,6 +1,6 @@
 """Faults of the source, candidates and leader under load. Each ends with a working source, new or the same.
 
-`Stage.rejoin` repairs the servers afterwards.
+`FailoverEnv.rejoin` repairs the servers afterwards.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.waiting import wait_until
-from support.failover.testbed import Refusal, Stage, http_status, send_command
+from support.failover.testbed import CommandRefused, FailoverEnv, http_status, send_command
 from support.servers.raw import dumping, file_command, read_packet
 
-Fault = Callable[[Stage, Server, random.Random], None]
+Fault = Callable[[FailoverEnv, Server, random.Random], None]
 """The `Server` argument is the source."""
 
 
-def promoted(stage: Stage, to: Server | None = None, timeout: float = 90.0) -> None:
+def promote_with_retry(stage: FailoverEnv, to: Server | None = None, timeout: float = 90.0) -> None:
     """Retry a promotion until it succeeds. A new leader or a lagging candidate may refuse at first."""
     before = stage.source()
 
@@ -33,7 +33,7 @@ def promoted(stage: Stage, to: Server | None = None, timeout: float = 90.0) -> N
         nonlocal to
         try:
             response = stage.promote(to)
-        except (Refusal, OSError):
+        except (CommandRefused, OSError):
             return before is None and stage.source() is not None
         if response["already_done"] and before is not None and response["to"] == stage.name(before):
             to = stage.other(before)  # taken for a retry of the previous promotion
@@ -43,53 +43,53 @@ def promoted(stage: Stage, to: Server | None = None, timeout: float = 90.0) -> N
     wait_until(is_done, timeout, "another source", interval=0.2, found=lambda: str(stage.view()))
 
 
-def planned(stage: Stage, _source: Server, _dice: random.Random) -> None:
+def planned(stage: FailoverEnv, _source: Server, _dice: random.Random) -> None:
     """Switch over while the source is up."""
-    promoted(stage)
+    promote_with_retry(stage)
 
 
-def killed(stage: Stage, source: Server, _dice: random.Random) -> None:
+def killed(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
     """Kill the source with SIGKILL."""
     source.kill()
-    promoted(stage)
+    promote_with_retry(stage)
 
 
-def killed_and_back(stage: Stage, source: Server, _dice: random.Random) -> None:
+def killed_and_back(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
     """Kill and restart the source. It remains the source, and is made writable again."""
     source.kill()
     source.start()
     stage.wait_source()
 
 
-def frozen(stage: Stage, source: Server, rng: random.Random) -> None:
+def frozen(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Freeze the source with SIGSTOP, and resume it after the failover."""
     os.kill(source.pid, signal.SIGSTOP)
     try:
         time.sleep(rng.uniform(0, 1))
-        promoted(stage)
+        promote_with_retry(stage)
     finally:
         os.kill(source.pid, signal.SIGCONT)
     time.sleep(rng.uniform(0, 1))
 
 
-def restarted_while_cut_off(stage: Stage, source: Server, rng: random.Random) -> None:
+def restarted_while_cut_off(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Restart the source while its clients can reach it and the cluster cannot."""
     stage.cut_off(source)
     time.sleep(rng.uniform(0, 0.5))  # commits wait
     source.kill()
     source.start()
-    promoted(stage)
+    promote_with_retry(stage)
     time.sleep(rng.uniform(0, 0.5))
     stage.heal()
 
 
-def deleted_while_commits_wait(stage: Stage, source: Server, rng: random.Random) -> None:
+def deleted_while_commits_wait(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Stop the source as Kubernetes would: preStop fences it, and SIGTERM follows."""
     stage.cut_off(source)
     time.sleep(rng.uniform(0, 0.5))
     prestop(source)
     source.stop()
-    promoted(stage)
+    promote_with_retry(stage)
     stage.heal()
 
 
@@ -99,11 +99,11 @@ def prestop(source: Server) -> None:
         source.sql("SET GLOBAL offline_mode = ON")
 
 
-def read_by_a_stranger(stage: Stage, source: Server, rng: random.Random) -> None:
+def read_by_a_stranger(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Let another replica try to acknowledge the commits that wait on a partitioned former source."""
     stage.cut_off(source)
     time.sleep(rng.uniform(0, 0.5))
-    promoted(stage)
+    promote_with_retry(stage)
     assert not acknowledges(source, APPLICATION, "")
     stage.heal()
 
@@ -113,36 +113,36 @@ def acknowledges(source: Server, user: str, password: str) -> bool:
     file = max(source.data.glob("binlog.0*"))
     command = file_command(file.name, file.stat().st_size, flags=0, server_id=77)
     statements = ["SET @master_binlog_checksum = 'CRC32', @rpl_semi_sync_slave = 1, @rpl_semi_sync_replica = 1"]
-    with dumping(source.port, command, statements, user=user, password=password) as line:
-        first = read_packet(line)
+    with dumping(source.port, command, statements, user=user, password=password) as sock:
+        first = read_packet(sock)
     return first is not None and first.payload[0] == 0
 
 
-def killed_with_the_leader(stage: Stage, source: Server, _dice: random.Random) -> None:
+def killed_with_the_leader(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
     """Kill the source and the leader at once."""
     leader = stage.cluster.wait_leader()
     leader.kill()
     source.kill()
     stage.cluster.wait_leader(among=stage.cluster.running)
-    promoted(stage)
+    promote_with_retry(stage)
     leader.start()
 
 
-def leader_killed_meanwhile(stage: Stage, source: Server, rng: random.Random) -> None:
+def leader_killed_meanwhile(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Kill the leader at a random point of a promotion. The next leader resumes it."""
-    _meanwhile(stage, source, rng, lambda leader: leader.kill(), lambda leader: leader.start())
+    _interrupt_promotion(stage, source, rng, lambda leader: leader.kill(), lambda leader: leader.start())
 
 
-def leader_paused_meanwhile(stage: Stage, source: Server, rng: random.Random) -> None:
+def leader_paused_meanwhile(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Pause the leader during a promotion, and resume it after the others have moved on."""
-    _meanwhile(stage, source, rng, lambda leader: leader.pause(), lambda leader: leader.resume())
+    _interrupt_promotion(stage, source, rng, lambda leader: leader.pause(), lambda leader: leader.resume())
 
 
-def _meanwhile(
-    stage: Stage,
+def _interrupt_promotion(
+    stage: FailoverEnv,
     source: Server,
     rng: random.Random,
-    hit: Callable[[NodeProcess], None],
+    inject: Callable[[NodeProcess], None],
     recover: Callable[[NodeProcess], object],
 ) -> None:
     leader = stage.cluster.wait_leader()
@@ -152,13 +152,13 @@ def _meanwhile(
         source.kill()
 
     def begin() -> None:
-        with suppress(Refusal, OSError):
+        with suppress(CommandRefused, OSError):
             send_command(other, "POST", "/v1/source/promote", {"to": target})
 
-    ordering = threading.Thread(target=begin, daemon=True)
-    ordering.start()
+    promoting = threading.Thread(target=begin, daemon=True)
+    promoting.start()
     time.sleep(rng.uniform(0, 0.5))
-    hit(leader)
+    inject(leader)
     try:
         stage.cluster.wait_leader(among=[node for node in stage.cluster.running if node is not leader])
         if not source.running:
@@ -167,53 +167,53 @@ def _meanwhile(
             )
     finally:
         recover(leader)
-    ordering.join(60)
+    promoting.join(60)
     stage.wait_source()
 
 
-def others_see_source(stage: Stage, but: NodeProcess) -> bool:
+def others_see_source(stage: FailoverEnv, excluded: NodeProcess) -> bool:
     """Return whether the other nodes report a source."""
     return any(
         http_status(node, f"/v1/source/primary/{stage.name(server)}") == 200
         for server in stage.servers
         if server.running
         for node in stage.cluster.running
-        if node is not but
+        if node is not excluded
     )
 
 
-def _try_promote(_stage: Stage, node: NodeProcess) -> bool:
+def _try_promote(_stage: FailoverEnv, node: NodeProcess) -> bool:
     try:
         send_command(node, "POST", "/v1/source/promote", {})
-    except (Refusal, OSError):
+    except (CommandRefused, OSError):
         return False
     return True
 
 
-def candidate_killed_meanwhile(stage: Stage, source: Server, rng: random.Random) -> None:
+def candidate_killed_meanwhile(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Kill the candidate during its promotion."""
     candidate = next(server for server in stage.servers if server is not source)
-    ordering = threading.Thread(target=lambda: _try_promote_to(stage, candidate), daemon=True)
-    ordering.start()
+    promoting = threading.Thread(target=lambda: _try_promote_to(stage, candidate), daemon=True)
+    promoting.start()
     time.sleep(rng.uniform(0, 0.3))
     candidate.kill()
-    ordering.join(120)
+    promoting.join(120)
     candidate.start()
     stage.wait_source()
 
 
-def _try_promote_to(stage: Stage, server: Server) -> None:
-    with suppress(Refusal, OSError):
+def _try_promote_to(stage: FailoverEnv, server: Server) -> None:
+    with suppress(CommandRefused, OSError):
         stage.promote(server)
 
 
-def twice(stage: Stage, source: Server, _dice: random.Random) -> None:
+def twice(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
     """Fail the new source as soon as it is promoted."""
     source.kill()
-    promoted(stage)
+    promote_with_retry(stage)
     second = stage.wait_source()
     second.kill()
-    promoted(stage)
+    promote_with_retry(stage)
 
 
 FAULTS: Mapping[str, Fault] = {

@@ -25,7 +25,7 @@ MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
 
 
 @dataclass(frozen=True)
-class Behind:
+class ProxiedServer:
     """A server as the nodes see it: behind a proxy, so that it can be partitioned from them."""
 
     port: int
@@ -33,36 +33,36 @@ class Behind:
 
 
 @dataclass
-class Stage:
+class FailoverEnv:
     """A test bed.
 
     `servers`: the first one is the initial source.
-    `lines`: the proxies from the nodes to each server.
+    `proxies`: the proxies from the nodes to each server.
     `app_proxy`: routes applications to the source, bypassing those proxies.
     `settings`: the nodes' `source` settings.
     """
 
     directory: Path
     servers: list[Server]
-    lines: list[CuttingProxy]
+    proxies: list[CuttingProxy]
     cluster: ClusterProcess
     replicas: Forwarder
     app_proxy: Forwarder
     settings: dict[str, object]
 
     @classmethod
-    def start(cls, pool, release, directory, *, servers=2, nodes=3, mode="manual", options=None) -> Stage:
+    def start(cls, pool, release, directory, *, servers=2, nodes=3, mode="manual", options=None) -> FailoverEnv:
         """Start everything and wait until the source is protected."""
         options = {**START_FENCED[RELEASES[release].flavor], **(options or {})}
-        ours = [pool.server(release, options) for _ in range(servers)]
-        lines = [pool.proxy(server.port) for server in ours]
-        ours[0].sql(*accounts(ours[0].binaries))
-        proxied = Behind(lines[0].port, ours[0].public_key)
-        settings = failover_settings(directory, ours, [line.port for line in lines], mode)
+        databases = [pool.server(release, options) for _ in range(servers)]
+        proxies = [pool.proxy(server.port) for server in databases]
+        databases[0].sql(*accounts(databases[0].binaries))
+        proxied = ProxiedServer(proxies[0].port, databases[0].public_key)
+        settings = failover_settings(directory, databases, [proxy.port for proxy in proxies], mode)
         cluster = pool.cluster(proxied, nodes, {"source": settings})
-        ways = Forwarder(lambda: stage.reader()), Forwarder(lambda: stage.primary())
-        stage = cls(directory, ours, lines, cluster, *ways, settings)
-        for server in ours[1:]:
+        forwarders = Forwarder(lambda: stage.ready_node()), Forwarder(lambda: stage.primary())
+        stage = cls(directory, databases, proxies, cluster, *forwarders, settings)
+        for server in databases[1:]:
             stage.make_replica(server)
 
         def are_readable() -> bool:  # a fenced candidate is promotable, but not while its access mode changes
@@ -72,13 +72,13 @@ class Stage:
         stage.wait_protected()
         return stage
 
-    def line(self, server: Server) -> CuttingProxy:
+    def proxy(self, server: Server) -> CuttingProxy:
         """Return the proxy from the nodes to this server."""
-        return self.lines[self.servers.index(server)]
+        return self.proxies[self.servers.index(server)]
 
     def name(self, server: Server) -> str:
         """Return the cluster's name for this server."""
-        return f"127.0.0.1:{self.line(server).port}"
+        return f"127.0.0.1:{self.proxy(server).port}"
 
     def other(self, server):
         """Return the first running server besides this one."""
@@ -86,15 +86,15 @@ class Stage:
 
     def cut_off(self, server: Server) -> None:
         """Partition a server from the nodes, but not from its clients."""
-        self.line(server).target_port = 1  # nothing listens there
-        self.line(server).cut_now()
+        self.proxy(server).target_port = 1  # nothing listens there
+        self.proxy(server).cut_now()
 
     def heal(self) -> None:
         """End all partitions."""
         for server in self.servers:
-            self.line(server).target_port = server.port
+            self.proxy(server).target_port = server.port
 
-    def reader(self) -> tuple[str, int] | None:
+    def ready_node(self) -> tuple[str, int] | None:
         """Return a node that serves replicas."""
         return next(
             ((node.place.host, node.port) for node in self.cluster.running if http_status(node, "/readyz") == 200), None
@@ -128,7 +128,7 @@ class Stage:
         for node in self.cluster.running:
             try:
                 return send_command(node, "GET", "/v1/source/primary")
-            except (OSError, Refusal) as error:
+            except (OSError, CommandRefused) as error:
                 last_error = str(error)
         return {"refused": last_error}
 
@@ -144,7 +144,7 @@ class Stage:
         wait_until(is_protected, timeout, "the source to be protected", interval=0.1, found=lambda: str(self.view()))
 
     def promote(self, server: Server | None = None, **options: object) -> dict[str, object]:
-        """Request a promotion. Raises ``Refusal`` or ``OSError``."""
+        """Request a promotion. Raises ``CommandRefused`` or ``OSError``."""
         to = None if server is None else self.name(server)
         node = self.cluster.running[0]
         return send_command(node, "POST", "/v1/source/promote", {"to": to, **options})
@@ -161,12 +161,12 @@ class Stage:
     def rejoin(self, server: Server) -> None:
         """Make a server other than the source a replica again, and rebuild it if necessary."""
         server.start()
-        known = status(server)
-        if known is not None and not known.broken:
+        replica_status = status(server)
+        if replica_status is not None and not replica_status.broken:
             return
         try:
-            wait_until(lambda: self.readmitted(server), 30, f"{server!r} to be admitted", interval=0.1)
-        except Refusal as refusal:
+            wait_until(lambda: self.try_rejoin(server), 30, f"{server!r} to be admitted", interval=0.1)
+        except CommandRefused as refusal:
             if not any(words in str(refusal) for words in ("errant transactions", "restart it", "rebuild it")):
                 raise
             server.kill()
@@ -181,11 +181,11 @@ class Stage:
             server.sql("SET GLOBAL read_only = 1")
         replicate(server, Upstream(self.replicas.port))
 
-    def readmitted(self, server: Server) -> bool:
-        """Ask the cluster to make it a replica. Return False if that should be retried. Raises ``Refusal``."""
+    def try_rejoin(self, server: Server) -> bool:
+        """Ask the cluster to make it a replica. Return False if that should be retried. Raises ``CommandRefused``."""
         try:
             send_command(self.cluster.running[0], "POST", "/v1/source/readmit", {"server": self.name(server)})
-        except Refusal as refusal:
+        except CommandRefused as refusal:
             if (
                 "a promotion is" in str(refusal)
                 or "leader" in str(refusal)
@@ -202,7 +202,7 @@ class Stage:
         self.replicas.close()
 
 
-class Refusal(Exception):
+class CommandRefused(Exception):
     """A node's refusal, with its message."""
 
 
@@ -214,13 +214,13 @@ def http_status(node: NodeProcess, path: str) -> int | None:
 def send_command(
     node: NodeProcess, method: str, path: str, body: Mapping[str, object] | None = None
 ) -> dict[str, object]:
-    """Return a node's response. Raises ``Refusal``, or ``OSError`` if it does not respond."""
+    """Return a node's response. Raises ``CommandRefused``, or ``OSError`` if it does not respond."""
     status, response = node.request(method, path, body)
     if not status:
         raise OSError(f"{node!r} does not answer")
     found = response if isinstance(response, dict) else {}
     if status >= 300:
-        raise Refusal(found.get("detail"))
+        raise CommandRefused(found.get("detail"))
     return found
 
 
@@ -229,12 +229,12 @@ def wait_unprotected_reason(stage, text):
     wait_until(lambda: text in str(stage.view().get("protected")), 90, text, found=lambda: str(stage.view()))
 
 
-def waits(source):
+def has_waiting_commit(source):
     """Return whether a commit waits for an acknowledgement."""
     return any("semi-sync ACK" in str(row[6]) for row in source.sql("SHOW PROCESSLIST"))
 
 
-def quietly(connection, sql):
+def execute_quietly(connection, sql):
     """Run a statement whose result does not matter."""
     with suppress(pymysql.MySQLError, OSError, ValueError):
         connection.cursor().execute(sql)

@@ -21,7 +21,7 @@ from kingbus_operator.planning.observed import dig
 from support.kube.control_plane import ControlPlane
 
 _T = TypeVar("_T")
-_FURTHER = {
+_EXTRA_RESOURCES = {
     "CustomResourceDefinition": "apiextensions.k8s.io/v1/customresourcedefinitions",
     "Namespace": "v1/namespaces",
     "Node": "v1/nodes",
@@ -29,7 +29,7 @@ _FURTHER = {
 _TIMEOUT = 60.0
 
 
-def plain(name: str = "orders", replicas: int = 3) -> Json:
+def minimal_cluster(name: str = "orders", replicas: int = 3) -> Json:
     """Return a BinlogCluster with only the required fields."""
     return {
         "apiVersion": API_VERSION,
@@ -48,7 +48,7 @@ def plain(name: str = "orders", replicas: int = 3) -> Json:
     }
 
 
-def changed(body: Json, path: str, value: object) -> Json:
+def with_field(body: Json, path: str, value: object) -> Json:
     """Return a copy with one field set, or removed if `value` is None."""
     result = copy.deepcopy(body)
     *sections, last = path.split(".")
@@ -66,18 +66,18 @@ def changed(body: Json, path: str, value: object) -> Json:
 
 async def install_crd(admin: Configuration) -> None:
     """Install the CRD and wait until it is served."""
-    RESOURCES.update(_FURTHER)
+    RESOURCES.update(_EXTRA_RESOURCES)
     async with Api(admin) as api:
         await api.apply(definition())
 
         async def established() -> bool:
             found = await api.get("CustomResourceDefinition", None, "binlogclusters.kingbus.io")
             conditions = dig(found, "status", "conditions")
-            held = (
+            statuses = (
                 {dig(item, "type"): dig(item, "status") for item in conditions} if isinstance(conditions, list) else {}
             )
-            assert held.get("NonStructuralSchema") is None, conditions
-            if held.get("Established") != "True":
+            assert statuses.get("NonStructuralSchema") is None, conditions
+            if statuses.get("Established") != "True":
                 return False
             try:
                 await api.list(KIND, None)
@@ -95,7 +95,7 @@ async def eventually(condition: Callable[[], Awaitable[bool]]) -> None:
             await asyncio.sleep(0.05)
 
 
-async def until_allowed(api: Api, *wanted: tuple[str, str | None, str]) -> None:
+async def wait_allowed(api: Api, *wanted: tuple[str, str | None, str]) -> None:
     """Wait until this account may read each (kind, namespace, name), whether or not the object exists.
 
     RBAC changes take effect with a delay, because the API server learns of them through a watch.
@@ -121,11 +121,11 @@ class Namespace:
     plane: ControlPlane
     name: str
 
-    def run(self, work: Callable[[Api], Awaitable[_T]], who: Configuration | None = None) -> _T:
+    def run(self, work: Callable[[Api], Awaitable[_T]], config: Configuration | None = None) -> _T:
         """Run `work` with a new client."""
 
         async def main() -> _T:
-            async with Api(who or self.plane.admin) as api:
+            async with Api(config or self.plane.admin) as api:
                 return await work(api)
 
         return asyncio.run(main())
@@ -139,17 +139,17 @@ class Namespace:
             for body in await api.list(KIND, self.name):
                 await api.delete(KIND, self.name, str(dig(body, "metadata", "name")), str(dig(body, "metadata", "uid")))
 
-    def here(self, body: Json) -> Json:
+    def scoped(self, body: Json) -> Json:
         """Return a copy of the object in this namespace."""
-        return changed(body, "metadata.namespace", self.name)
+        return with_field(body, "metadata.namespace", self.name)
 
     def post(self, body: Json) -> Json:
         """Create an object. Raises ApiError."""
-        return self.run(lambda api: api.create(self.here(body)))
+        return self.run(lambda api: api.create(self.scoped(body)))
 
     def update(self, body: Json) -> Json:
         """Apply an object like `kubectl apply`. Raises ApiError."""
-        return self.run(lambda api: api.apply(self.here(body), manager="a-person"))
+        return self.run(lambda api: api.apply(self.scoped(body), manager="a-person"))
 
     def get(self, kind: str, name: str) -> Json | None:
         return self.run(lambda api: api.get(kind, self.name, name))

@@ -28,7 +28,7 @@ from kubernetes.aio.client import Configuration
 from kingbus_node.demo.ports import ReservedPort
 from support.kube.binaries import APISERVER_OPTIONS, Binaries
 
-DEADLINE = 180.0
+TIMEOUT = 180.0
 
 
 @dataclass(slots=True)
@@ -49,7 +49,7 @@ class ControlPlane:
     def stop(self) -> None:
         """Stop the API server. Its state stays in etcd."""
         if self._server is not None:
-            _end(self._server)
+            _terminate(self._server)
             self._server = None
 
     def as_token(self, token: str) -> Configuration:
@@ -60,11 +60,11 @@ class ControlPlane:
         return other
 
 
-def kubeconfig(who: Configuration) -> str:
+def kubeconfig(config: Configuration) -> str:
     """Return a client configuration as the text of a kubeconfig file."""
-    token = who.api_key.get("BearerToken", "").removeprefix("Bearer ")
-    user = {"token": token} if token else {"client-certificate": who.cert_file, "client-key": who.key_file}
-    cluster = {"server": who.host, "certificate-authority": who.ssl_ca_cert}
+    token = config.api_key.get("BearerToken", "").removeprefix("Bearer ")
+    user = {"token": token} if token else {"client-certificate": config.cert_file, "client-key": config.key_file}
+    cluster = {"server": config.host, "certificate-authority": config.ssl_ca_cert}
     named = {"name": "x", "cluster": cluster, "user": user, "context": {"cluster": "x", "user": "x"}}
     return json.dumps({"clusters": [named], "users": [named], "contexts": [named], "current-context": "x"})
 
@@ -72,7 +72,7 @@ def kubeconfig(who: Configuration) -> str:
 @contextmanager
 def control_plane(binaries: Binaries, directory: Path) -> Iterator[ControlPlane]:
     """Run a control plane for the duration of the context."""
-    _pki(directory)
+    _write_pki(directory)
     # The ports stay reserved throughout. Otherwise an outgoing connection could take one while the API server is
     # stopped.
     ports = [ReservedPort() for _ in range(3)]
@@ -118,10 +118,10 @@ def control_plane(binaries: Binaries, directory: Path) -> Iterator[ControlPlane]
         yield plane
     finally:
         plane.stop()
-        _end(store)
+        _terminate(store)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _terminate(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     try:
         process.wait(20)
@@ -133,7 +133,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
 def _wait_ready(admin: Configuration, server: subprocess.Popen[bytes], log: Path) -> None:
     context = ssl.create_default_context(cafile=admin.ssl_ca_cert)
     port = int(admin.host.rpartition(":")[2])
-    end = time.monotonic() + DEADLINE
+    end = time.monotonic() + TIMEOUT
     while True:
         try:
             with (
@@ -150,7 +150,7 @@ def _wait_ready(admin: Configuration, server: subprocess.Popen[bytes], log: Path
         time.sleep(0.1)
 
 
-def _pki(directory: Path) -> None:
+def _write_pki(directory: Path) -> None:
     """Write a CA, certificates for the server and an administrator, and the ServiceAccount signing key."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "test CA")])
@@ -183,12 +183,12 @@ def _pki(directory: Path) -> None:
     )
 
     def issue(file: str, subject: x509.Name) -> None:
-        own = ec.generate_private_key(ec.SECP256R1())
-        made = (
+        leaf_key = ec.generate_private_key(ec.SECP256R1())
+        certificate = (
             x509.CertificateBuilder()
             .subject_name(subject)
             .issuer_name(name)
-            .public_key(own.public_key())
+            .public_key(leaf_key.public_key())
             .serial_number(x509.random_serial_number())
             .not_valid_before(now - timedelta(minutes=5))
             .not_valid_after(now + timedelta(days=1))
@@ -205,8 +205,8 @@ def _pki(directory: Path) -> None:
             .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(key.public_key()), critical=False)
             .sign(key, hashes.SHA256())
         )
-        (directory / f"{file}.crt").write_text(_pem(made))
-        (directory / f"{file}.key").write_text(_key_pem(own))
+        (directory / f"{file}.crt").write_text(_pem(certificate))
+        (directory / f"{file}.key").write_text(_key_pem(leaf_key))
 
     (directory / "ca.crt").write_text(_pem(ca))
     issue("server", x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kube-apiserver")]))

@@ -22,7 +22,7 @@ from support.manifests import containers, find, mappings, pod_spec
 from support.paths import ROOT
 
 KUSTOMIZE = ROOT / "deploy" / "kustomize"
-SYSTEM = "kingbus-system"
+SYSTEM_NAMESPACE = "kingbus-system"
 PATHS = {
     "Namespace": "/api/v1/namespaces",
     "ServiceAccount": "/api/v1/namespaces/{}/serviceaccounts",
@@ -38,18 +38,18 @@ PATHS = {
 }
 
 
-def objects() -> list[Json]:
+def operator_manifests() -> list[Json]:
     files = [KUSTOMIZE / "namespace.yaml", KUSTOMIZE / "operator.yaml"]
     return [item for file in files for item in yaml.safe_load_all(file.read_text()) if item]
 
 
 def operator_container() -> Json:
-    (container,) = containers(pod_spec(find(objects(), "Deployment", "kingbus-operator")))
+    (container,) = containers(pod_spec(find(operator_manifests(), "Deployment", "kingbus-operator")))
     return container
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class OperatorProcess:
     """The operator's process."""
 
     process: subprocess.Popen[bytes]
@@ -74,17 +74,17 @@ class Running:
 
 
 @contextmanager
-def started(account: Configuration, directory: Path) -> Iterator[Running]:
+def run_operator(account: Configuration, directory: Path) -> Iterator[OperatorProcess]:
     """Start the operator as the Deployment does, except for its port and its access to the API server."""
     port, log = ReservedPort(), directory / "operator.log"
     directory.mkdir(exist_ok=True)
     (directory / "kubeconfig").write_text(kubeconfig(account))
     container = operator_container()
-    given = {str(item["name"]): str(item["value"]) for item in mappings(container["env"]) if "value" in item}
+    variables = {str(item["name"]): str(item["value"]) for item in mappings(container["env"]) if "value" in item}
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("KINGBUS_", "KUBE"))}
-    environment |= given | {
+    environment |= variables | {
         "POD_NAME": "operator-0",
-        "POD_NAMESPACE": SYSTEM,
+        "POD_NAMESPACE": SYSTEM_NAMESPACE,
         "KUBECONFIG": str(directory / "kubeconfig"),
     }
     environment["KINGBUS_OPERATOR_PORT"] = str(port.number)
@@ -95,7 +95,7 @@ def started(account: Configuration, directory: Path) -> Iterator[Running]:
     with log.open("wb") as output:
         process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     try:
-        yield Running(process, port.number, log)
+        yield OperatorProcess(process, port.number, log)
     finally:
         process.kill()
         process.wait()

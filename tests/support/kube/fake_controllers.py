@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
-from unit.operator.rafts import Disk, Raft, Rafts, RefusedError
+from unit.operator.rafts import Disk, FakeRaft, FakeRafts, RefusedError
 
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.kube.client import Api, ApiError
@@ -20,14 +20,14 @@ from kingbus_operator.planning.observed import NodeView, SourceView, dig, number
 class FakeNodes:
     """The nodes of one cluster, simulated by `rafts`. Each has the disk of its pod's claim; `kubelet` starts them."""
 
-    rafts: Rafts = field(init=False)
+    rafts: FakeRafts = field(init=False)
     running: dict[str, Disk] = field(default_factory=dict)
     """By pod."""
     incarnations: dict[str, Disk] = field(default_factory=dict)
     """By the uid of the claim."""
     capacity: int = 99
     """How many pods fit on the machines."""
-    parted: bool = False
+    partitioned: bool = False
     """The nodes respond to the operator but cannot reach each other."""
     endpoints: tuple[str, ...] = ("mysql-0.mysql:3306",)
     settings: Json = field(
@@ -41,15 +41,15 @@ class FakeNodes:
         }
     )
     refuse_switch: str | None = None
-    needed: str | None = None
+    required_pod: str | None = None
     """A pod that the leader refuses to remove, for a reason that its status does not show."""
     commands: list[str] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.rafts = Rafts(lambda: {} if self.parted else self.running)
+        self.rafts = FakeRafts(lambda: {} if self.partitioned else self.running)
 
     @property
-    def raft(self) -> Raft:
+    def raft(self) -> FakeRaft:
         """The only cluster that was ever bootstrapped."""
         (raft,) = self.rafts.clusters
         return raft
@@ -78,25 +78,25 @@ class FakeNodes:
     async def init(
         self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
-        with self._ordered(f"begin {_pod_of(target)}, {voters} voters{', from the archive' if archive else ''}"):
+        with self._command(f"begin {_pod_of(target)}, {voters} voters{', from the archive' if archive else ''}"):
             self.rafts.bootstrap(_pod_of(target), cluster, incarnation, voters)
         return []
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         assert address.startswith(f"{name}.")
-        with self._ordered(f"add {name}"):
+        with self._command(f"add {name}"):
             self.rafts.add(_pod_of(target), name)
 
     async def remove_member(self, target: Target, address: str) -> None:
         name = address.partition(".")[0]
-        with self._ordered(f"remove {name}"):
-            if name == self.needed:
+        with self._command(f"remove {name}"):
+            if name == self.required_pod:
                 raise RefusedError(f"without {name} there would be too few")
             self.rafts.remove(_pod_of(target), name)
 
     async def transfer(self, target: Target, address: str) -> None:
         to = address.partition(".")[0]
-        with self._ordered(f"transfer {to}"):
+        with self._command(f"transfer {to}"):
             self.rafts.transfer(_pod_of(target), to)
 
     async def set_source(self, target: Target, changes: Json) -> None:
@@ -112,7 +112,7 @@ class FakeNodes:
         self.endpoints = endpoints
 
     @contextmanager
-    def _ordered(self, command: str) -> Iterator[None]:
+    def _command(self, command: str) -> Iterator[None]:
         self.commands.append(command)
         try:
             yield
@@ -135,9 +135,9 @@ async def statefulset_controller(api: Api, namespace: str, name: str) -> None:
         if await api.get("Pod", namespace, f"{name}-{ordinal}") is None:
             await api.create(_pod(live, namespace, name, ordinal))
     for body in await api.list("Pod", namespace, {"app.kubernetes.io/instance": name}):
-        own = str(dig(body, "metadata", "name"))
-        if int(own.rpartition("-")[2]) >= wanted:
-            await delete_now(api, namespace, own)
+        pod_name = str(dig(body, "metadata", "name"))
+        if int(pod_name.rpartition("-")[2]) >= wanted:
+            await delete_now(api, namespace, pod_name)
     generation = dig(live, "metadata", "generation")
     if dig(live, "status", "observedGeneration") != generation:
         status: Json = {"status": {"observedGeneration": generation, "replicas": wanted}}
@@ -148,18 +148,23 @@ async def kubelet(api: Api, namespace: str, name: str, nodes: FakeNodes) -> None
     """Make all schedulable pods of a cluster ready, remove terminating pods, and then step the nodes."""
     nodes.running.clear()
     for body in await api.list("Pod", namespace, {"app.kubernetes.io/instance": name}):
-        own = str(dig(body, "metadata", "name"))
-        claim = await api.get("PersistentVolumeClaim", namespace, f"data-{own}")
+        pod_name = str(dig(body, "metadata", "name"))
+        claim = await api.get("PersistentVolumeClaim", namespace, f"data-{pod_name}")
         if dig(body, "metadata", "deletionTimestamp") is not None:
-            await delete_now(api, namespace, own)
-        elif int(own.rpartition("-")[2]) >= nodes.capacity or dig(claim, "status", "phase") != "Bound":
-            full: Json = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "no room"}
-            await api.merge_patch("Pod", namespace, f"{own}/status", {"status": {"conditions": [full]}})
+            await delete_now(api, namespace, pod_name)
+        elif int(pod_name.rpartition("-")[2]) >= nodes.capacity or dig(claim, "status", "phase") != "Bound":
+            unschedulable: Json = {
+                "type": "PodScheduled",
+                "status": "False",
+                "reason": "Unschedulable",
+                "message": "no room",
+            }
+            await api.merge_patch("Pod", namespace, f"{pod_name}/status", {"status": {"conditions": [unschedulable]}})
         else:
-            nodes.start(own, str(dig(claim, "metadata", "uid")))
+            nodes.start(pod_name, str(dig(claim, "metadata", "uid")))
             if dig(body, "status", "phase") != "Running":
-                await _report_running(api, namespace, own)
-    nodes.rafts.go_on()
+                await _report_running(api, namespace, pod_name)
+    nodes.rafts.step()
 
 
 async def _report_running(api: Api, namespace: str, pod: str) -> None:
@@ -180,11 +185,11 @@ async def garbage_collector(api: Api, namespace: str, name: str) -> None:
     network = ("Service", "NetworkPolicy", "PodDisruptionBudget")
     for kind in ("StatefulSet", "Pod", *network, "ConfigMap", "Secret", "RoleBinding", "Role", "ServiceAccount"):
         for body in await api.list(kind, namespace, {"app.kubernetes.io/instance": name}):
-            own = str(dig(body, "metadata", "name"))
+            pod_name = str(dig(body, "metadata", "name"))
             if kind == "Pod":
-                await delete_now(api, namespace, own)
+                await delete_now(api, namespace, pod_name)
             else:
-                await api.delete(kind, namespace, own, str(dig(body, "metadata", "uid")))
+                await api.delete(kind, namespace, pod_name, str(dig(body, "metadata", "uid")))
 
 
 async def set_phase(api: Api, namespace: str, claim: str, phase: str) -> None:
@@ -216,8 +221,8 @@ async def ensure_claim(api: Api, live: Json, namespace: str, name: str) -> None:
     labels, spec = (dig(live, "spec", "volumeClaimTemplates", 0, *path) for path in (("metadata", "labels"), ("spec",)))
     assert isinstance(spec, dict)
     body: Json = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "spec": {**spec, "storageClassName": "some"}}
-    made = await api.create({**body, "metadata": {"name": name, "namespace": namespace, "labels": labels}})
-    volume: Json = {"spec": {"volumeName": f"pvc-{dig(made, 'metadata', 'uid')}"}}
+    claim = await api.create({**body, "metadata": {"name": name, "namespace": namespace, "labels": labels}})
+    volume: Json = {"spec": {"volumeName": f"pvc-{dig(claim, 'metadata', 'uid')}"}}
     await api.merge_patch("PersistentVolumeClaim", namespace, name, volume)
     await set_phase(api, namespace, name, "Bound")
 
@@ -225,16 +230,16 @@ async def ensure_claim(api: Api, live: Json, namespace: str, name: str) -> None:
 def _pod(live: Json, namespace: str, name: str, ordinal: int) -> Json:
     template = dig(live, "spec", "template")
     assert isinstance(template, dict)
-    made: Json = copy.deepcopy(template)
-    metadata, spec = made["metadata"], made["spec"]
+    pod: Json = copy.deepcopy(template)
+    metadata, spec = pod["metadata"], pod["spec"]
     assert isinstance(metadata, dict)
     assert isinstance(spec, dict)
-    own = f"{name}-{ordinal}"
-    metadata |= {"name": own, "namespace": namespace}
-    metadata["labels"]["statefulset.kubernetes.io/pod-name"] = own
+    pod_name = f"{name}-{ordinal}"
+    metadata |= {"name": pod_name, "namespace": namespace}
+    metadata["labels"]["statefulset.kubernetes.io/pod-name"] = pod_name
     spec["volumes"] = [
         *spec["volumes"],
-        {"name": "data", "persistentVolumeClaim": {"claimName": f"data-{own}"}},
+        {"name": "data", "persistentVolumeClaim": {"claimName": f"data-{pod_name}"}},
     ]
     spec["nodeName"] = "node-1"  # the scheduler's work
-    return {"apiVersion": "v1", "kind": "Pod", **made}
+    return {"apiVersion": "v1", "kind": "Pod", **pod}

@@ -13,11 +13,11 @@ from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.shell.metrics import Metrics
 from kingbus_operator.shell.reconcile import Reconciler, Settings
-from support.kube.api import Namespace, plain
+from support.kube.api import Namespace, minimal_cluster
 from support.kube.fake_controllers import FakeNodes, kubelet, statefulset_controller
 from support.kube.operator_account import operator_account
 
-PARTS = [
+OWNED_OBJECTS = [
     ("ServiceAccount", "orders"),
     ("Role", "orders"),
     ("RoleBinding", "orders"),
@@ -32,11 +32,11 @@ PARTS = [
     ("Secret", "orders-admin"),
     ("ConfigMap", "orders-config"),
 ]
-HEALTHY: Json = {"currentHealthy": 3, "desiredHealthy": 2, "expectedPods": 3, "observedGeneration": 1}
+HEALTHY_PDB: Json = {"currentHealthy": 3, "desiredHealthy": 2, "expectedPods": 3, "observedGeneration": 1}
 
 
 @dataclass(slots=True)
-class Scene:
+class Harness:
     """A BinlogCluster with its reconciler, fake nodes, and a clock that tests advance."""
 
     namespace: Namespace
@@ -47,9 +47,9 @@ class Scene:
     nodes: FakeNodes
     name: str = "orders"
     now: datetime = field(default_factory=lambda: datetime.now(UTC))
-    acting: bool = True
+    is_active: bool = True
 
-    async def round(self) -> None:
+    async def reconcile(self) -> None:
         """Reconcile once."""
         await self.reconciler.reconcile(self.namespace.name, self.name)
 
@@ -60,10 +60,10 @@ class Scene:
             seen.append(await self._state())
             if seen[-3:] == seen[-1:] * 3:
                 break
-            await self.round()
+            await self.reconcile()
             await statefulset_controller(self.admin, self.namespace.name, self.name)
             await kubelet(self.admin, self.namespace.name, self.name, self.nodes)
-        await self.round()
+        await self.reconcile()
 
     async def _state(self):
         """Return a value that changes with every write to the API server, command to a node, or membership change."""
@@ -92,7 +92,7 @@ class Scene:
     async def versions(self) -> dict[tuple[str, str], object]:
         """Return the resourceVersion of each of the cluster's objects."""
         found = {}
-        for kind in ("BinlogCluster", "Pod", *dict.fromkeys(kind for kind, _ in PARTS)):
+        for kind in ("BinlogCluster", "Pod", *dict.fromkeys(kind for kind, _ in OWNED_OBJECTS)):
             for body in await self.admin.list(kind, self.namespace.name):
                 found[kind, str(dig(body, "metadata", "name"))] = dig(body, "metadata", "resourceVersion")
         return found
@@ -103,27 +103,27 @@ class Scene:
 
 
 @asynccontextmanager
-async def scene(
+async def new_harness(
     namespace: Namespace, replicas: int = 3, *, secrets: bool = True, body: Json | None = None
-) -> AsyncIterator[Scene]:
+) -> AsyncIterator[Harness]:
     """Create a BinlogCluster that has not been reconciled yet."""
     async with Api(namespace.plane.admin) as admin, Api(await operator_account(namespace.plane)) as api:
         nodes = FakeNodes()
-        made: Scene
+        harness: Harness
 
         def operator(image: str) -> Reconciler:
             settings = Settings(image, "operator-1")
-            return Reconciler(api, nodes, settings, Metrics(), lambda: made.acting, lambda: made.now)
+            return Reconciler(api, nodes, settings, Metrics(), lambda: harness.is_active, lambda: harness.now)
 
-        made = Scene(namespace, admin, operator, operator("kingbus:1"), nodes)
+        harness = Harness(namespace, admin, operator, operator("kingbus:1"), nodes)
         if secrets:
-            await secret(admin, namespace.name, "orders-source", username="repl", password="pw")
-            await secret(admin, namespace.name, "orders-replicas", replica="pw")
-        await admin.create(namespace.here(body or plain(replicas=replicas)))
-        yield made
+            await apply_secret(admin, namespace.name, "orders-source", username="repl", password="pw")
+            await apply_secret(admin, namespace.name, "orders-replicas", replica="pw")
+        await admin.create(namespace.scoped(body or minimal_cluster(replicas=replicas)))
+        yield harness
 
 
-async def secret(admin: Api, namespace: str, name: str, **content: str) -> None:
+async def apply_secret(admin: Api, namespace: str, name: str, **content: str) -> None:
     """Create or replace a Secret."""
     data = {key: base64.b64encode(value.encode()).decode() for key, value in content.items()}
     metadata: Json = {"name": name, "namespace": namespace}

@@ -15,7 +15,7 @@ def query_as(secret: str, users: int = 1) -> Json:
     return {"usersSecretRef": {"name": "orders-replicas"}, "users": listed}
 
 
-CREATION: list[tuple[str, object, str]] = [
+INVALID_CREATES: list[tuple[str, object, str]] = [
     ("spec.access", query_as("orders-cdc", 11), "at most 10 of access.users may have queryAs"),
     ("spec.access", query_as("orders-replicas"), "queryAs.passwordSecretRef must not be access.usersSecretRef"),
     ("spec.access", query_as("orders-source"), "queryAs must not use the Secret of the replication account"),
@@ -79,7 +79,7 @@ CREATION: list[tuple[str, object, str]] = [
     ("spec.source.credentialsSecretRef", None, "spec.source.credentialsSecretRef"),
     ("spec.storage", None, "spec.storage"),
 ]
-CHANGES: list[tuple[str, object, str]] = [
+INVALID_UPDATES: list[tuple[str, object, str]] = [
     ("spec.storage.storageClassName", "slow", "storageClassName cannot change"),
     ("spec.storage.storageClassName", None, "storageClassName cannot change"),
     ("spec.storage.size", "40Gi", "storage.size cannot shrink"),

@@ -12,7 +12,7 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
-from support.kube.api import until_allowed
+from support.kube.api import wait_allowed
 from support.kube.control_plane import ControlPlane
 from support.paths import ROOT
 
@@ -42,16 +42,16 @@ async def operator_account(plane: ControlPlane) -> Configuration:
                     account = str(dig(body, "metadata", "name")) if kind == "ServiceAccount" else account
         request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
         url = path("ServiceAccount", NAMESPACE, account, "token")
-        made = await api._call("POST", url, {}, request)
-    credentials = plane.as_token(str(dig(made, "status", "token")))
-    await until_operator(credentials)
+        response = await api._call("POST", url, {}, request)
+    credentials = plane.as_token(str(dig(response, "status", "token")))
+    await wait_for_rbac(credentials)
     return credentials
 
 
-async def until_operator(account: Configuration) -> None:
+async def wait_for_rbac(account: Configuration) -> None:
     """Wait until the account has its permissions, testing one request for each of its roles."""
     async with Api(account) as api:
-        await until_allowed(
+        await wait_allowed(
             api,
             (KIND, "default", "any"),
             ("StorageClass", None, "any"),
@@ -67,4 +67,4 @@ def _documents() -> list[Json]:
     return found
 
 
-__all__ = ["NAMESPACE", "ApiError", "operator_account", "until_operator"]
+__all__ = ["NAMESPACE", "ApiError", "operator_account", "wait_for_rbac"]

@@ -30,7 +30,7 @@ from support.kube.fake_controllers import delete_now, ensure_claim
 from support.manifests import containers, mapping, mappings
 
 NAME = "orders"
-MOST = 7
+MAX_PODS = 7
 _POLL_INTERVAL = 0.2
 
 _ENTER = """
@@ -44,10 +44,10 @@ exec "$@"
 
 
 @dataclass(slots=True)
-class _Running:
+class _PodProcess:
     uid: str
     process: subprocess.Popen[bytes]
-    ending: float | None = None
+    terminating_since: float | None = None
     """When its graceful termination began."""
 
 
@@ -59,11 +59,11 @@ class Pods:
     directory: Path
     network: str
     """The first three bytes of the pods' addresses, such as `127.7.1`."""
-    _running: dict[str, _Running] = field(default_factory=dict)
+    _running: dict[str, _PodProcess] = field(default_factory=dict)
     _stop: threading.Event = field(default_factory=threading.Event)
     _thread: threading.Thread | None = None
     failure: BaseException | None = None
-    fewest_ready: int = MOST
+    fewest_ready: int = MAX_PODS
     """The lowest number of ready pods since the test last set this."""
 
     def ip(self, pod: str) -> str:
@@ -82,13 +82,13 @@ class Pods:
 
     def __enter__(self) -> Pods:
         skeleton = self.directory / "skeleton"
-        for place in ("etc/kingbus", "var/lib/kingbus", "run/secrets/kubernetes.io/serviceaccount"):
-            (skeleton / place).mkdir(parents=True)
-        pods = [f"{NAME}-{ordinal}" for ordinal in range(MOST)]
+        for path in ("etc/kingbus", "var/lib/kingbus", "run/secrets/kubernetes.io/serviceaccount"):
+            (skeleton / path).mkdir(parents=True)
+        pods = [f"{NAME}-{ordinal}" for ordinal in range(MAX_PODS)]
         names = [f"{self.ip(pod)} {pod}.{NAME}-nodes.{self.namespace.name}.svc" for pod in pods]
         hosts = ["127.0.0.1 localhost", *names]
         (skeleton / "etc/hosts").write_text("\n".join(hosts) + "\n")
-        self._thread = threading.Thread(target=self._work, name="kubelet")
+        self._thread = threading.Thread(target=self._run, name="kubelet")
         self._thread.start()
         return self
 
@@ -101,7 +101,7 @@ class Pods:
                 os.killpg(running.process.pid, signal.SIGKILL)
             running.process.wait()
 
-    def _work(self) -> None:
+    def _run(self) -> None:
         try:
             asyncio.run(self._loop())
         except BaseException as error:  # noqa: BLE001 - passed to the test, which runs in another thread
@@ -120,26 +120,26 @@ class Pods:
 
     async def _controllers(self, api: Api) -> None:
         """Run one round of the StatefulSet and disruption controllers."""
-        where = self.namespace.name
-        live = await api.get("StatefulSet", where, NAME)
+        namespace = self.namespace.name
+        live = await api.get("StatefulSet", namespace, NAME)
         if live is None:
             return
         wanted = number(dig(live, "spec", "replicas"))
-        pods = {str(dig(body, "metadata", "name")): body for body in await api.list("Pod", where)}
+        pods = {str(dig(body, "metadata", "name")): body for body in await api.list("Pod", namespace)}
         for ordinal in range(wanted):
-            await ensure_claim(api, live, where, f"data-{NAME}-{ordinal}")
+            await ensure_claim(api, live, namespace, f"data-{NAME}-{ordinal}")
             if f"{NAME}-{ordinal}" not in pods:
-                await api.create(_pod(live, where, ordinal))
+                await api.create(_pod(live, namespace, ordinal))
         for name, body in pods.items():
             if int(name.rpartition("-")[2]) >= wanted and dig(body, "metadata", "deletionTimestamp") is None:
-                await api.delete("Pod", where, name, str(dig(body, "metadata", "uid")))
+                await api.delete("Pod", namespace, name, str(dig(body, "metadata", "uid")))
         generation = dig(live, "metadata", "generation")
         if dig(live, "status", "observedGeneration") != generation:
             status: Json = {"status": {"observedGeneration": generation, "replicas": wanted}}
-            await api.merge_patch("StatefulSet", where, f"{NAME}/status", status)
+            await api.merge_patch("StatefulSet", namespace, f"{NAME}/status", status)
         ready = sum(_is_ready(body) for body in pods.values())
         self.fewest_ready = min(self.fewest_ready, ready)
-        budget = await api.get("PodDisruptionBudget", where, NAME)
+        budget = await api.get("PodDisruptionBudget", namespace, NAME)
         if budget is not None:
             needed = wanted - number(dig(budget, "spec", "maxUnavailable"))
             counted: Json = {
@@ -151,20 +151,20 @@ class Pods:
             }
             if any(dig(budget, "status", key) != value for key, value in counted.items()):
                 counted["disruptedPods"] = None
-                await api.merge_patch("PodDisruptionBudget", where, f"{NAME}/status", {"status": counted})
+                await api.merge_patch("PodDisruptionBudget", namespace, f"{NAME}/status", {"status": counted})
 
     async def _kubelet(self, api: Api, nodes: HttpNodes) -> None:
         bodies = {str(dig(body, "metadata", "name")): body for body in await api.list("Pod", self.namespace.name)}
         for name in set(self._running) - set(bodies):
-            self._end(name)  # it was deleted without grace
+            self._kill(name)  # it was deleted without grace
         for name, body in bodies.items():
             uid = str(dig(body, "metadata", "uid"))
             running = self._running.get(name)
             if running is not None and running.uid != uid:
-                self._end(name)
+                self._kill(name)
                 continue
             if dig(body, "metadata", "deletionTimestamp") is not None:
-                if running is None or self._ended(name):
+                if running is None or self._terminate(name):
                     self._running.pop(name, None)
                     await delete_now(api, self.namespace.name, name)
                 continue
@@ -173,19 +173,19 @@ class Pods:
                 claim = await api.get("PersistentVolumeClaim", self.namespace.name, f"data-{name}")
                 if claim is not None:
                     volume = self.directory / "volumes" / str(dig(claim, "metadata", "uid"))
-                    self._running[name] = _Running(uid, self._start(name, body, volume))
-            await self._report(api, nodes, name, body)
+                    self._running[name] = _PodProcess(uid, self._start(name, body, volume))
+            await self._update_status(api, nodes, name, body)
 
-    def _ended(self, name: str) -> bool:
+    def _terminate(self, name: str) -> bool:
         """Terminate a pod with preStop, SIGTERM and, after a minute, SIGKILL. Return whether it has exited."""
         running = self._running[name]
         if running.process.poll() is not None:
             return True
-        if running.ending is None:
-            running.ending = time.monotonic()
+        if running.terminating_since is None:
+            running.terminating_since = time.monotonic()
             threading.Thread(target=self._stop_gracefully, args=(running.process.pid,)).start()
-        elif time.monotonic() - running.ending > 60:
-            self._end(name)
+        elif time.monotonic() - running.terminating_since > 60:
+            self._kill(name)
             return True
         return False
 
@@ -202,13 +202,13 @@ class Pods:
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
 
-    def _end(self, name: str) -> None:
+    def _kill(self, name: str) -> None:
         process = self._running.pop(name).process
         with contextlib.suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
-    async def _report(self, api: Api, nodes: HttpNodes, name: str, body: Json) -> None:
+    async def _update_status(self, api: Api, nodes: HttpNodes, name: str, body: Json) -> None:
         """Probe readiness, and update the pod's status if it changed."""
         tls = self.directory / name / "mounts" / "tls" / "ca.crt"
         token = self.directory / name / "mounts" / "admin" / "token"
@@ -258,7 +258,7 @@ class Pods:
     def _start(self, name: str, body: Json, volume: Path) -> subprocess.Popen[bytes]:
         (container,) = containers(mapping(body["spec"]))
         server = urlsplit(self.namespace.plane.admin.host)
-        ip, own = self.ip(name), self.directory / name
+        ip, pod_dir = self.ip(name), self.directory / name
         fields = {"metadata.name": name, "metadata.namespace": self.namespace.name}
         environment = {key: value for key, value in os.environ.items() if not key.startswith(("KINGBUS_", "KUBE"))}
         for item in mappings(container["env"]):
@@ -270,9 +270,9 @@ class Pods:
             "KUBERNETES_SERVICE_HOST": str(server.hostname),
             "KUBERNETES_SERVICE_PORT": str(server.port),
             "SKELETON": str(self.directory / "skeleton"),
-            "MOUNTS": str(own / "mounts"),
+            "MOUNTS": str(pod_dir / "mounts"),
             "DATA": str(volume),
-            "ACCOUNT": str(own / "account"),
+            "ACCOUNT": str(pod_dir / "account"),
             # All pods share one network namespace, so each listens only on its own address.
             "KINGBUS_RAFT__LISTEN": f"{ip}:7401",
             "KINGBUS_SERVE__LISTEN": f"{ip}:3306",
@@ -299,18 +299,18 @@ def _entries(body: Json | None, key: str) -> Json:
 
 def _is_ready(body: Json) -> bool:
     conditions = dig(body, "status", "conditions")
-    held = conditions if isinstance(conditions, list) else []
-    return any(dig(item, "type") == "Ready" and dig(item, "status") == "True" for item in held)
+    items = conditions if isinstance(conditions, list) else []
+    return any(dig(item, "type") == "Ready" and dig(item, "status") == "True" for item in items)
 
 
 def _pod(live: Json, namespace: str, ordinal: int) -> Json:
     """Build a pod as the StatefulSet controller does, but already scheduled."""
     template = mapping(dig(live, "spec", "template"))
-    own = f"{NAME}-{ordinal}"
+    name = f"{NAME}-{ordinal}"
     metadata, spec = dict(mapping(template["metadata"])), dict(mapping(template["spec"]))
-    labels = mapping(metadata["labels"]) | {"statefulset.kubernetes.io/pod-name": own}
-    claim: Json = {"name": "data", "persistentVolumeClaim": {"claimName": f"data-{own}"}}
+    labels = mapping(metadata["labels"]) | {"statefulset.kubernetes.io/pod-name": name}
+    claim: Json = {"name": "data", "persistentVolumeClaim": {"claimName": f"data-{name}"}}
     spec["volumes"] = [*mappings(spec["volumes"]), claim]
     spec["nodeName"] = "this-machine"
-    metadata |= {"name": own, "namespace": namespace, "labels": labels}
+    metadata |= {"name": name, "namespace": namespace, "labels": labels}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}

@@ -13,27 +13,27 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 
-LITTLE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_free_bytes": 0}
+TINY_STORAGE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_free_bytes": 0}
 """Storage settings that keep almost nothing on the local disk."""
 
 
-def archived(node: NodeProcess) -> dict[str, object]:
+def archive_status(node: NodeProcess) -> dict[str, object]:
     _, response = node.request("GET", "/v1/archive")
     return response if isinstance(response, dict) else {}
 
 
-def wait_stored(node: NodeProcess) -> None:
+def wait_archived(node: NodeProcess) -> None:
     """Wait until everything that the node has now is archived."""
     now = time.time()
 
     def is_stored() -> bool:
-        until = archived(node).get("recoverable")
+        until = archive_status(node).get("recoverable")
         return isinstance(until, float) and until > now
 
-    wait_until(is_stored, 120, "all binlogs to be stored", found=lambda: str(archived(node)))
+    wait_until(is_stored, 120, "all binlogs to be stored", found=lambda: str(archive_status(node)))
 
 
-def wait_gone(node: NodeProcess) -> None:
+def wait_purged_locally(node: NodeProcess) -> None:
     """Wait until the node's oldest binlogs exist only in the archive."""
     first = node.data / "log" / f"{1:020d}.log"
     wait_until(lambda: not first.exists(), 90, "the oldest binlogs to leave the disk")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kingbus_node.binlog.constants import Flavor
 from support.servers.chain import Chain
 
-APART = ("xa", "compressed", "tagged", "compressed_events")
+SEPARATE_KINDS = ("xa", "compressed", "tagged", "compressed_events")
 """Kinds of data that are tested separately.
 
 With XA, the rows of a rolled-back branch are in the binlog, so no reader ends up with the source's rows. Not every
@@ -13,10 +13,10 @@ reader supports the other kinds, and once a source has seen a tag, all its later
 """
 
 
-def write(chain: Chain) -> None:
+def write_common_kinds(chain: Chain) -> None:
     """Write one round of all kinds that every reader supports."""
     for name, kind in chain.workload.kinds().items():
-        if name not in APART:
+        if name not in SEPARATE_KINDS:
             kind()
 
 

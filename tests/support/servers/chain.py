@@ -74,11 +74,14 @@ class Chain:
         name, size, *more = self.source.sql("SHOW BINARY LOGS")[-1]
         end = int(text(size)) - (_ENCRYPTION_HEADER if more == ["Yes"] else 0)
         try:
-            place = self.node.status(local=True)["source"]
+            source_status = self.node.status(local=True)["source"]
         except OSError:
             self.node.check()
             return False
-        return isinstance(place, dict) and (place["file"], place["position"]) == (text(name), end)
+        return isinstance(source_status, dict) and (source_status["file"], source_status["position"]) == (
+            text(name),
+            end,
+        )
 
     def is_quiet(self) -> bool:
         """Return whether the source has stopped writing by itself.

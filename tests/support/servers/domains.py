@@ -9,11 +9,11 @@ import pymysql
 from kingbus_node.demo.servers.instance import Server, text
 
 
-def write_in(server: Server, domain: int, statements: Sequence[str]) -> None:
+def write_in_domain(server: Server, domain: int, statements: Sequence[str]) -> None:
     server.sql(f"SET SESSION gtid_domain_id = {domain}", *statements)
 
 
-def deleted(source: Server, domain: int) -> bool:
+def try_delete_domain(source: Server, domain: int) -> bool:
     """Try to delete a domain, and return whether it is gone. The source refuses while a binlog contains it."""
     source.sql("FLUSH BINARY LOGS", f"PURGE BINARY LOGS TO '{source.binary_logs()[-1]}'")
     try:

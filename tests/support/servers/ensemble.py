@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Ensemble:
+class ClusterChain:
     """A source with its workload, and a cluster; replicas are added by `replica`."""
 
     pool: Pool
@@ -39,7 +39,7 @@ class Ensemble:
         options: Options | None = None,
         settings: Settings | None = None,
         places: Sequence[Placement] = (),
-    ) -> Ensemble:
+    ) -> ClusterChain:
         """Start a source of the flavour's default release with the workload's tables, and a cluster."""
         source = pool.server(SOURCE[flavor], options)
         return cls(pool, Workload(source).create(), pool.cluster(source, size, settings, places))
@@ -91,7 +91,7 @@ class Ensemble:
         for node in self.cluster.nodes:
             assert_files_equal(self.at(node), since)
 
-    def wait_held(self, gtids: str, *nodes: NodeProcess, timeout: float = 90.0) -> None:
+    def wait_gtids(self, gtids: str, *nodes: NodeProcess, timeout: float = 90.0) -> None:
         """Wait until the executed set of these nodes is exactly `gtids`."""
         for node in nodes:
             chain = self.at(node)

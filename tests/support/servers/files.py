@@ -21,11 +21,11 @@ def assert_files_equal(chain: Chain, since: str = "") -> None:
     """
     for gtid in (False, True) if chain.source.flavor is Flavor.MYSQL else (False,):
         with tempfile.TemporaryDirectory(dir=chain.node.directory) as work:
-            ours, theirs = _fetch_both(chain, Path(work), since, gtid)
-            fetched = sorted(path.name for path in theirs.iterdir())
-            assert sorted(path.name for path in ours.iterdir()) == fetched
+            from_node, from_source = _fetch_both(chain, Path(work), since, gtid)
+            fetched = sorted(path.name for path in from_source.iterdir())
+            assert sorted(path.name for path in from_node.iterdir()) == fetched
             for name in fetched:
-                difference = first_difference(ours / name, theirs / name)
+                difference = first_difference(from_node / name, from_source / name)
                 assert difference is None, f"{name} ({'GTID' if gtid else 'file'} dump): {difference}"
 
 
@@ -48,19 +48,19 @@ def _fetch_both(chain: Chain, work: Path, since: str, gtid: bool) -> tuple[Path,
         try:
             for (host, port), directory in zip(servers, directories, strict=True):
                 fetch_files(chain.source.binaries, port, directory, names, gtid=gtid, host=host)
-        except NotServedError as late:
-            errors.append(str(late))
+        except NotServedError as error:
+            errors.append(str(error))
             return None
         return directories if chain.source.sql("SHOW BINARY LOGS") == files else None
 
     return wait_until(fetched, 120, "the same files from node and source", interval=0.2, found=lambda: str(errors))
 
 
-def first_difference(ours: Path, theirs: Path) -> str | None:
+def first_difference(from_node: Path, from_source: Path) -> str | None:
     """Describe the first difference between two files, or return None if they are equal."""
-    if filecmp.cmp(ours, theirs, shallow=False):
+    if filecmp.cmp(from_node, from_source, shallow=False):
         return None
-    a, b = ours.read_bytes(), theirs.read_bytes()
+    a, b = from_node.read_bytes(), from_source.read_bytes()
     at = next((n for n, (x, y) in enumerate(zip(a, b, strict=False)) if x != y), min(len(a), len(b)))
     return (
         f"{len(a)} bytes from the node, {len(b)} from the source; they part at {at}: "

@@ -11,18 +11,18 @@ from http import HTTPStatus
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import NamedTuple
 
-_LATE = 1.5
+_DELAY = 1.5
 _HOP = ("connection", "content-length", "transfer-encoding")
 
 
-class Fate(StrEnum):
+class Fault(StrEnum):
     """The fault to inject into a request."""
 
-    PASSES = "passes"
-    LOST = "request lost"
-    UNANSWERED = "answer lost"
-    CUT = "answer cut"
-    LATE = "late"
+    NONE = "passes"
+    REQUEST_LOST = "request lost"
+    RESPONSE_LOST = "answer lost"
+    RESPONSE_CUT = "answer cut"
+    DELAYED = "late"
     HANGS = "hangs"
     CONFLICT = "409"
     THROTTLED = "503"
@@ -32,10 +32,10 @@ class Fate(StrEnum):
 
 
 _REFUSALS = {
-    Fate.CONFLICT: "ConditionalRequestConflict",
-    Fate.THROTTLED: "SlowDown",
-    Fate.FULL: "StorageFull",
-    Fate.COLD: "InvalidObjectState",
+    Fault.CONFLICT: "ConditionalRequestConflict",
+    Fault.THROTTLED: "SlowDown",
+    Fault.FULL: "StorageFull",
+    Fault.COLD: "InvalidObjectState",
 }
 
 
@@ -48,15 +48,15 @@ class Request(NamedTuple):
     size: int
 
 
-class Gate:
+class S3Proxy:
     """A proxy on `port`.
 
-    `fate` chooses the fault for each request from its HTTP method. `on_response` is called for each response of the store,
+    `choose_fault` chooses the fault for each request from its HTTP method. `on_response` is called for each response of the store,
     before the client gets it.
     """
 
     def __init__(self, target: int) -> None:
-        self.fate: Callable[[str], Fate] = lambda _: Fate.PASSES
+        self.choose_fault: Callable[[str], Fault] = lambda _: Fault.NONE
         self.on_response: Callable[[Request], object] = lambda _: None
         self.requests: list[Request] = []
         self.cold: set[str] = set()
@@ -65,12 +65,12 @@ class Gate:
         self._healed = threading.Event()
         # SeaweedFS 4.09 may accept both of two simultaneous conditional PUTs; S3 does not
         self._uploading = threading.Lock()
-        gate = self
+        proxy = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 with contextlib.suppress(OSError, http.client.HTTPException):  # the client was killed
-                    gate._handle(self)
+                    proxy._handle(self)
 
             do_PUT = do_POST = do_DELETE = do_GET  # noqa: N815
 
@@ -83,7 +83,7 @@ class Gate:
 
     def heal(self) -> None:
         """Stop injecting faults, and release the requests that hang."""
-        self.fate = lambda _: Fate.PASSES
+        self.choose_fault = lambda _: Fault.NONE
         healed, self._healed = self._healed, threading.Event()
         healed.set()
 
@@ -94,16 +94,16 @@ class Gate:
 
     def _handle(self, handler: BaseHTTPRequestHandler) -> None:
         length, healed = int(handler.headers.get("Content-Length", 0)), self._healed
-        body, fate = handler.rfile.read(length), self.fate(handler.command)
+        body, fault = handler.rfile.read(length), self.choose_fault(handler.command)
         if handler.command == "GET" and handler.path in self.cold:
-            fate = Fate.COLD
-        if fate is Fate.LOST or len(body) < length:
+            fault = Fault.COLD
+        if fault is Fault.REQUEST_LOST or len(body) < length:
             return
-        if fate in (Fate.LATE, Fate.HANGS):
-            healed.wait(_LATE if fate is Fate.LATE else None)
+        if fault in (Fault.DELAYED, Fault.HANGS):
+            healed.wait(_DELAY if fault is Fault.DELAYED else None)
         headers: list[tuple[str, str]] = []
-        if fate in _REFUSALS:
-            status, data = int(fate), f"<Error><Code>{_REFUSALS[fate]}</Code></Error>".encode()
+        if fault in _REFUSALS:
+            status, data = int(fault), f"<Error><Code>{_REFUSALS[fault]}</Code></Error>".encode()
         else:
             lock = self._uploading if handler.command == "PUT" else contextlib.nullcontext()
             with lock, contextlib.closing(http.client.HTTPConnection("127.0.0.1", self._target, timeout=120)) as store:
@@ -112,9 +112,9 @@ class Gate:
                 status, headers, data = response.status, response.getheaders(), response.read()
             self.requests.append(request := Request(handler.command, handler.path, status, len(data)))
             self.on_response(request)
-        if fate is Fate.UNANSWERED:
+        if fault is Fault.RESPONSE_LOST:
             return
-        if fate is Fate.OVERWRITES and status == HTTPStatus.PRECONDITION_FAILED:
+        if fault is Fault.OVERWRITES and status == HTTPStatus.PRECONDITION_FAILED:
             status, headers, data = HTTPStatus.OK, [("ETag", '"0"')], b""
         handler.send_response_only(status)
         for name, value in [
@@ -123,4 +123,4 @@ class Gate:
         ]:
             handler.send_header(name, str(value))
         handler.end_headers()
-        handler.wfile.write(data[: len(data) // 2] if fate is Fate.CUT else data)
+        handler.wfile.write(data[: len(data) // 2] if fault is Fault.RESPONSE_CUT else data)

@@ -17,7 +17,7 @@ from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.store.entry import CONTINUATION, OFFSET_MASK, Flag, Kind
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
-from support.single_node import lead_alone
+from support.single_node import start_single_member
 
 UUID = "77777777-e697-11f1-8268-02fc00000001"
 IN_USE = 21
@@ -55,10 +55,10 @@ class Ingest:
         }
 
     @contextmanager
-    def running(self, **settings: object) -> Iterator[Running]:
+    def running(self, **settings: object) -> Iterator[RunningIngest]:
         """Replicate from the source inside the context."""
         log = Log.open(self.directory / "log", segment_bytes=8 << 20)
-        node = lead_alone(log)
+        node = start_single_member(log)
         values = SourceSettings.model_validate(self.settings | settings)
         reader = SourceReader(
             values, log, node.leader_term(), ReplicaIdentity(4242, UUID), heartbeat=1.0, entry_bytes=self.entry_bytes
@@ -66,14 +66,14 @@ class Ingest:
         node.add_commit_listener(reader.committed)
         reader.start()
         try:
-            yield Running(self, log, reader)
+            yield RunningIngest(self, log, reader)
         finally:
             assert reader.stop()
             node.close()
             log.close()
 
 
-class Running:
+class RunningIngest:
     """A running `Ingest`."""
 
     def __init__(self, ingest: Ingest, log: Log, reader: SourceReader) -> None:
@@ -143,6 +143,6 @@ class Running:
                 pytest.fail(f"{name}: {len(wanted)} bytes expected, {len(found)} found, which differ from byte {at} on")
 
 
-def first_difference(left: Sequence[int], other: Sequence[int]) -> int:
+def first_difference(left: Sequence[int], right: Sequence[int]) -> int:
     """Return the offset at which two different byte strings first differ."""
-    return next((i for i, (a, b) in enumerate(zip(left, other, strict=False)) if a != b), min(len(left), len(other)))
+    return next((i for i, (a, b) in enumerate(zip(left, right, strict=False)) if a != b), min(len(left), len(right)))

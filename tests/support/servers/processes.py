@@ -20,7 +20,7 @@ def peak_memory(node: NodeProcess) -> dict[int, int]:
     return found
 
 
-def forget_peaks(node: NodeProcess) -> None:
+def reset_peak_memory(node: NodeProcess) -> None:
     """Reset the values that `peak_memory` returns."""
     for pid in peak_memory(node):
         Path(f"/proc/{pid}/clear_refs").write_text("5")
@@ -37,7 +37,7 @@ def command_line(pid: int) -> bytes:
     return _read_proc(Path(f"/proc/{pid}/cmdline"))
 
 
-def processor_seconds(pid: int) -> float:
+def cpu_seconds(pid: int) -> float:
     """Return the CPU seconds that a process has used so far."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")

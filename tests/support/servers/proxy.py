@@ -41,7 +41,7 @@ class CuttingProxy:
         with self._lock:
             self._cuts = deque(cuts)
 
-    def cut_behind(self, data: bytes, further: int = 0) -> None:
+    def cut_after_match(self, data: bytes, further: int = 0) -> None:
         """Cut the first connection on which the server sends `data`, `further` bytes after it."""
         self._wanted, self._further = data, further
 
@@ -79,9 +79,9 @@ class CuttingProxy:
                 with self._lock:
                     self._open |= {client, server}
                     limit = cuts.popleft() if cuts else None
-                upward = threading.Thread(target=_copy, args=(client, server, None, self._doorkeeper()), daemon=True)
+                upward = threading.Thread(target=_copy, args=(client, server, None, self._client_filter()), daemon=True)
                 upward.start()
-                reached = _copy(server, client, limit, self._left_behind)
+                reached = _copy(server, client, limit, self._limit_after_match)
                 with self._lock:
                     self.cut_count += reached
                     if limit is not None and not reached:
@@ -91,7 +91,7 @@ class CuttingProxy:
                 _shutdown(client)
                 upward.join()
 
-    def _doorkeeper(self) -> Callable[[bytes], int | None]:
+    def _client_filter(self) -> Callable[[bytes], int | None]:
         """Return a function that applies `admits` to the bytes of one client."""
         passed = False
 
@@ -102,7 +102,7 @@ class CuttingProxy:
 
         return inspect
 
-    def _left_behind(self, seen: bytes) -> int | None:
+    def _limit_after_match(self, seen: bytes) -> int | None:
         """Return how many more bytes may pass after `seen`, the server's latest; None for no limit."""
         with self._lock:
             found = seen.find(self._wanted) if self._wanted else -1

@@ -22,7 +22,7 @@ SEND_ANNOTATE_ROWS = 0x02
 """A flag of MariaDB's dump command."""
 
 _FULL_PACKET = 0xFFFFFF
-_HERE = "127.0.0.1"
+_LOOPBACK = "127.0.0.1"
 
 
 class NotServedError(AssertionError):
@@ -30,7 +30,13 @@ class NotServedError(AssertionError):
 
 
 def fetch_files(
-    binaries: ServerBinaries, port: int, directory: Path, names: Sequence[str], *, gtid: bool = False, host: str = _HERE
+    binaries: ServerBinaries,
+    port: int,
+    directory: Path,
+    names: Sequence[str],
+    *,
+    gtid: bool = False,
+    host: str = _LOOPBACK,
 ) -> None:
     """Download the named binlogs into `directory` with the --raw option of the flavour's own tool.
 
@@ -48,7 +54,7 @@ def fetch_files(
     assert done.returncode == 0, output
 
 
-def remote(binaries: ServerBinaries, port: int, *, gtid: bool = False, host: str = _HERE) -> list[str]:
+def remote(binaries: ServerBinaries, port: int, *, gtid: bool = False, host: str = _LOOPBACK) -> list[str]:
     """Return a mysqlbinlog or mariadb-binlog command that reads from a server, without the file names."""
     command = [
         str(binaries.binlog),

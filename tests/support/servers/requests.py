@@ -13,7 +13,7 @@ from kingbus_node.serve.session_state import UserValue
 from support.servers.raw import file_command, gtid_command
 
 Variables = dict[str, UserValue]
-Places = Mapping[str, Sequence[int]]
+EventPositions = Mapping[str, Sequence[int]]
 """The start positions of the events and the end position, by binlog file."""
 
 
@@ -50,7 +50,7 @@ def sort_gtid_list(event: bytes) -> bytes:
     return event[:body] + b"".join(ordered)
 
 
-def _position(random: Random, positions: Places) -> tuple[str, int]:
+def _position(random: Random, positions: EventPositions) -> tuple[str, int]:
     name = random.choice(list(positions))
     if random.random() < 0.9:
         return name, random.choice(positions[name])
@@ -79,7 +79,7 @@ def _random_subset(random: Random, everything: GtidSet, purged: GtidSet) -> Gtid
     return out
 
 
-def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, positions: Places) -> Request:
+def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, positions: EventPositions) -> Request:
     """Return a COM_BINLOG_DUMP_GTID, sometimes with a file and position. `everything` is the executed set."""
     name, position = _position(random, positions) if random.random() < 0.2 else ("", 4)
     gtids = _random_subset(random, everything, purged)
@@ -87,7 +87,7 @@ def mysql_by_gtid(random: Random, everything: GtidSet, purged: GtidSet, position
     return Request(command, _checksum(random) or {"source_binlog_checksum": b"CRC32"})
 
 
-def mysql_by_position(random: Random, positions: Places) -> Request:
+def mysql_by_position(random: Random, positions: EventPositions) -> Request:
     """Return a COM_BINLOG_DUMP."""
     name, position = _position(random, positions)
     return Request(file_command(name, position), _checksum(random))
@@ -120,7 +120,7 @@ def mariadb_by_gtid(random: Random, gtids: Sequence[str]) -> Request:
     return Request(file_command("stale", 4711, random.choice([1, 3])), variables)
 
 
-def mariadb_by_position(random: Random, positions: Places) -> Request:
+def mariadb_by_position(random: Random, positions: EventPositions) -> Request:
     """Return a COM_BINLOG_DUMP with a random replica capability level."""
     name, position = _position(random, positions)
     variables: Variables = {}

@@ -26,8 +26,8 @@ def run_statements(port: int, user: str, password: str, statements: str) -> SqlR
             try:
                 cursor.execute(statement)
                 rows = list(cursor.fetchall())
-            except pymysql.MySQLError as refused:
-                response = SqlResponse([], [], str(refused))
+            except pymysql.MySQLError as error:
+                response = SqlResponse([], [], str(error))
             else:
                 columns = [(str(column[0]), int(column[1]), bool(column[6])) for column in cursor.description or ()]
                 response = SqlResponse(columns, rows)

@@ -16,7 +16,7 @@ from support.servers.documents import blocks
 
 RUNBOOK = "docs/operations.md"
 (SWITCH,) = blocks(RUNBOOK, "### Source moved")[:1]
-GIVE_BACK = dict(zip(Flavor, blocks(RUNBOOK, "#### Replay missing transactions"), strict=True))
+REPLAY_MISSING = dict(zip(Flavor, blocks(RUNBOOK, "#### Replay missing transactions"), strict=True))
 
 
 @dataclass
@@ -28,16 +28,16 @@ class Runbook:
     quiet: bool = False
     """Whether to write to a long-idle GTID domain after each switch."""
 
-    def type(self, command: str, source: Server) -> subprocess.CompletedProcess[str]:
+    def run(self, command: str, source: Server) -> subprocess.CompletedProcess[str]:
         """Run a command, with `source` in place of the host `db2` and the chain's node in place of `node`."""
         node = self.chain.node
         command = command.replace("db2:3306", f"127.0.0.1:{source.port}")
         command = command.replace("--host=db2", f"--host=127.0.0.1 --port={source.port} --user=root")
         command = command.replace("--host=node", f"--host=127.0.0.1 --port={node.port}")
         command = command.replace("--password ", f"--password={REPLICATION_PASSWORD} ")
-        places = [Path(sys.executable).parent, source.binaries.server.parent, os.environ["PATH"]]
+        directories = [Path(sys.executable).parent, source.binaries.server.parent, os.environ["PATH"]]
         environment = {
-            "PATH": os.pathsep.join(map(str, places)),
+            "PATH": os.pathsep.join(map(str, directories)),
             "HOME": str(source.directory),  # ignore the user's own option files
             "KINGBUS_ADMIN": f"http://127.0.0.1:{node.admin_port}",
         }
@@ -48,7 +48,7 @@ class Runbook:
 
     def switch(self, source: Server) -> None:
         """Run the switch command, and assert that the node connects and the replica converges."""
-        done = self.type(SWITCH, source)
+        done = self.run(SWITCH, source)
         assert done.returncode == 0, done.stderr
         shown = dict(line.split(maxsplit=1) for line in done.stdout.splitlines() if line.startswith(("State", "End")))
         assert shown == {"State": "connected", "Endpoints": f"127.0.0.1:{source.port}"}
@@ -58,11 +58,11 @@ class Runbook:
         self.chain.workload.small(5)
         self.chain.converge(self.replica)
 
-    def give_back(self, source: Server) -> None:
+    def replay_missing(self, source: Server) -> None:
         """Assert that the switch is refused because `source` lacks transactions, and replay them there."""
-        refused = self.type(SWITCH, source)
+        refused = self.run(SWITCH, source)
         assert refused.returncode == 1
         assert ", which the log holds" in refused.stderr
         position = re.search(r"It is at (\S+)\. ", refused.stderr)
-        done = self.type(GIVE_BACK[source.flavor].replace("0-1-10", position[1] if position else "?"), source)
+        done = self.run(REPLAY_MISSING[source.flavor].replace("0-1-10", position[1] if position else "?"), source)
         assert done.returncode == 0, done.stderr

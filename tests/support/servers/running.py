@@ -14,7 +14,7 @@ from support.servers.fixtures import Pool
 Report = Callable[[str], None]
 
 
-def teller() -> Report:
+def progress_printer() -> Report:
     """Return a function that prints a line with the time elapsed since this call."""
     started = time.monotonic()
 
@@ -26,7 +26,7 @@ def teller() -> Report:
 
 
 @contextmanager
-def own_pool(name: str) -> Iterator[Pool]:
+def temporary_pool(name: str) -> Iterator[Pool]:
     """Yield a pool in a temporary directory. On failure, print the end of each log."""
     with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-") as directory:
         pool = Pool(Path(directory))

@@ -30,7 +30,7 @@ class Shell:
         self._environment = {**kept, "PATH": commands, "KINGBUS_ADMIN": f"http://{self.network}1:8080"}
         self._environment["HERE"] = f"{self.network}1"
 
-    def type(self, text: str) -> str:
+    def run(self, text: str) -> str:
         """Run a block of commands and return its output. Background jobs keep running until ``end``."""
         text = text.replace(".venv/bin/", "").replace("127.0.0.1:3307", f"127.0.0.1:{self.source.port}")
         text = text.replace("-P3307", f"-P{self.source.port}")
@@ -69,19 +69,19 @@ class Shell:
     def wait(self, what: str, at: int = 1, **wanted: object) -> None:
         """Wait until the status of node `at` has the `wanted` values."""
 
-        def so() -> bool:
+        def matches() -> bool:
             now = self.status(at)
             return all(now.get(key) == value for key, value in wanted.items())
 
-        wait_until(so, 120, what, found=lambda: str(self.status(at)))
+        wait_until(matches, 120, what, found=lambda: str(self.status(at)))
 
     def wait_voters(self, count: int) -> None:
-        def votes() -> bool:
+        def has_voters() -> bool:
             members = self.status().get("members")
             assert isinstance(members, list)
             return sum(member["role"] in ("leader", "follower") for member in members) == count
 
-        wait_until(votes, 120, f"{count} voters", found=lambda: str(self.status()))
+        wait_until(has_voters, 120, f"{count} voters", found=lambda: str(self.status()))
 
     def end(self, signum: signal.Signals = signal.SIGKILL) -> None:
         """Signal all commands and their children, and wait until they have exited."""
@@ -90,11 +90,11 @@ class Shell:
                 os.killpg(process.pid, signum)
         for process in self._processes:
             process.wait()
-            wait_until(lambda process=process: not _runs(process.pid), 120, "the end of all nodes")  # type: ignore[misc]
+            wait_until(lambda process=process: not _group_exists(process.pid), 120, "the end of all nodes")  # type: ignore[misc]
         self._processes.clear()
 
 
-def _runs(group: int) -> bool:
+def _group_exists(group: int) -> bool:
     try:
         os.killpg(group, 0)
     except ProcessLookupError:

@@ -9,7 +9,7 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 
-def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
+def run_source_command(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-m", "kingbus_node.cli", "source", *arguments]
     command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
     return subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)

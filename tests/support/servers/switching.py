@@ -13,12 +13,12 @@ from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 
 
-def word(server: Server) -> str:
+def replica_keyword(server: Server) -> str:
     """Return REPLICA or SLAVE, whichever the server's statements use."""
     return "REPLICA" if server.flavor is Flavor.MYSQL and not server.binaries.release.is_mysql_5 else "SLAVE"
 
 
-def successor(chain: Chain) -> Server:
+def start_candidate(chain: Chain) -> Server:
     """Start a replica of the chain's source."""
     replica = chain.pool.server(SOURCE[chain.source.flavor])
     replicate(replica, Upstream(chain.source.port))
@@ -27,10 +27,10 @@ def successor(chain: Chain) -> Server:
 
 def promote(replica: Server) -> None:
     """Stop replication and remove its configuration."""
-    replica.sql(f"STOP {word(replica)}", f"RESET {word(replica)} ALL")
+    replica.sql(f"STOP {replica_keyword(replica)}", f"RESET {replica_keyword(replica)} ALL")
 
 
-def switched(chain: Chain, replica: Server) -> Chain:
+def switch_to(chain: Chain, replica: Server) -> Chain:
     """Promote `replica` once it has caught up, switch the node to it, and return the new chain. Stop writes first."""
     wait_caught_up(chain.source, replica)
     promote(replica)
@@ -73,7 +73,7 @@ def follow(server: Server, source: Server) -> None:
 
 def restart_receiver(replica: Server) -> None:
     """Make the replica reconnect from its current position."""
-    replica.sql(f"STOP {word(replica)} IO_THREAD", f"START {word(replica)} IO_THREAD")
+    replica.sql(f"STOP {replica_keyword(replica)} IO_THREAD", f"START {replica_keyword(replica)} IO_THREAD")
 
 
 def snapshot(server: Server) -> Path:
@@ -93,7 +93,7 @@ def restore(server: Server, copy: Path) -> None:
     server.start()
 
 
-def copy_of(source: Server, pool: Pool) -> Server:
+def caught_up_replica(source: Server, pool: Pool) -> Server:
     """Start a replica of `source` with a binlog of its own, and wait until it has caught up."""
     copy = pool.server(SOURCE[source.flavor])
     replicate(copy, Upstream(source.port))

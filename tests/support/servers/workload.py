@@ -333,8 +333,8 @@ class Workload:
 
     def numbered(self, domain: int, server: int, number: int) -> None:
         """Write a transaction with this GTID, which may be lower than earlier ones (MariaDB)."""
-        as_who = f"SET SESSION gtid_domain_id = {domain}, server_id = {server}, gtid_seq_no = {number}"
-        self._run(as_who, f"INSERT INTO plain VALUES ({self._id()}, 'out of order')")
+        set_gtid = f"SET SESSION gtid_domain_id = {domain}, server_id = {server}, gtid_seq_no = {number}"
+        self._run(set_gtid, f"INSERT INTO plain VALUES ({self._id()}, 'out of order')")
 
     def mixed_engines(self) -> None:
         """Roll back a transaction that changed both transactional and non-transactional tables (MariaDB)."""

@@ -6,7 +6,7 @@ It creates a TUN device named ``line`` in each namespace (see the kernel's Docum
 delivers each packet to the target's namespace when it is due. netem does the same, but not every kernel has it.
 
 It reads commands from stdin, one JSON object per line, and prints ``ok`` once each is in effect: ``{"from": NAME, "to":
-NAME, "line": {...}}``, with the fields of `Line`.
+NAME, "line": {...}}``, with the fields of `Link`.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _MTU = 1500
 
 
 @dataclass(slots=True)
-class Line:
+class Link:
     """The properties of one direction between two sites.
 
     :param delay: the one-way delay in seconds
@@ -52,11 +52,11 @@ class Line:
 
 
 @dataclass(slots=True)
-class _Way:
+class _Route:
     """The state of one direction: when it is `free` for the next packet, and when the `last` packet arrives."""
 
     target: int
-    line: Line = field(default_factory=Line)
+    line: Link = field(default_factory=Link)
     free: float = 0.0
     last: float = 0.0
 
@@ -69,16 +69,16 @@ class Router:
         self._rng = random.Random(0)
         self._devices = {name: _device(namespace) for name, (namespace, _) in sites.items()}
         names = {bytes(map(int, address.split("."))): name for name, (_, address) in sites.items()}
-        self._ways = {
-            (source, target): _Way(self._devices[target]) for source in sites for target in sites if source != target
+        self._routes = {
+            (source, target): _Route(self._devices[target]) for source in sites for target in sites if source != target
         }
         self._by_address = {
-            (self._devices[source], address): self._ways[source, target]
+            (self._devices[source], address): self._routes[source, target]
             for source in sites
             for address, target in names.items()
             if source != target
         }
-        self._flying: list[tuple[float, int, _Way, bytes]] = []
+        self._in_flight: list[tuple[float, int, _Route, bytes]] = []
         self._number = 0
 
     def run(self) -> None:
@@ -88,53 +88,53 @@ class Router:
             poll.register(device, select.EPOLLIN)
         poll.register(0, select.EPOLLIN)
         while True:
-            wait = -1.0 if not self._flying else max(0.0, self._flying[0][0] - time.monotonic())
+            wait = -1.0 if not self._in_flight else max(0.0, self._in_flight[0][0] - time.monotonic())
             for ready, _ in poll.poll(wait):
                 if ready == 0:
                     command = sys.stdin.readline()
                     if not command:
                         return
-                    self._obey(json.loads(command))
+                    self._configure(json.loads(command))
                 else:
-                    self._take(ready)
+                    self._receive(ready)
             self._deliver()
 
-    def _obey(self, command: dict[str, object]) -> None:
+    def _configure(self, command: dict[str, object]) -> None:
         fields = command["line"]
         assert isinstance(fields, dict)
-        self._ways[str(command["from"]), str(command["to"])].line = Line(**fields)
+        self._routes[str(command["from"]), str(command["to"])].line = Link(**fields)
         print("ok", flush=True)
 
-    def _take(self, device: int) -> None:
+    def _receive(self, device: int) -> None:
         for _ in range(64):  # then serve the other devices
             try:
                 packet = os.read(device, _MTU + 100)
             except BlockingIOError:
                 return
-            way = self._by_address.get((device, packet[16:20])) if packet[0] >> 4 == 4 else None
-            if way is None:
+            route = self._by_address.get((device, packet[16:20])) if packet[0] >> 4 == 4 else None
+            if route is None:
                 continue  # not IPv4, or not for a site
-            line, now = way.line, time.monotonic()
+            line, now = route.line, time.monotonic()
             if line.cut or (line.loss and self._rng.random() < line.loss):
                 continue
             begin = now
             if line.rate:
-                begin = max(now, way.free)
+                begin = max(now, route.free)
                 if begin - now > line.queue:
                     continue
-                way.free = begin = begin + len(packet) / line.rate
+                route.free = begin = begin + len(packet) / line.rate
             due = begin + line.delay + (self._rng.uniform(0, line.jitter) if line.jitter else 0.0)
-            way.last = due = max(due, way.last)
+            route.last = due = max(due, route.last)
             self._number += 1
-            heapq.heappush(self._flying, (due, self._number, way, packet))
+            heapq.heappush(self._in_flight, (due, self._number, route, packet))
 
     def _deliver(self) -> None:
         now = time.monotonic()
-        while self._flying and self._flying[0][0] <= now:
-            _, _, way, packet = heapq.heappop(self._flying)
-            if not way.line.cut:
+        while self._in_flight and self._in_flight[0][0] <= now:
+            _, _, route, packet = heapq.heappop(self._in_flight)
+            if not route.line.cut:
                 try:
-                    os.write(way.target, packet)
+                    os.write(route.target, packet)
                 except OSError:
                     continue  # the device is down, because its site is being removed
 
@@ -142,8 +142,8 @@ class Router:
 def _device(namespace: str) -> int:
     """Create a TUN device in a namespace. The returned descriptor stays valid in this process's own namespace."""
     libc = ctypes.CDLL(None, use_errno=True)
-    with Path("/proc/self/ns/net").open() as home, Path("/run/netns", namespace).open() as there:
-        _enter(libc, there.fileno())
+    with Path("/proc/self/ns/net").open() as home, Path("/run/netns", namespace).open() as target:
+        _enter(libc, target.fileno())
         try:
             device = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
             fcntl.ioctl(device, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _IFF_TUN | _IFF_NO_PI))

@@ -22,7 +22,7 @@ from typing import Self
 
 from kingbus_node.demo.nodes.node_process import Placement
 from support.paths import TESTS
-from support.sites.router import DEVICE, Line
+from support.sites.router import DEVICE, Link
 
 _NETWORKS = 512
 _TRIES = 100
@@ -39,7 +39,7 @@ class Sites:
         self._names = list(names)
         self._undo = ExitStack()
         self._lock = threading.Lock()
-        self._lines: dict[tuple[str, str], Line] = {}
+        self._lines: dict[tuple[str, str], Link] = {}
         self._router: subprocess.Popen[str]
         self.places: dict[str, Placement] = {}
         """The placement of a node at each site."""
@@ -64,7 +64,7 @@ class Sites:
 
     # Faults
 
-    def line(self, source: str, target: str, line: Line, *, both: bool = True) -> None:
+    def line(self, source: str, target: str, line: Link, *, both: bool = True) -> None:
         """Set the properties of the link between two sites, by default in both directions."""
         for site, other in ((source, target), (target, source))[: 1 + both]:
             self._lines[site, other] = line
@@ -72,13 +72,13 @@ class Sites:
 
     def cut(self, source: str, target: str) -> None:
         """Silently drop all packets from `source` to `target`."""
-        self._configure(source, target, Line(cut=True))
+        self._configure(source, target, Link(cut=True))
 
-    def part(self, *groups: Iterable[str]) -> None:
+    def partition(self, *groups: Iterable[str]) -> None:
         """Drop all packets between the groups."""
-        parted = [set(group) for group in groups]
-        for group in parted:
-            for other in parted:
+        partitions = [set(group) for group in groups]
+        for group in partitions:
+            for other in partitions:
                 if group is not other:
                     for source in sorted(group):
                         for target in sorted(other):
@@ -87,12 +87,12 @@ class Sites:
     def heal(self) -> None:
         """Undo all cuts, and restore the properties set with `line`."""
         for pair in self._pairs():
-            self._configure(*pair, self._lines.get(pair, Line()))
+            self._configure(*pair, self._lines.get(pair, Link()))
 
     def _pairs(self) -> list[tuple[str, str]]:
         return [(site, other) for site in self._names for other in self._names if site != other]
 
-    def _configure(self, source: str, target: str, line: Line) -> None:
+    def _configure(self, source: str, target: str, line: Link) -> None:
         command = {"from": source, "to": target, "line": asdict(line)}
         with self._lock:
             assert self._router.stdin is not None
@@ -117,20 +117,20 @@ class Sites:
             if at:
                 _ip("netns", "add", namespace)
                 self._undo.callback(_ip, "netns", "delete", namespace)
-            here, there = f"{network}.{129 + 4 * at}", f"{network}.{130 + 4 * at}"
+            host_end, site_end = f"{network}.{129 + 4 * at}", f"{network}.{130 + 4 * at}"
             link = f"kb{number}-{at}"
             _ip("link", "add", link, "type", "veth", "peer", "name", "way-out", "netns", namespace)
             self._undo.callback(_ip, "link", "delete", link)
-            _ip("address", "add", f"{here}/30", "dev", link)
+            _ip("address", "add", f"{host_end}/30", "dev", link)
             _ip("link", "set", link, "up")
             _ip("-n", namespace, "link", "set", "lo", "up")
-            _ip("-n", namespace, "address", "add", f"{there}/30", "dev", "way-out")
+            _ip("-n", namespace, "address", "add", f"{site_end}/30", "dev", "way-out")
             _ip("-n", namespace, "link", "set", "way-out", "up")
             if at:
-                _ip("-n", namespace, "route", "add", f"{self.source_address}/32", "via", here)
+                _ip("-n", namespace, "route", "add", f"{self.source_address}/32", "via", host_end)
             self.places[name] = Placement(
                 address=f"{network}.{1 + at}",
-                host=there,
+                host=site_end,
                 source=self.source_address,
                 command=("nsenter", f"--net=/run/netns/{namespace}"),
             )

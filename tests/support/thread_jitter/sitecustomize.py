@@ -31,7 +31,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from _typeshed import TraceFunction
 
-WHERE = {
+PATCHED_CALLS = {
     socket.socket: ("accept", "connect", "recv", "recv_into", "recvmsg", "recvmsg_into", "send", "sendall", "sendmsg"),
     threading.Condition: ("notify", "notify_all", "wait"),
     threading.Event: ("set", "wait"),
@@ -50,7 +50,7 @@ def runs_tests() -> bool:
     return command[1:3] == [b"-m", b"pytest"] or any(b"eval(sys.stdin.readline" in part for part in command[1:4])
 
 
-class Others:
+class ThreadJitter:
     """Jitter for all threads, except the main thread of a process that runs tests."""
 
     def __init__(self) -> None:
@@ -60,9 +60,9 @@ class Others:
         os.register_at_fork(after_in_child=self._forked)
 
     def install(self) -> None:
-        for owner, names in WHERE.items():
+        for owner, names in PATCHED_CALLS.items():
             for name in names:
-                setattr(owner, name, self._stumbling(getattr(owner, name)))
+                setattr(owner, name, self._with_pause(getattr(owner, name)))
         run = threading.Thread.run
 
         def late(thread: threading.Thread) -> None:
@@ -76,15 +76,15 @@ class Others:
         self._spared = None
         self._rng.seed()
 
-    def _stumbling(self, call: Callable[..., object]) -> Callable[..., object]:
+    def _with_pause(self, call: Callable[..., object]) -> Callable[..., object]:
         def called(*args: object, **named: object) -> object:
             result = call(*args, **named)
-            self._perhaps_stop()
+            self._maybe_pause()
             return result
 
         return called
 
-    def _perhaps_stop(self) -> None:
+    def _maybe_pause(self) -> None:
         if threading.get_ident() == self._spared:
             return
         now = time.monotonic()
@@ -96,7 +96,7 @@ class Others:
         self._thread.due = time.monotonic() + self._rng.uniform(0.05, 0.6)
 
 
-class Tests:
+class LineJitter:
     """Jitter for the main thread of a process that runs tests, in the lines of tests and their helpers.
 
     It pauses for at most half of the time, so that property tests still finish.
@@ -105,7 +105,7 @@ class Tests:
     def __init__(self) -> None:
         self._rng = random.Random()
         self._started = time.monotonic()
-        self._stood = 0.0
+        self._paused = 0.0
 
     def install(self) -> None:
         if runs_tests():
@@ -118,18 +118,18 @@ class Tests:
         return self._line if code.co_name.startswith("test_") or self._rng.random() < 0.1 else None
 
     def _line(self, _frame: FrameType, event: str, _argument: object) -> TraceFunction:
-        if event == "line" and self._rng.random() < 0.08 and self._stood < (time.monotonic() - self._started) / 2:
+        if event == "line" and self._rng.random() < 0.08 and self._paused < (time.monotonic() - self._started) / 2:
             pause = self._rng.uniform(0, 0.3)
             time.sleep(pause)
-            self._stood += pause
+            self._paused += pause
         return self._line
 
 
 match os.environ.get("KINGBUS_STUMBLING"):
     case "others":
-        Others().install()
+        ThreadJitter().install()
     case "tests":
-        Tests().install()
+        LineJitter().install()
     case None:
         pass
     case other:

@@ -82,7 +82,7 @@ class Page:
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         self.call("Emulation.setEmulatedMedia", features=[scheme])
 
-    def picture(self) -> bytes:
+    def screenshot(self) -> bytes:
         """Return a WebP screenshot of the whole page."""
         taken = self.call("Page.captureScreenshot", format="webp", quality=80, captureBeyondViewport=True)
         return base64.b64decode(str(taken["data"]))

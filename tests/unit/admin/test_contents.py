@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from unit.store.samples import UUID, reading, started, write
+from unit.store.samples import UUID, new_log, reading, write
 
 from kingbus_node.admin.binlog_search import BinlogIndex, find
 from kingbus_node.store.log import Log
@@ -22,7 +22,7 @@ def test_an_empty_log_has_no_files_and_nothing_is_found_in_it(tmp_path: Path) ->
 
 
 def test_files_whose_heads_say_nothing_are_listed_by_what_the_log_knows(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=3)
+    log, source = new_log(tmp_path, transactions=3)
     write(log, source.end_of_file(), source.file(), source.transaction(), source.transaction())
     with reading(log) as reader:
         contents = BinlogIndex(reader)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from unit.store.samples import append, reading, started, write
+from unit.store.samples import append, new_log, reading, write
 
 from kingbus_node.admin.download import MAGIC, binlog
 from kingbus_node.store.entry import CONTINUATION, Entry, Kind
@@ -38,7 +38,7 @@ def whole(reader: LogReader, name: str, position: int = 4) -> bytes:
 
 
 def test_files_begin_with_their_magic_and_end_where_the_next_begins(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=64 * 1024, transactions=300)
+    log, source = new_log(tmp_path, segment_bytes=64 * 1024, transactions=300)
     write(log, source.end_of_file(), source.file(), *(source.transaction([5000]) for _ in range(50)))
     with reading(log) as reader:
         boundary = next(info.start_index for info in reader.files() if info.id == 2)
@@ -48,7 +48,7 @@ def test_files_begin_with_their_magic_and_end_where_the_next_begins(tmp_path: Pa
 
 @pytest.mark.parametrize("size", [MAX_PACKET - 2, MAX_PACKET - 1, MAX_PACKET, 3 * MAX_PACKET])
 def test_events_of_several_packets_come_out_in_one_piece(size: int, tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     write(log, source.transaction([79, size, 31]), source.transaction())
     with reading(log) as reader:
         content = whole(reader, "binlog.000001")
@@ -57,7 +57,7 @@ def test_events_of_several_packets_come_out_in_one_piece(size: int, tmp_path: Pa
 
 
 def test_from_a_position_on_the_files_head_comes_first(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=10)
+    log, source = new_log(tmp_path, transactions=10)
     with reading(log) as reader:
         content = whole(reader, "binlog.000001")
         head = content[: 4 + 123]
@@ -71,7 +71,7 @@ def test_from_a_position_on_the_files_head_comes_first(tmp_path: Path) -> None:
 
 
 def test_what_is_cancelled_or_not_committed_is_not_in_it(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     before = expected(log, 1, log.last_index)
     position, number = source.position, source.number
     write(log, source.fragment(first=True), source.fragment(), Entry(Kind.CANCEL))
@@ -85,7 +85,7 @@ def test_what_is_cancelled_or_not_committed_is_not_in_it(tmp_path: Path) -> None
 
 
 def test_a_file_that_is_written_meanwhile_ends_where_it_was_asked_for(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=3)
+    log, source = new_log(tmp_path, transactions=3)
     with reading(log) as reader:
         pieces = binlog(reader, "binlog.000001", 4)
         then = expected(log, 1, log.last_index)
@@ -94,7 +94,7 @@ def test_a_file_that_is_written_meanwhile_ends_where_it_was_asked_for(tmp_path: 
 
 
 def test_a_file_that_is_not_there_is_404(tmp_path: Path) -> None:
-    log, _ = started(tmp_path)
+    log, _ = new_log(tmp_path)
     with reading(log) as reader, pytest.raises(CommandRejected, match="there is no binlog file 'other'") as refused:
         binlog(reader, "other", 4)
     assert refused.value.status == 404

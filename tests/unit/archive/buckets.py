@@ -20,14 +20,14 @@ def catalog_in(directory: Path, *parts: Part, keys: Keys | None = None) -> Archi
     return ArchiveCatalog(bucket, keys or Keys([KEY]), parts or [Part("a", 1)])
 
 
-def writer_of(directory: Path, catalog: ArchiveCatalog) -> Uploader:
+def uploader_of(directory: Path, catalog: ArchiveCatalog) -> Uploader:
     watermark = Watermark.open(directory)
     return Uploader(directory, watermark, catalog, CommitTimes(watermark), 0)
 
 
-def stored(directory: Path, catalog: ArchiveCatalog) -> int:
+def upload_all(directory: Path, catalog: ArchiveCatalog) -> int:
     """Archive a whole log and return its last entry."""
-    uploader = writer_of(directory, catalog)
+    uploader = uploader_of(directory, catalog)
     while uploader.step():
         pass
     assert uploader.stored is not None

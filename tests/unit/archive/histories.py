@@ -30,7 +30,7 @@ from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
 
-WHO = uuid.UUID("3091a0af-e696-11f1-9062-02fc00000001")
+SOURCE_UUID = uuid.UUID("3091a0af-e696-11f1-9062-02fc00000001")
 BEGIN = 1_790_000_000_000_000
 MINUTE = 60_000_000
 
@@ -56,10 +56,10 @@ class Source:
     def event(self, kind: EventType, body: bytes) -> bytes:
         size = 19 + len(body) + 4
         self.position += size
-        made = make_event(
+        event = make_event(
             kind, body, server_id=1, checksum=True, timestamp=self.now // 1_000_000, log_pos=self.position, flags=0
         )
-        return bytes(made)
+        return bytes(event)
 
     def entry(self, events: list[bytes], flags: int, start: int, file: SourceFile | None = None) -> Entry:
         payload, packets = bytearray(), []
@@ -89,9 +89,9 @@ class Source:
             events = [begin, self.event(EventType.QUERY, query + b"INSERT x")]
             self.commits.append((f"0-1-{number}", at))
         else:
-            gtid = struct.pack("<B16sqBqq", 1, WHO.bytes, number, 2, 0, 1) + at.to_bytes(7, "little") + b"\x50"
+            gtid = struct.pack("<B16sqBqq", 1, SOURCE_UUID.bytes, number, 2, 0, 1) + at.to_bytes(7, "little") + b"\x50"
             events = [self.event(EventType.GTID, gtid), self.event(EventType.QUERY, query + b"BEGIN")]
-            self.commits.append((f"{WHO}:{number}", at))
+            self.commits.append((f"{SOURCE_UUID}:{number}", at))
         return [*events, self.event(EventType.XID, struct.pack("<Q", number))]
 
     def batch(self, count: int) -> Entry:
@@ -103,18 +103,18 @@ class Source:
         start, commits = self.position, list(self.commits)
         first, query, end = self.transaction()
         middle = start + len(first) + len(query)
-        behind, self.position = self.position, middle
+        end_position, self.position = self.position, middle
         yield self.entry([first, query], Flag.FIRST, start)
         if cancelled:
             self.tracker.reset()
             self.position, self.commits = start, commits
             yield CANCEL
         else:
-            self.position = behind
+            self.position = end_position
             yield self.entry([end], Flag.LAST, middle)
 
 
-class _Known(CommitTimes):
+class _FixedTimes(CommitTimes):
     """The arrival times of a test's transactions."""
 
     def __init__(self, watermark: Watermark, arrivals: list[tuple[int, int]]) -> None:
@@ -139,8 +139,8 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
         at = source.now - MINUTE  # of the last transaction
         arrivals.append((write(log, *entries), at // 1000))
 
-    for what in plan:
-        match what:
+    for step in plan:
+        match step:
             case "one":
                 put(source.batch(1))
             case "three":
@@ -160,12 +160,12 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 write(log, source.file())
             case "unnoted" | "slow clock":
                 index, at = arrivals.pop()
-                arrivals.append((index, 0 if what == "unnoted" else at - 86_400_000))
+                arrivals.append((index, 0 if step == "unnoted" else at - 86_400_000))
             case "late":  # the cluster was a day behind its source
                 index, at = arrivals.pop()
                 arrivals.append((index, at + 86_400_000))
             case "anew":  # from the first transaction on
-                reset = Meta(json={"anew": source.file_id + 1, "purged": expected(source, 1)})
+                reset = Meta(json={"anew": source.file_id + 1, "purged": gtids_up_to(source, 1)})
                 arrivals.append((write(log, Entry(Kind.STATE, meta=reset), source.file()), source.now // 1000))
                 source.begin += len(source.commits) * MINUTE
                 del source.commits[1:]
@@ -191,10 +191,10 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
             case "elected":  # long after the last transaction
                 arrivals.append((write(log, NOOP), source.now // 1000 + 10**7))
             case "store":
-                uploader = Uploader(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
+                uploader = Uploader(directory / "log", watermark, catalog, _FixedTimes(watermark, arrivals), 0)
                 while uploader.step():
                     pass
-    uploader = Uploader(directory / "log", watermark, catalog, _Known(watermark, arrivals), 0)
+    uploader = Uploader(directory / "log", watermark, catalog, _FixedTimes(watermark, arrivals), 0)
     while uploader.step():
         pass
     log.close()
@@ -204,7 +204,7 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
         shutil.rmtree(directory)
 
 
-def served(settings: ArchiveSettings, directory: Path, target: RestoreTarget) -> str:
+def restored_gtids(settings: ArchiveSettings, directory: Path, target: RestoreTarget) -> str:
     """Return the transactions that a restored server ends up with."""
     restore = Restore(open_archive(settings), directory / "restore", 1 << 30, target)
     try:
@@ -213,7 +213,7 @@ def served(settings: ArchiveSettings, directory: Path, target: RestoreTarget) ->
         restore.close()
 
 
-def expected(source: Source, count: int) -> str:
+def gtids_up_to(source: Source, count: int) -> str:
     if source.flavor is Flavor.MARIADB:
         return f"0-1-{count}" if count else ""
-    return f"{WHO}:1-{count}" if count > 1 else f"{WHO}:1" * count
+    return f"{SOURCE_UUID}:1-{count}" if count > 1 else f"{SOURCE_UUID}:1" * count

@@ -14,8 +14,8 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.archive.buckets import KEY, catalog_in, stored, writer_of
-from unit.store.samples import examples, executed, started, write
+from unit.archive.buckets import KEY, catalog_in, upload_all, uploader_of
+from unit.store.samples import examples, executed, new_log, write
 from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.archive import uploader
@@ -50,7 +50,7 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
     with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
         patch.setattr(uploader, "MAX_OBJECT_BYTES", most)
         parcels = catalog_in(directory / "bucket")
-        assert stored(directory, parcels) == story.log.visible_index
+        assert upload_all(directory, parcels) == story.log.visible_index
         story.log.drop_segments_before(data.draw(st.integers(1, story.log.last_index)))
         with shelved(directory, parcels) as shelf:
             reader = LogReader(directory, remote=shelf)
@@ -74,8 +74,8 @@ def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
 
 
 def test_two_leaders_store_each_entry_once(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", transactions=3)
-    one, other = (writer_of(tmp_path / "log", catalog_in(tmp_path / "bucket")) for _ in range(2))
+    log, source = new_log(tmp_path / "log", transactions=3)
+    one, other = (uploader_of(tmp_path / "log", catalog_in(tmp_path / "bucket")) for _ in range(2))
     assert one.step()
     assert other.step() is False
     assert other.stored == one.stored == log.last_index
@@ -91,8 +91,8 @@ def test_two_leaders_store_each_entry_once(tmp_path: Path) -> None:
 
 
 def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None:
-    logs = [started(tmp_path / name, transactions=2) for name in ("one", "clone")]
-    writers = [writer_of(tmp_path / name, catalog_in(tmp_path / "bucket")) for name in ("one", "clone")]
+    logs = [new_log(tmp_path / name, transactions=2) for name in ("one", "clone")]
+    writers = [uploader_of(tmp_path / name, catalog_in(tmp_path / "bucket")) for name in ("one", "clone")]
     assert all(writer.step() or writer.stored for writer in writers)
     for size, (log, source) in enumerate(logs, 50):
         write(log, source.transaction((79, size, 31)))
@@ -105,22 +105,22 @@ def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None
 
 
 def test_what_was_neither_stored_nor_kept_is_told(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", segment_bytes=4096, transactions=50)
+    log, source = new_log(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
     with pytest.raises(GapError, match="PURGE BINARY LOGS TO"):
-        writer_of(tmp_path / "log", catalog_in(tmp_path / "bucket")).step()
+        uploader_of(tmp_path / "log", catalog_in(tmp_path / "bucket")).step()
     write(log, source.end_of_file(), source.file(), source.transaction())
     write(log, log.purge_entry(2))
-    assert stored(tmp_path / "log", catalog_in(tmp_path / "bucket")) == log.last_index
+    assert upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket")) == log.last_index
     log.close()
 
 
 def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", segment_bytes=4096, transactions=40)
-    stored(tmp_path / "log", catalog_in(tmp_path / "bucket"))
+    log, source = new_log(tmp_path / "log", segment_bytes=4096, transactions=40)
+    upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket"))
     own = catalog_in(tmp_path / "bucket", Part("a", 1), Part("b", 31))
     write(log, source.transaction())
-    assert stored(tmp_path / "log", own) == log.last_index
+    assert upload_all(tmp_path / "log", own) == log.last_index
     assert [(about.first, about.last) for about in own.all(1)] == [(1, 30), (31, log.last_index)]
     log.drop_segments_before(log.last_index)
     with shelved(tmp_path / "log", own) as shelf:
@@ -133,8 +133,8 @@ def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
 
 
 def test_sealed_parcels_open_with_their_key_and_under_their_name(tmp_path: Path) -> None:
-    log, _ = started(tmp_path / "log", transactions=3)
-    stored(tmp_path / "log", catalog_in(tmp_path / "bucket"))
+    log, _ = new_log(tmp_path / "log", transactions=3)
+    upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket"))
     log.close()
     both = Keys([KEY, bytes(32)])
     assert catalog_in(tmp_path / "bucket", keys=both).lookup(1) is not None
@@ -161,7 +161,7 @@ def test_a_changed_file_of_credentials_counts_from_the_next_request_on(tmp_path:
 
 def test_a_further_key_seals_as_soon_as_it_is_in_the_file(tmp_path: Path) -> None:
     (tmp_path / "bucket").mkdir()
-    log, _ = started(tmp_path / "log", transactions=3)
+    log, _ = new_log(tmp_path / "log", transactions=3)
     file = tmp_path / "keys"
     file.write_text(KEY.hex())
     settings = ArchiveSettings(url=f"file://{tmp_path}/bucket", encryption=Encryption(key_file=file))
@@ -179,9 +179,9 @@ def test_a_further_key_seals_as_soon_as_it_is_in_the_file(tmp_path: Path) -> Non
 
 
 def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) -> None:
-    log, _ = started(tmp_path / "log", transactions=3)
+    log, _ = new_log(tmp_path / "log", transactions=3)
     plain = catalog_in(tmp_path / "bucket", keys=Keys())
-    stored(tmp_path / "log", plain)
+    upload_all(tmp_path / "log", plain)
     log.close()
     (path,) = (tmp_path / "bucket" / "a").iterdir()
     whole, told, found = path.read_bytes(), plain.entries(1), 0
@@ -195,7 +195,7 @@ def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) 
 
 
 def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
-    log, _ = started(tmp_path / "log", segment_bytes=4096, transactions=50)
+    log, _ = new_log(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
     with shelved(tmp_path / "log", catalog_in(tmp_path / "bucket")) as shelf, pytest.raises(RetryLaterError):
         LogReader(tmp_path / "log", remote=shelf).cursor(1).read(65536)
@@ -203,17 +203,17 @@ def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
 
 
 def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", segment_bytes=4096, transactions=1)
+    log, source = new_log(tmp_path / "log", segment_bytes=4096, transactions=1)
     parcels = catalog_in(tmp_path / "bucket")
     for _ in range(60):
         write(log, *(source.transaction() for _ in range(10)))
-        stored(log.directory, parcels)
+        upload_all(log.directory, parcels)
     for path in sorted((tmp_path / "bucket" / "a").iterdir())[1:-1]:
         path.write_bytes(b"unreadable")
     write(log, source.end_of_file(), source.file(), source.transaction())
-    stored(log.directory, parcels)
+    upload_all(log.directory, parcels)
     write(log, *(source.transaction() for _ in range(25)))
-    stored(log.directory, parcels)
+    upload_all(log.directory, parcels)
     log.drop_segments_before(log.last_index)
     with shelved(log.directory, catalog_in(tmp_path / "bucket")) as shelf:
         reader = LogReader(log.directory, remote=shelf)
@@ -223,8 +223,8 @@ def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(t
 
 
 def test_beside_keys_what_is_not_sealed_is_read_only_if_the_file_says_so(tmp_path: Path) -> None:
-    log, _ = started(tmp_path / "log", transactions=3)
-    stored(tmp_path / "log", catalog_in(tmp_path / "bucket", keys=Keys()))
+    log, _ = new_log(tmp_path / "log", transactions=3)
+    upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket", keys=Keys()))
     log.close()
     with pytest.raises(ObjectError, match="is not encrypted"):
         catalog_in(tmp_path / "bucket").lookup(1)
@@ -233,13 +233,13 @@ def test_beside_keys_what_is_not_sealed_is_read_only_if_the_file_says_so(tmp_pat
 
 
 def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", transactions=3)
+    log, source = new_log(tmp_path / "log", transactions=3)
     parts: list[Part] = []
     for name in "ab":
         parts.append(Part(name, log.last_index + 1 if parts else 1))
         for _ in range(3):
             write(log, source.transaction())
-            stored(tmp_path / "log", catalog_in(tmp_path / "bucket", *parts))
+            upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket", *parts))
     log.close()
     files = sorted((tmp_path / "bucket").glob("*/*"))
     while files:
@@ -251,7 +251,7 @@ def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
 
 
 def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", transactions=3)
+    log, source = new_log(tmp_path / "log", transactions=3)
     watermark, parcels = Watermark.open(log.directory), catalog_in(tmp_path / "bucket")
     patient, eager = (
         Uploader(log.directory, watermark, parcels, CommitTimes(watermark), seconds) for seconds in (3600, 0)
@@ -268,8 +268,8 @@ def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: 
 
 
 def test_who_was_left_behind_goes_on_at_the_end_at_once(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", transactions=3)
-    former, other = (writer_of(log.directory, catalog_in(tmp_path / "bucket")) for _ in range(2))
+    log, source = new_log(tmp_path / "log", transactions=3)
+    former, other = (uploader_of(log.directory, catalog_in(tmp_path / "bucket")) for _ in range(2))
     assert former.step()
     for _ in range(5):
         write(log, source.transaction())
@@ -281,11 +281,11 @@ def test_who_was_left_behind_goes_on_at_the_end_at_once(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("left", [0, -10])
 def test_a_torn_object_does_not_count_as_stored(tmp_path: Path, left: int) -> None:
-    log, _ = started(tmp_path / "log", transactions=3)
-    stored(log.directory, catalog_in(tmp_path / "bucket"))
+    log, _ = new_log(tmp_path / "log", transactions=3)
+    upload_all(log.directory, catalog_in(tmp_path / "bucket"))
     (path,) = (tmp_path / "bucket" / "a").iterdir()
     path.write_bytes(path.read_bytes()[:left])
-    writer = writer_of(log.directory, catalog_in(tmp_path / "bucket"))
+    writer = uploader_of(log.directory, catalog_in(tmp_path / "bucket"))
     with pytest.raises(ObjectError, match=f"{path.name}.*move it out"):
         writer.step()
     path.unlink()
@@ -297,10 +297,10 @@ def test_a_torn_object_does_not_count_as_stored(tmp_path: Path, left: int) -> No
 
 
 def test_a_shorter_parcel_in_the_place_of_the_last_one_leaves_no_hole(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "log", transactions=3)
-    stored(log.directory, catalog_in(tmp_path / "theirs"))
+    log, source = new_log(tmp_path / "log", transactions=3)
+    upload_all(log.directory, catalog_in(tmp_path / "theirs"))
     write(log, source.transaction())
-    writer = writer_of(log.directory, catalog_in(tmp_path / "bucket"))
+    writer = uploader_of(log.directory, catalog_in(tmp_path / "bucket"))
     assert writer.step()
     (shorter,) = (tmp_path / "theirs" / "a").iterdir()
     shorter.replace(tmp_path / "bucket" / "a" / shorter.name)

@@ -11,8 +11,8 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
-from unit.archive.buckets import catalog_in, stored, writer_of
-from unit.store.samples import NOOP, executed, started, write
+from unit.archive.buckets import catalog_in, upload_all, uploader_of
+from unit.store.samples import NOOP, executed, new_log, write
 
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.archive import uploader
@@ -51,7 +51,7 @@ class Lost:
             "archive": {"url": f"file://{self.bucket}", "interval": "100ms"},
         }
         self.config: Config = parse(document, directory, {})
-        self.log, self.source = started(directory / "old", transactions=10)
+        self.log, self.source = new_log(directory / "old", transactions=10)
         members = Configuration(tuple(Member(f"node-{number}:7401", incarnation=number) for number in (1, 2, 3)))
         self.store(Entry(Kind.CONFIGURATION, meta=Meta(members=members.encode())))
         self.note({"archive": {"cluster": "old", "parts": [["a", 1]]}})
@@ -59,7 +59,7 @@ class Lost:
 
     def store(self, *entries: Entry) -> None:
         write(self.log, *entries, term=7)
-        stored(self.log.directory, catalog_in(self.bucket, keys=Keys()))
+        upload_all(self.log.directory, catalog_in(self.bucket, keys=Keys()))
 
     def note(self, facts: dict[str, Json]) -> None:
         self.store(Entry(Kind.STATE, meta=Meta(json=facts)))
@@ -104,7 +104,7 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
         parts = Part.parse_list(fact["parts"])
-        stored(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
+        upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     assert open_archive(lost.config.archive).parts == parts
     first = open_archive(lost.config.archive).lookup(parts[-1].first)
     assert first is not None
@@ -213,7 +213,7 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
         node.start(ORDER)
         fact = log.state.metadata["archive"]
         assert isinstance(fact, dict)
-        stored(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
+        upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
         with pytest.raises(CommandRejected, match="that is not superseded"):
             node.start(BootstrapRequest(from_archive=True, archive="a"))
@@ -228,7 +228,7 @@ def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatc
     with lost.node() as (node, log, _):
         node.start(ORDER)
         parts = Part.parse_list(log.state.metadata["archive"]["parts"])
-        stored(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
+        upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
 
     def read_unless_old(bucket, name, end):
@@ -268,7 +268,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
             node.start(BootstrapRequest(from_archive=True))
             fact = log.state.metadata["archive"]
             assert isinstance(fact, dict)
-            stored(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
+            upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
         return stage(staged)
 
     monkeypatch.setattr(bootstrap, "stage", overtaken)
@@ -305,7 +305,7 @@ def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
 
 
 def test_it_reaches_as_far_as_the_source_was_read_however_late_an_entry_came(lost: Lost) -> None:
-    writer = writer_of(lost.log.directory, catalog_in(lost.bucket, keys=Keys()))
+    writer = uploader_of(lost.log.directory, catalog_in(lost.bucket, keys=Keys()))
     write(lost.log, lost.source.transaction(), NOOP, term=8)
     assert writer.step()
     with lost.node() as (node, _, _):

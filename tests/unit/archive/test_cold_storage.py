@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 
 import pytest
-from unit.archive.histories import MINUTE, archived, expected, served
+from unit.archive.histories import MINUTE, archived, gtids_up_to, restored_gtids
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
@@ -47,7 +47,7 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
     with archived(flavor, PLAN) as (settings, source, directory):
         names = objects(directory)
         cold.update(names[number] for number in frozen)
-        assert served(settings, directory, RestoreTarget()) == expected(source, OBJECTS)
+        assert restored_gtids(settings, directory, RestoreTarget()) == gtids_up_to(source, OBJECTS)
         for number, (gtid, at) in enumerate(source.commits, 1):
             # A time needs the next object too: only its first transaction proves that none is left out.
             for until, needed in (
@@ -55,10 +55,10 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
                 (RestoreTarget(timestamp=at + MINUTE // 2), {number, number + 1}),
             ):
                 if not needed & frozen:
-                    assert served(settings, directory, until) == expected(source, number)
+                    assert restored_gtids(settings, directory, until) == gtids_up_to(source, number)
                     continue
                 with pytest.raises(StoreError, match="is in cold storage") as refusal:
-                    served(settings, directory, until)
+                    restored_gtids(settings, directory, until)
                 (named,) = (one for one in frozen if names[one] in str(refusal.value))
                 low, high = sorted((named, min(needed & frozen)))
                 assert frozen >= set(range(low, high + 1)), "of adjacent cold objects, any may hold the end"
@@ -68,7 +68,7 @@ def test_a_backup_that_is_too_old_is_told_what_to_thaw(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, source, directory):
         cold.add(name := objects(directory)[3])
         with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
-            assert (str(found.state.purged), found.cold.name) == (expected(source, 3), name)
+            assert (str(found.state.purged), found.cold.name) == (gtids_up_to(source, 3), name)
             assert f"thaw {name} and older objects" in statements(found, "host", 3307, "user", "password")
 
 
@@ -76,13 +76,15 @@ def test_a_cold_start_of_the_only_file_is_named(cold):
     with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, directory):
         cold.add(name := objects(directory)[1])
         with pytest.raises(RestoreError, match=f"start of the last binlog file.*{name} is in cold storage"):
-            served(settings, directory, RestoreTarget())
+            restored_gtids(settings, directory, RestoreTarget())
 
 
 def test_old_transactions_of_a_new_source_do_not_move_the_end_past_a_cold_object(cold):
     with archived(Flavor.MYSQL, [*["one", "store"] * 3, "errant", "store", "one"]) as (settings, source, directory):
         cold.add(objects(directory)[3])
-        assert served(settings, directory, RestoreTarget(timestamp=source.commits[0][1])) == expected(source, 1)
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[0][1])) == gtids_up_to(
+            source, 1
+        )
 
 
 def test_verify_lists_cold_objects_and_checks_the_rest(cold):
@@ -91,10 +93,10 @@ def test_verify_lists_cold_objects_and_checks_the_rest(cold):
         cold.update(names[number] for number in (1, 2, 3, 6))
         run, middle, single, last = check.run(open_archive(settings))
         assert run.startswith(f"Not checked: 3 objects are in cold storage, {settings.url}/{names[1]} to {names[3]}")
-        assert f"with {expected(source, 3)} (" in middle
-        assert f"up to {expected(source, 5)} (" in middle
+        assert f"with {gtids_up_to(source, 3)} (" in middle
+        assert f"up to {gtids_up_to(source, 5)} (" in middle
         assert f"{names[6]} is in cold storage" in single
-        assert f"up to {expected(source, OBJECTS)} (" in last
+        assert f"up to {gtids_up_to(source, OBJECTS)} (" in last
         assert (check.problems, check.cold) == (0, 4)
 
 
@@ -124,5 +126,5 @@ def test_the_archive_reaches_back_to_its_oldest_readable_file_start(cold, expire
             assert start is None
         else:
             before = {1: 0, 2: 3, 3: 5}[file]
-            assert (start.name, str(start.before.executed)) == (f"binlog.{file:06}", expected(source, before))
+            assert (start.name, str(start.before.executed)) == (f"binlog.{file:06}", gtids_up_to(source, before))
             assert start.time == source.commits[before][1] // 1_000_000

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.archive.histories import BEGIN, MINUTE, WHO, archived, expected, served
+from unit.archive.histories import BEGIN, MINUTE, SOURCE_UUID, archived, gtids_up_to, restored_gtids
 from unit.store.samples import examples
 
 from kingbus_node.archive.format import ObjectMetadata
@@ -32,19 +32,23 @@ def test_a_restore_ends_where_a_plain_look_says(flavor: Flavor, plan: list[str],
     with archived(flavor, ["one", *plan]) as (settings, source, directory):
         number = data.draw(st.integers(1, len(source.commits)))
         gtid, at = source.commits[number - 1]
-        assert served(settings, directory, RestoreTarget(gtid=gtid)) == expected(source, number)
-        assert served(settings, directory, RestoreTarget(gtid=gtid, before=True)) == expected(source, number - 1)
-        assert served(settings, directory, RestoreTarget(timestamp=at + MINUTE // 2)) == expected(source, number)
-        assert served(settings, directory, RestoreTarget()) == expected(source, len(source.commits))
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=gtid)) == gtids_up_to(source, number)
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=gtid, before=True)) == gtids_up_to(
+            source, number - 1
+        )
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=at + MINUTE // 2)) == gtids_up_to(
+            source, number
+        )
+        assert restored_gtids(settings, directory, RestoreTarget()) == gtids_up_to(source, len(source.commits))
 
 
 @pytest.mark.parametrize("flavor", Flavor)
 def test_an_end_that_is_nowhere_is_refused(flavor: Flavor) -> None:
     with archived(flavor, ["one", "store", "three"]) as (settings, _, directory):
-        unknown = "0-2-2" if flavor is Flavor.MARIADB else f"{WHO}:99"
+        unknown = "0-2-2" if flavor is Flavor.MARIADB else f"{SOURCE_UUID}:99"
         for before in (True, False):
             with pytest.raises(RestoreError, match="no transaction"):
-                served(settings, directory, RestoreTarget(gtid=unknown, before=before))
+                restored_gtids(settings, directory, RestoreTarget(gtid=unknown, before=before))
 
 
 def test_what_the_oldest_objects_held_is_not_needed() -> None:
@@ -55,12 +59,12 @@ def test_what_the_oldest_objects_held_is_not_needed() -> None:
     ):
         oldest = min((directory / "bucket" / "a").iterdir())
         oldest.unlink()
-        assert served(settings, directory, RestoreTarget(gtid=source.commits[2][0])) == expected(source, 3)
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[2][0])) == gtids_up_to(source, 3)
 
 
 def test_a_long_transaction_of_a_mariadb_counts_from_its_end() -> None:
     with archived(Flavor.MARIADB, ["one", "slow"]) as (settings, _, directory):
-        assert served(settings, directory, RestoreTarget(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -69,7 +73,7 @@ def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
         archived(flavor, ["one"]) as (settings, _, directory),
         pytest.raises(RestoreError, match="begins after that time"),
     ):
-        served(settings, directory, RestoreTarget(timestamp=BEGIN - 1))
+        restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN - 1))
 
 
 @pytest.mark.parametrize("left", [None, 0, 10, -10], ids=["missing", "empty", "head", "entries"])
@@ -84,18 +88,18 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
         gtid, at = source.commits[2]
         for until in (RestoreTarget(gtid=gtid), RestoreTarget(timestamp=at), RestoreTarget(timestamp=at - 1)):
             with pytest.raises(RestoreError, match="lists the gaps"):
-                served(settings, directory, until)
-        assert served(settings, directory, RestoreTarget(gtid=source.commits[1][0])) == expected(source, 2)
+                restored_gtids(settings, directory, until)
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[1][0])) == gtids_up_to(source, 2)
         for number in (1, 4, 5):
-            assert served(settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])) == expected(
-                source, number
-            )
+            assert restored_gtids(
+                settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])
+            ) == gtids_up_to(source, number)
         before, problem, missing, behind = Verification().run(open_archive(settings))
-        assert f"up to {expected(source, 2)} (2026-" in before
+        assert f"up to {gtids_up_to(source, 2)} (2026-" in before
         assert problem.startswith("Problem")
         assert gtid in missing
-        assert f"a backup with {expected(source, 3)} " in behind
-        assert f"up to {expected(source, 5)} " in behind
+        assert f"a backup with {gtids_up_to(source, 3)} " in behind
+        assert f"up to {gtids_up_to(source, 5)} " in behind
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -125,22 +129,28 @@ def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
         with pytest.raises(
             RestoreError, match=f"cannot tell whether {source.commits[3][0]} was committed by that time"
         ):
-            served(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
+            restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
         for number in (1, 2, 5, 7):
-            assert served(settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])) == expected(
-                source, number
-            )
+            assert restored_gtids(
+                settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])
+            ) == gtids_up_to(source, number)
 
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
 @pytest.mark.parametrize("flavor", Flavor)
 def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
     with archived(flavor, [*["one", *apart] * 5, "anew", *[*apart, "one"] * 2]) as (settings, source, directory):
-        assert served(settings, directory, RestoreTarget(timestamp=BEGIN + 4 * MINUTE + 1)) == expected(source, 5)
-        assert served(settings, directory, RestoreTarget(timestamp=source.commits[1][1])) == expected(source, 2)
-        assert served(settings, directory, RestoreTarget(gtid=source.commits[0][0][:-1] + "4")) == expected(source, 4)
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + 4 * MINUTE + 1)) == gtids_up_to(
+            source, 5
+        )
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[1][1])) == gtids_up_to(
+            source, 2
+        )
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[0][0][:-1] + "4")) == gtids_up_to(
+            source, 4
+        )
         with pytest.raises(RestoreError, match="used more than once"):
-            served(settings, directory, RestoreTarget(gtid=source.commits[2][0]))
+            restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[2][0]))
         assert [line.split()[0] for line in Verification().run(open_archive(settings))] == ["Can", "Break:", "Can"]
 
 
@@ -154,19 +164,21 @@ def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
 
 def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it_is_found() -> None:
     with archived(Flavor.MYSQL, ["three", "gap", "three"]) as (settings, source, directory):
-        assert served(settings, directory, RestoreTarget(timestamp=source.commits[4][1])) == expected(source, 5)
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[4][1])) == gtids_up_to(
+            source, 5
+        )
         with pytest.raises(RestoreError, match="transactions that the new source had purged"):
-            served(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
+            restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
 
 
 @pytest.mark.parametrize("count", range(2, 7))
 def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
     with archived(Flavor.MYSQL, [*["one", "store"] * count, "errant", "store", "one"]) as (settings, source, directory):
         for number in range(1, count):
-            assert served(settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])) == expected(
-                source, number
-            )
-        assert served(settings, directory, RestoreTarget(timestamp=source.commits[-1][1])) == expected(
+            assert restored_gtids(
+                settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])
+            ) == gtids_up_to(source, number)
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[-1][1])) == gtids_up_to(
             source, count + 2
         )
 
@@ -189,10 +201,10 @@ def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str
     with archived(flavor, ["one", "one", *apart, "force", *apart, "one"]) as (settings, source, _):
         check = Verification()
         before, switch, after = check.run(open_archive(settings))
-        assert f"any backup, up to {expected(source, 2)} (" in before
+        assert f"any backup, up to {gtids_up_to(source, 2)} (" in before
         assert switch.startswith("Break: at 2026-")
         assert f"a forced source switch gave up {source.commits[1][0]}," in switch
-        assert f"a backup with {expected(source, 2)} (" in after
+        assert f"a backup with {gtids_up_to(source, 2)} (" in after
         assert check.problems == 0
 
 

@@ -8,14 +8,14 @@ from pathlib import Path
 from click.testing import CliRunner
 from unit.admin.fakes import FakeNode
 from unit.admin.servers import serving
-from unit.store.samples import started
+from unit.store.samples import new_log
 
 from kingbus_node.cli import main
 from kingbus_node.store.segment import list_segments, log_path
 
 
 def test_a_damaged_log_is_told_counted_and_exit_code_1(tmp_path: Path) -> None:
-    log, _ = started(tmp_path, transactions=50)
+    log, _ = new_log(tmp_path, transactions=50)
     log.close()
     node = FakeNode(log_directory=tmp_path)
     with serving(node) as server:

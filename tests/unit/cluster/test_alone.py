@@ -11,7 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support.single_node import lead_alone
+from support.single_node import start_single_member
 from unit.store.samples import Source, append, executed
 
 from kingbus_node.admin import status as admin_status
@@ -67,7 +67,7 @@ class SlowDisk:
 
 
 def test_what_is_proposed_is_committed_in_order(log: Log) -> None:
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     source = Source()
     begun = last = consensus.last_index
     for group in ([source.flavor(), source.file()], *([source.transaction()] for _ in range(50))):
@@ -85,7 +85,7 @@ def test_nothing_is_committed_before_it_is_durable_and_one_fsync_serves_all_that
     log: Log, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Promise 2, with one disk."""
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     source = Source()
     begun = consensus.commit_index
     disk = SlowDisk(monkeypatch)
@@ -108,7 +108,7 @@ def test_nothing_is_committed_before_it_is_durable_and_one_fsync_serves_all_that
 
 
 def test_listeners_hear_of_commits_when_readers_can_see_them(log: Log) -> None:
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     heard: list[tuple[int, int]] = []
     consensus.add_commit_listener(lambda index: heard.append((index, log.visible_index)))
     source = Source()
@@ -172,7 +172,7 @@ def test_a_node_that_is_alone_goes_on_without_its_identity(tmp_path: Path) -> No
     source = Source()
     for number in range(3):
         log = Log.open(tmp_path)
-        consensus = lead_alone(log)
+        consensus = start_single_member(log)
         first = [source.transaction()] if number else [source.flavor(), source.file()]
         assert consensus.leader_term().wait_committed(consensus.leader_term().propose(first), soon())
         assert str(log.state.executed) == executed(number)
@@ -192,7 +192,7 @@ def test_but_not_with_the_log_of_a_greater_cluster(tmp_path: Path) -> None:
 
 def test_what_was_synced_but_not_noted_as_committed_counts_at_the_next_start(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
-    lead_alone(log).close()
+    start_single_member(log).close()
     source = Source()
     append(log, [source.flavor(), source.file(), source.transaction()], log.last_term)
     log.sync()
@@ -200,7 +200,7 @@ def test_what_was_synced_but_not_noted_as_committed_counts_at_the_next_start(tmp
     log.close()
     log = Log.open(tmp_path)
     assert log.commit_index == committed < last
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     assert log.commit_index > last
     assert str(log.state.executed) == executed(1)
     consensus.close()
@@ -281,7 +281,7 @@ def test_a_disk_that_fails_under_a_change_of_membership_ends_consensus(
 
 
 def test_an_entry_that_may_not_follow_is_refused_and_nothing_else_is_changed(log: Log) -> None:
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     last = consensus.last_index
     with pytest.raises(InvalidEntryError, match="flavor"):
         consensus.leader_term().propose([Source().file()])
@@ -295,7 +295,7 @@ def test_an_entry_that_may_not_follow_is_refused_and_nothing_else_is_changed(log
 
 def test_closing_commits_what_was_proposed_and_refuses_the_rest(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clusters, "CLOSE_SECONDS", 60.0)  # however slow the disk is
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     leader_term = consensus.leader_term()
     source = Source()
     leader_term.propose([source.flavor(), source.file()])
@@ -312,7 +312,7 @@ def test_closing_commits_what_was_proposed_and_refuses_the_rest(log: Log, monkey
 
 def test_an_only_member_that_may_not_lead_is_in_touch_with_itself(log: Log) -> None:
     """What it holds is all that there is, so it may be served."""
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     consensus.suspend("its disk is full")
     wait_until(lambda: not consensus.is_leader, 30, "it to step down")
     in_touch(consensus)
@@ -323,7 +323,7 @@ def test_an_only_member_that_may_not_lead_is_in_touch_with_itself(log: Log) -> N
 
 def test_the_placeholder_address_is_neither_logged_nor_shown(log, caplog):
     caplog.set_level("INFO")
-    consensus = lead_alone(log)
+    consensus = start_single_member(log)
     try:
         assert [member.address for member in admin_status.members(consensus)] == [""]
     finally:

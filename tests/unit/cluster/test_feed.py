@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.disk_faults import CALM, Disks
-from support.clusters.lab import Lab, note, notes, until
+from support.clusters.disk_faults import LONG_ELECTION_TIMEOUT, FaultyDisks
+from support.clusters.lab import Lab, note, notes, poll_until
 
 from kingbus_node.cluster.feed import Offer
 
@@ -48,7 +48,7 @@ class Texts:
         """Write, and return the index of the entry once it is in the log."""
         count = len(self.indexes)
         self.writer.send(text.encode())
-        until(lambda: len(self.indexes) > count, "the loop reads the feed")
+        poll_until(lambda: len(self.indexes) > count, "the loop reads the feed")
         return self.indexes[-1]
 
     def close(self) -> None:
@@ -59,7 +59,7 @@ class Texts:
 @pytest.fixture
 def lab(tmp_path: Path) -> Iterator[Lab]:
     with Lab(tmp_path) as lab:
-        lab.start_cluster(3, election_timeout=CALM, slow_sync=120)
+        lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT, slow_sync=120)
         yield lab
 
 
@@ -76,8 +76,8 @@ def test_entries_in_quick_succession_reach_every_node(lab: Lab, feed: Texts) -> 
         for _ in range(200):
             feed.writer.send(b"x")
             threading.Event().wait(0.0005)  # paces the load; nothing depends on it
-        until(lambda: "".join(notes(leader.log)[1:]) == "x" * 200, "everything is committed")
-        until(lambda: feed.acknowledged == feed.indexes[-1], "and acknowledged")
+        poll_until(lambda: "".join(notes(leader.log)[1:]) == "x" * 200, "everything is committed")
+        poll_until(lambda: feed.acknowledged == feed.indexes[-1], "and acknowledged")
     assert feed.was_dropped.is_set()
     lab.check_equal()
 
@@ -86,27 +86,31 @@ def test_entries_in_quick_succession_reach_every_node(lab: Lab, feed: Texts) -> 
 def test_nothing_is_acknowledged_before_a_majority_has_synced(
     lab: Lab, feed: Texts, monkeypatch: pytest.MonkeyPatch, hanging: str
 ) -> None:
-    disks, leader = Disks(monkeypatch), lab.write("before")
-    first, second = (node for node in lab.up() if node is not leader)
+    disks, leader = FaultyDisks(monkeypatch), lab.write("before")
+    first, second = (node for node in lab.running_nodes() if node is not leader)
     lab.check_equal()
     releases = [disks.hang(first), disks.hang(second if hanging == "both followers" else leader)]
     term = leader.cluster.term
     with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         try:
             index = feed.write("one")
-            until(lambda: all(node.log.last_index == index for node in lab.up()), "every node has written it")
-            until(lambda: any(node.log.durable_index == index for node in lab.up()), "one has synced it")
+            poll_until(
+                lambda: all(node.log.last_index == index for node in lab.running_nodes()), "every node has written it"
+            )
+            poll_until(
+                lambda: any(node.log.durable_index == index for node in lab.running_nodes()), "one has synced it"
+            )
             feed.writer.send(b"two")
             feed.writer.send(b"three")
             for _ in range(2):  # heartbeats go on although two loops are held up in a sync
                 contact = leader.cluster.contact
-                until(lambda contact=contact: leader.cluster.contact > contact, "a heartbeat")  # type: ignore[misc]
+                poll_until(lambda contact=contact: leader.cluster.contact > contact, "a heartbeat")  # type: ignore[misc]
             assert feed.acknowledged < index
             assert feed.indexes == [index], "the feed is not read during a commit"
         finally:
             for release in releases:
                 release.set()
-        until(lambda: feed.acknowledged > index, "both entries are acknowledged")
+        poll_until(lambda: feed.acknowledged > index, "both entries are acknowledged")
     assert leader.cluster.term == term
     lab.check_equal()
     assert notes(leader.log) == ["before", "one", "twothree"]
@@ -116,9 +120,9 @@ def test_a_feed_is_dropped_with_the_leadership(lab: Lab, feed: Texts) -> None:
     leader = lab.write("before")
     with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         index = feed.write("mine")
-        until(lambda: feed.acknowledged == index, "it is acknowledged")
+        poll_until(lambda: feed.acknowledged == index, "it is acknowledged")
         leader.cluster.suspend("the test says so")
-        until(feed.was_dropped.is_set, "the feed is dropped")
+        poll_until(feed.was_dropped.is_set, "the feed is dropped")
         lab.write("another leader's")
         lab.check_equal()
         assert feed.acknowledged == index

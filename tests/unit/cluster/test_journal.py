@@ -14,7 +14,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from unit.store.kills import abandon, ends_before_kill
+from unit.store.kills import abandon, finishes_before_kill
 from unit.store.samples import CANCEL, NOOP, Source, executed, write
 
 from kingbus_node.cluster import syncer as syncers
@@ -423,7 +423,7 @@ def test_a_kill_at_any_system_call_loses_nothing_that_was_promised(
         log = Log.open(directory)
         journal = Journal(log)
         identity = journal.identity()
-        finished = ends_before_kill(partial(run, journal), killed_at, monkeypatch)
+        finished = finishes_before_kill(partial(run, journal), killed_at, monkeypatch)
         abandon(log)
         log = Log.open(directory)
         journal = Journal(log)

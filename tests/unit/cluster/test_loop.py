@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.single_node import lead_alone
+from support.single_node import start_single_member
 from unit.store.samples import Source
 
 from kingbus_node.cluster.cluster import Cluster
@@ -27,7 +27,7 @@ PEER = "z:1"
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     log = Log.open(tmp_path)
-    cluster = lead_alone(log)
+    cluster = start_single_member(log)
     yield cluster
     cluster.close()
     log.close()

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from unit.leader.played import FakeLeaderTerm
-from unit.store.samples import started, write
+from unit.store.samples import new_log, write
 
 from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import RetentionPolicy
@@ -18,7 +18,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 
 
-class Alone:
+class FakeCluster:
     """A single-node cluster that commits proposals at once."""
 
     is_leader = True
@@ -51,15 +51,15 @@ class Node:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.log, self.source = started(directory, segment_bytes=4096, transactions=10)
+        self.log, self.source = new_log(directory, segment_bytes=4096, transactions=10)
         for _ in range(9):
             write(self.log, self.source.end_of_file(), self.source.file())
             write(self.log, *(self.source.transaction() for _ in range(10)))
-        self.cluster: Any = Alone(self.log)
+        self.cluster: Any = FakeCluster(self.log)
         self.required_indexes: list[int] = []
         self.source_clock: Callable[[], float | None] = time.time
 
-    def controller(self, policy: RetentionPolicy, interval: float = 0.01, **more: Any) -> RetentionController:
+    def controller(self, policy: RetentionPolicy, interval: float = 0.01, **options: Any) -> RetentionController:
         return RetentionController(
             self.log,
             self.cluster,
@@ -67,7 +67,7 @@ class Node:
             source_clock=lambda: self.source_clock(),
             required_indexes=lambda: self.required_indexes,
             interval=interval,
-            **more,
+            **options,
         )
 
     def files(self) -> list[str]:

@@ -9,8 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, soon
-from support.single_node import lead_alone
+from support.clusters.lab import Lab, new_deadline
+from support.single_node import start_single_member
 from unit.leader.played import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
@@ -58,8 +58,8 @@ def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
             other.submit(facts.update, leader_term, lambda now: adds("b", now), time.monotonic()).result()
         return adds("a", latest)
 
-    facts.update(leader_term, slow, soon())
-    facts.update(leader_term, lambda now: adds("b", now), soon())
+    facts.update(leader_term, slow, new_deadline())
+    facts.update(leader_term, lambda now: adds("b", now), new_deadline())
     leader_term.barrier(0)
     assert log.state.metadata["names"] == ["a", "b"]
 
@@ -68,7 +68,7 @@ def test_a_change_that_was_given_up_waiting_for_counts_for_the_next_one() -> Non
     log = Lazy()
     facts, leader_term = Metadata(log), FakeLeaderTerm(log)
     for name in "abc":
-        facts.update(leader_term, lambda now, name=name: adds(name, now), soon())  # type: ignore[misc]
+        facts.update(leader_term, lambda now, name=name: adds(name, now), new_deadline())  # type: ignore[misc]
     leader_term.barrier(0)
     assert log.state.metadata["names"] == ["a", "b", "c"]
 
@@ -82,13 +82,13 @@ def test_what_was_read_in_one_reign_is_not_proposed_in_another() -> None:
         return adds("a", latest)
 
     with pytest.raises(NotLeaderError):
-        Metadata(log).update(leader_term, overtaken, soon())
+        Metadata(log).update(leader_term, overtaken, new_deadline())
     assert log.waiting == []
 
 
 def test_nothing_is_proposed_when_nothing_changes() -> None:
     log = Lazy()
-    assert Metadata(log).update(FakeLeaderTerm(log), lambda _: {}, soon()) is None
+    assert Metadata(log).update(FakeLeaderTerm(log), lambda _: {}, new_deadline()) is None
     assert log.waiting == []
 
 
@@ -103,20 +103,20 @@ def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
         fdatasync(number)
 
     log = Log.open(tmp_path)
-    cluster = lead_alone(log)
+    cluster = start_single_member(log)
     facts, leader_term = Metadata(log), cluster.leader_term()
     monkeypatch.setattr(durable, "fdatasync", slow)
-    facts.update(leader_term, lambda now: adds("a", now), soon())
+    facts.update(leader_term, lambda now: adds("a", now), new_deadline())
     with pytest.raises(DeadlineError, match="not committed in time: check that the cluster has a quorum"):
         facts.update(leader_term, lambda now: adds("b", now), time.monotonic() + 0.05)
     let.set()
-    index = facts.update(leader_term, lambda now: adds("b", now), soon())
+    index = facts.update(leader_term, lambda now: adds("b", now), new_deadline())
     assert index is not None
-    assert leader_term.wait_committed(index, soon())
+    assert leader_term.wait_committed(index, new_deadline())
     assert log.state.metadata["names"] == ["a", "b"]
     cluster.close()
     with pytest.raises(ConsensusClosedError):
-        leader_term.barrier(soon())
+        leader_term.barrier(new_deadline())
     log.close()
 
 

@@ -13,8 +13,8 @@ from typing import Any
 
 import pytest
 from unit.leader.played import FakeLeaderTerm
-from unit.leader.retention_node import Alone, Node
-from unit.store.samples import UUID, Source, append, executed, started, write
+from unit.leader.retention_node import FakeCluster, Node
+from unit.store.samples import UUID, Source, append, executed, new_log, write
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Retention, StorageSettings
@@ -253,7 +253,7 @@ def test_purges_are_refused_where_the_cluster_is_not_led(node: Node) -> None:
 
 
 def test_a_purge_that_no_majority_takes_is_reported_and_not_waited_for_when_stopping(node: Node) -> None:
-    class Isolated(Alone):
+    class Isolated(FakeCluster):
         def propose(self, entries: Sequence[Entry]) -> int:
             del entries
             return 999
@@ -269,7 +269,7 @@ def test_a_purge_that_no_majority_takes_is_reported_and_not_waited_for_when_stop
 
 def test_an_empty_log_has_nothing_to_purge(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
-    cluster: Any = Alone(log)
+    cluster: Any = FakeCluster(log)
     keeper = RetentionController(log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=time.time)
     assert keeper.run_once() == Decision(None)
     assert keeper.purge(None, time.time()) is None
@@ -282,7 +282,7 @@ def test_an_empty_log_has_nothing_to_purge(tmp_path: Path) -> None:
 
 def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
     """With interleaved GTIDs of many servers, the purged set is exactly the content of the purged files."""
-    log, source = started(tmp_path, segment_bytes=4096)
+    log, source = new_log(tmp_path, segment_bytes=4096)
     before: list[GtidSet] = [GtidSet()]
     total = GtidSet()
     for number in range(300):
@@ -294,7 +294,7 @@ def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
         if number % 20 == 19:
             write(log, source.end_of_file(), source.file())
             before.append(total.copy())
-    cluster: Any = Alone(log)
+    cluster: Any = FakeCluster(log)
     keeper = RetentionController(log, cluster, RetentionPolicy(), source_clock=time.time)
     for file_id in (2, 5, 11, 16):
         keeper.purge(f"binlog.{file_id:06}", None)

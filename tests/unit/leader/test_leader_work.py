@@ -15,7 +15,7 @@ import pytest
 from unit.leader.played import FakeLeaderTerm
 from unit.source.fake_source import FakeSource
 from unit.source.harness import MemoryLog
-from unit.source.origin import Origin
+from unit.source.origin import SourceModel
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import TermListener
@@ -107,7 +107,7 @@ class Setup:
     def write(self, row: bytes) -> None:
         """One more transaction; the fake source sends it on the next connection, so the present one is cut."""
         self.source.origin.write(row)
-        self.source.cut()
+        self.source.disconnect()
 
     def change_settings(self, value: dict[str, Json]) -> None:
         index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: value}))])
@@ -120,7 +120,7 @@ class Setup:
 @pytest.fixture
 def setup(tmp_path: Path) -> Iterator[Setup]:
     (tmp_path / "password").write_text("open sesame\n")
-    origin = Origin(Flavor.MYSQL)
+    origin = SourceModel(Flavor.MYSQL)
     origin.write(b"one")
     with FakeSource(origin) as source:
         setup = Setup(source, tmp_path)
@@ -221,7 +221,7 @@ def test_a_deposed_leader_acknowledges_nothing_even_if_its_index_is_committed(se
     committed = setup.cluster.commit_index
     setup.source.origin.write(b"two")
     setup.source.wanted = [setup.source.origin.files[0].events[-1].data]
-    setup.source.cut()
+    setup.source.disconnect()
     eventually(lambda: setup.cluster.last_index > committed, "the second transaction to be proposed")
     setup.cluster.lose()
     setup.cluster.release()
@@ -331,7 +331,7 @@ def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup:
         setup.change_settings(later)
         eventually(lambda: is_reading(setup) and setup.work.status().reconnects > connections, "a new connection")
         setup.source.origin.write(b"two")
-        other.cut()
+        other.disconnect()
         eventually(lambda: b"two" in b"".join(setup.cluster.files().values()), "the second transaction")
         assert setup.cluster.state.metadata[KEY_SETTINGS] == later, "an order after the switch stays"
         setup.cluster.lose()

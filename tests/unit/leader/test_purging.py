@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from unit.store.kills import no_space
-from unit.store.samples import started, write
+from unit.store.samples import new_log, write
 
 from kingbus_node.retention.planner import PurgePlan, PurgePlanner
 from kingbus_node.store import catalogue as catalogue_module
@@ -17,7 +17,7 @@ from kingbus_node.store import catalogue as catalogue_module
 def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log, source = started(tmp_path, segment_bytes=64 * 1024)
+    log, source = new_log(tmp_path, segment_bytes=64 * 1024)
     for _ in range(6):
         write(log, source.file(), *(source.transaction([20_000]) for _ in range(3)))
     with monkeypatch.context() as patched:
@@ -47,7 +47,7 @@ def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
 
 def test_old_binlogs_that_were_applied_today_are_not_old(tmp_path: Path) -> None:
     """Their events carry the time at which they were first written."""
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     for later in (1_000, 2_000, 1_500, 1_500, 3_000):
         write(
             log, *(replace(entry, timestamp=1_700_000_000 + later) for entry in (source.file(), source.transaction()))
@@ -61,7 +61,7 @@ def test_old_binlogs_that_were_applied_today_are_not_old(tmp_path: Path) -> None
 
 
 def test_a_clock_that_is_behind_makes_nothing_old(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     now = int(time.time())
     for later in (3600, 10 * 365 * 86400):
         write(log, *(replace(entry, timestamp=now + later) for entry in (source.file(), source.transaction())))

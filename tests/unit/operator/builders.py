@@ -26,6 +26,6 @@ def inputs(**changes: object) -> Inputs:
     return Inputs(cluster, "kingbus:1", cluster.spec.replicas, wanted.certificates, "token")
 
 
-def made(given: Inputs, kind: str, name: str = "orders") -> Json:
+def built(inputs: Inputs, kind: str, name: str = "orders") -> Json:
     """Build the manifests and return the one of this kind and name."""
-    return next(m for m in objects(given) if m["kind"] == kind and dig(m, "metadata", "name") == name)
+    return next(m for m in objects(inputs) if m["kind"] == kind and dig(m, "metadata", "name") == name)

@@ -19,15 +19,15 @@ from kingbus_operator.shell.observe import Observation, observe
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 
-class Objects(Api):
+class FakeApi(Api):
     """An API client that serves a fixed set of objects."""
 
-    def __init__(self, held: Mapping[tuple[str, str], Json]) -> None:
+    def __init__(self, objects: Mapping[tuple[str, str], Json]) -> None:
         super().__init__(Configuration("http://nowhere"))
-        self.held = held
+        self.objects = objects
 
     async def get(self, kind: str, namespace: str | None, name: str) -> Json | None:  # noqa: ARG002
-        return self.held.get((kind, name))
+        return self.objects.get((kind, name))
 
     async def list(
         self,
@@ -36,11 +36,11 @@ class Objects(Api):
         selector: Mapping[str, str] | None = None,  # noqa: ARG002
         prefix: str = "",
     ) -> list[Json]:
-        return [body for (stored, name), body in self.held.items() if stored == kind and name.startswith(prefix)]
+        return [body for (stored, name), body in self.objects.items() if stored == kind and name.startswith(prefix)]
 
 
-def observe_objects(held: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Observation:
-    return asyncio.run(observe(Objects(held), HttpNodes(), cluster or desired().cluster, frozenset(), NOW))
+def observe_objects(objects: Mapping[tuple[str, str], Json], cluster: Cluster | None = None) -> Observation:
+    return asyncio.run(observe(FakeApi(objects), HttpNodes(), cluster or desired().cluster, frozenset(), NOW))
 
 
 def secret(texts: Mapping[str, str]) -> Json:

@@ -33,7 +33,7 @@ class Member:
 
 
 @dataclass(slots=True)
-class Raft:
+class FakeRaft:
     """A cluster."""
 
     id: str
@@ -41,12 +41,12 @@ class Raft:
     expected_voters: int
     leader: str | None = None
     term: int = 0
-    index: int = 0
+    commit_index: int = 0
     """The commit index."""
 
     @property
     def voters(self) -> set[str]:
-        return {own for own, member in self.members.items() if member.is_voter}
+        return {pod for pod, member in self.members.items() if member.is_voter}
 
 
 class RefusedError(Exception):
@@ -54,53 +54,53 @@ class RefusedError(Exception):
 
 
 @dataclass(slots=True)
-class Rafts:
+class FakeRafts:
     """All clusters that were ever bootstrapped.
 
-    :param reached: returns the pods that run and can reach each other, with their disks
-    :param elected: called after each election
+    :param reachable: returns the pods that run and can reach each other, with their disks
+    :param on_elected: called after each election
     :param receives: whether a leader receives anything from the source
     :param may_lead: whether the pod's configuration allows it to lead that cluster
     """
 
-    reached: Callable[[], Mapping[str, Disk]]
-    elected: Callable[[Raft], None] = lambda _: None
+    reachable: Callable[[], Mapping[str, Disk]]
+    on_elected: Callable[[FakeRaft], None] = lambda _: None
     receives: Callable[[str], bool] = lambda _: True
     may_lead: Callable[[str, str], bool] = lambda *_: True
-    clusters: list[Raft] = field(default_factory=list)
+    clusters: list[FakeRaft] = field(default_factory=list)
 
-    def of(self, disk: Disk) -> Raft | None:
+    def cluster_of(self, disk: Disk) -> FakeRaft | None:
         """Return the cluster that a disk belongs to."""
         return next((raft for raft in self.clusters if raft.id == disk.cluster), None)
 
-    def counting(self, raft: Raft) -> set[str]:
+    def live_members(self, raft: FakeRaft) -> set[str]:
         """Return the reachable members whose incarnation the cluster knows."""
-        there = {own: disk.incarnation for own, disk in self.reached().items()}
-        return {own for own, member in raft.members.items() if own in there and member.incarnation == there[own]}
+        live = {pod: disk.incarnation for pod, disk in self.reachable().items()}
+        return {pod for pod, member in raft.members.items() if pod in live and member.incarnation == live[pod]}
 
-    def has_quorum(self, raft: Raft) -> bool:
-        return len(raft.voters & self.counting(raft)) >= len(raft.voters) // 2 + 1
+    def has_quorum(self, raft: FakeRaft) -> bool:
+        return len(raft.voters & self.live_members(raft)) >= len(raft.voters) // 2 + 1
 
-    def view(self, own: str, disk: Disk, source: SourceView) -> NodeView:
+    def view(self, pod: str, disk: Disk, source: SourceView) -> NodeView:
         """Return a node's status."""
-        raft = self.of(disk)
+        raft = self.cluster_of(disk)
         if raft is None:
             return NodeView("learner", 0, None, quorum=False, incarnation=str(disk.incarnation), empty=True)
-        there, member = self.counting(raft), raft.members.get(own)
+        live, member = self.live_members(raft), raft.members.get(pod)
         roles = {name: "follower" if found.is_voter else "learner" for name, found in raft.members.items()}
         roles |= {raft.leader: "leader"} if raft.leader is not None else {}
         members = [
-            MemberView(name, roles[name], connected=name in there, index=7, joining=not found.is_voter)
+            MemberView(name, roles[name], connected=name in live, index=7, joining=not found.is_voter)
             for name, found in sorted(raft.members.items())
         ]
         return NodeView(
-            role=roles[own] if member is not None and member.incarnation == disk.incarnation else "learner",
+            role=roles[pod] if member is not None and member.incarnation == disk.incarnation else "learner",
             term=raft.term,
             leader=raft.leader,
-            quorum=self.has_quorum(raft) if own == raft.leader else raft.leader is not None,
+            quorum=self.has_quorum(raft) if pod == raft.leader else raft.leader is not None,
             members=tuple(members),
-            source=source if own == raft.leader else SourceView(source.endpoint, "stopped"),
-            executed="3e11fa47-71ca-11e1-9e33-c80aa9429562:1" if raft.index else "",
+            source=source if pod == raft.leader else SourceView(source.endpoint, "stopped"),
+            executed="3e11fa47-71ca-11e1-9e33-c80aa9429562:1" if raft.commit_index else "",
             cluster=raft.id,
             incarnation=str(disk.incarnation),
             last_index=disk.index,
@@ -110,45 +110,45 @@ class Rafts:
 
     # Commands. They raise RefusedError.
 
-    def bootstrap(self, own: str, cluster: str, incarnation: str, voters: int) -> None:
+    def bootstrap(self, pod: str, cluster: str, incarnation: str, voters: int) -> None:
         """Simulate ``POST /v1/init``."""
-        disk = self.reached().get(own)
+        disk = self.reachable().get(pod)
         if disk is None or str(disk.incarnation) != incarnation or disk.cluster not in ("", cluster):
-            raise RefusedError(f"{own} has another disk, or it is not empty")
-        if not self.may_lead(own, cluster):
-            raise RefusedError(f"{own} was told to belong to another cluster")
-        raft = self.of(disk)
+            raise RefusedError(f"{pod} has another disk, or it is not empty")
+        if not self.may_lead(pod, cluster):
+            raise RefusedError(f"{pod} was told to belong to another cluster")
+        raft = self.cluster_of(disk)
         if raft is None:
             disk.cluster = cluster
-            raft = Raft(cluster, {own: Member(is_voter=True, incarnation=disk.incarnation)}, voters)
+            raft = FakeRaft(cluster, {pod: Member(is_voter=True, incarnation=disk.incarnation)}, voters)
             self.clusters.append(raft)
         raft.expected_voters = min(raft.expected_voters, voters)
         self._check_awaited(raft)
 
-    def add(self, leader: str, own: str) -> Raft:
+    def add(self, leader: str, pod: str) -> FakeRaft:
         """Simulate ``POST /v1/members``."""
-        raft, disk = self._led_by(leader), self.reached().get(own)
+        raft, disk = self._led_by(leader), self.reachable().get(pod)
         if disk is None or disk.cluster not in ("", raft.id):
-            raise RefusedError(f"{own} does not answer, or belongs to another cluster")
-        raft.members[own] = Member()
+            raise RefusedError(f"{pod} does not answer, or belongs to another cluster")
+        raft.members[pod] = Member()
         return raft
 
-    def remove(self, leader: str, own: str) -> None:
+    def remove(self, leader: str, pod: str) -> None:
         """Simulate ``DELETE /v1/members/…``."""
         raft = self._led_by(leader)
-        rest = raft.voters - {own}
-        if own == leader or len(rest & self.counting(raft)) < len(rest) // 2 + 1:
-            raise RefusedError(f"without {own} there would be too few")
-        del raft.members[own]
+        rest = raft.voters - {pod}
+        if pod == leader or len(rest & self.live_members(raft)) < len(rest) // 2 + 1:
+            raise RefusedError(f"without {pod} there would be too few")
+        del raft.members[pod]
 
     def transfer(self, leader: str, to: str) -> None:
         """Simulate ``POST /v1/leader/transfer``."""
         raft = self._led_by(leader)
-        if to not in raft.voters & self.counting(raft):
+        if to not in raft.voters & self.live_members(raft):
             raise RefusedError(f"{to} can't lead")
         raft.leader, raft.term = to, raft.term + 1
 
-    def _led_by(self, leader: str) -> Raft:
+    def _led_by(self, leader: str) -> FakeRaft:
         raft = next((raft for raft in self.clusters if raft.leader == leader), None)
         if raft is None or not self.has_quorum(raft):
             raise RefusedError(f"{leader} does not lead")
@@ -156,46 +156,48 @@ class Rafts:
 
     # What nodes do on their own
 
-    def go_on(self) -> None:
+    def step(self) -> None:
         """Elect leaders, read from the source, replicate the log, and promote learners."""
         for raft in self.clusters:
-            there = self.counting(raft)
-            if raft.leader is not None and (raft.leader not in there or not self.has_quorum(raft)):
+            live = self.live_members(raft)
+            if raft.leader is not None and (raft.leader not in live or not self.has_quorum(raft)):
                 raft.leader = None
             if raft.leader is None and self.has_quorum(raft):
                 # Only a voter with all committed entries can be elected. Every majority has one.
-                eligible = [own for own in sorted(raft.voters & there) if self.reached()[own].index == raft.index]
+                eligible = [
+                    pod for pod in sorted(raft.voters & live) if self.reachable()[pod].index == raft.commit_index
+                ]
                 assert eligible, f"what {raft.id} has acknowledged is gone"
-                eligible = [own for own in eligible if self.may_lead(own, raft.id)]
+                eligible = [pod for pod in eligible if self.may_lead(pod, raft.id)]
                 if eligible:
                     raft.leader, raft.term = eligible[raft.term % len(eligible)], raft.term + 1
-                    self.elected(raft)
+                    self.on_elected(raft)
             if raft.leader is not None:
                 self._lead(raft, raft.leader)
 
-    def _lead(self, raft: Raft, leader: str) -> None:
-        disks = self.reached()
-        for own, member in raft.members.items():
-            disk = disks.get(own)
+    def _lead(self, raft: FakeRaft, leader: str) -> None:
+        disks = self.reachable()
+        for pod, member in raft.members.items():
+            disk = disks.get(pod)
             if disk is not None and disk.cluster in ("", raft.id) and member.incarnation != disk.incarnation:
                 member.is_voter, member.incarnation = False, disk.incarnation  # an unknown incarnation has no vote
                 disk.cluster = raft.id
                 if not self.has_quorum(raft):
                     return
         if self.receives(leader) and not raft.expected_voters:
-            raft.index += 1
-        there = self.counting(raft)
-        for own in there:
-            disks[own].index, disks[own].term = raft.index, raft.term
-        caught_up = sorted(there - raft.voters)
-        together = 2 if len(raft.voters) == 1 else 1
-        if len(caught_up) >= together:
-            for own in caught_up[:together]:
-                raft.members[own].is_voter = True
+            raft.commit_index += 1
+        live = self.live_members(raft)
+        for pod in live:
+            disks[pod].index, disks[pod].term = raft.commit_index, raft.term
+        caught_up = sorted(live - raft.voters)
+        batch = 2 if len(raft.voters) == 1 else 1
+        if len(caught_up) >= batch:
+            for pod in caught_up[:batch]:
+                raft.members[pod].is_voter = True
         self._check_awaited(raft)
 
     @staticmethod
-    def _check_awaited(raft: Raft) -> None:
+    def _check_awaited(raft: FakeRaft) -> None:
         """End the bootstrap permanently once the awaited number of voters is reached."""
         if len(raft.voters) >= raft.expected_voters:
             raft.expected_voters = 0

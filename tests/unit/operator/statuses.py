@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from unit.operator.world import World
+from unit.operator.world import Model
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import Observed
@@ -12,7 +12,7 @@ from kingbus_operator.planning.status import status
 NOW, LATER = "2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z"
 
 
-def status_of(world: World, observed: Observed | None = None, present: Json | None = None, now: str = NOW) -> Json:
+def status_of(world: Model, observed: Observed | None = None, present: Json | None = None, now: str = NOW) -> Json:
     seen = observed or world.observed()
     return status(world.wanted, seen, plan(world.wanted, seen), present or {}, now)
 

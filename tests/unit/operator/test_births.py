@@ -7,8 +7,8 @@ from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
-from unit.operator.rafts import Disk, Raft
-from unit.operator.world import NAME, Claim, World, desired, name, running
+from unit.operator.rafts import Disk, FakeRaft
+from unit.operator.world import NAME, Claim, Model, desired, name, running
 
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.build.common import POD_NAME_LABEL
@@ -28,65 +28,65 @@ from kingbus_operator.planning.status import status
 SIZES = (1, 3, 5)
 
 
-def remade(old: int, new: int, lost: set[int], how: Callable[[World, int], None]) -> World:
+def remade(old: int, new: int, lost: set[int], how: Callable[[Model, int], None]) -> Model:
     """The BinlogCluster was deleted, its volumes were kept, but for some; and it is made again."""
     world = running(old)
-    world.remake(new)
+    world.recreate(new)
     for ordinal in lost:
         how(world, ordinal)
     return world
 
 
-def deleted(world: World, ordinal: int) -> None:
+def deleted(world: Model, ordinal: int) -> None:
     """Somebody deleted the claim."""
     del world.claims[ordinal]
 
 
-def problems(world: World) -> dict[str, str]:
+def problems(world: Model) -> dict[str, str]:
     """What only people can do something about, by reason."""
     return {problem.reason: problem.message for problem in plan(world.wanted, world.observed()).problems}
 
 
-def is_whole(world: World) -> None:
+def is_whole(world: Model) -> None:
     """The first cluster, the only one, has what it acknowledged, as many members as are wanted, and all know its id."""
     size = world.wanted.cluster.spec.replicas
     raft = world.raft
     assert raft.voters == {name(ordinal) for ordinal in range(size)}
     assert sorted(world.pods) == list(range(size))
     assert all(pod.ready for pod in world.pods.values())
-    assert {world.written, *(world.claims[ordinal].cluster for ordinal in range(size))} == {raft.id}
+    assert {world.cluster_id, *(world.claims[ordinal].cluster for ordinal in range(size))} == {raft.id}
     assert not any(claim.bootstrap_on for claim in world.claims.values())
     assert problems(world) == {}
 
 
-@pytest.mark.parametrize("how", [deleted, World.empty_volume, World.lose_volume])
+@pytest.mark.parametrize("how", [deleted, Model.empty_volume, Model.lose_volume])
 @pytest.mark.parametrize("new", SIZES)
 @pytest.mark.parametrize(
     ("old", "lost"), [(1, set()), (3, set()), (3, {0}), (3, {2}), (5, {0}), (5, {1, 4}), (5, {0, 1})]
 )
 def test_made_again_over_kept_volumes_it_is_the_same_cluster(
-    old: int, lost: set[int], new: int, how: Callable[[World, int], None]
+    old: int, lost: set[int], new: int, how: Callable[[Model, int], None]
 ) -> None:
     world = remade(old, new, lost, how)
-    acknowledged = world.raft.index
+    acknowledged = world.raft.commit_index
 
     world.settle()
 
     is_whole(world)
-    assert world.raft.index > acknowledged
-    assert not world.taken(BootstrapCluster)
+    assert world.raft.commit_index > acknowledged
+    assert not world.actions(BootstrapCluster)
 
 
-@pytest.mark.parametrize("how", [deleted, World.empty_volume, World.lose_volume])
+@pytest.mark.parametrize("how", [deleted, Model.empty_volume, Model.lose_volume])
 @pytest.mark.parametrize("new", SIZES)
 @pytest.mark.parametrize(("old", "lost"), [(3, {0, 1}), (3, {1, 2}), (5, {0, 1, 2}), (5, {2, 3, 4})])
 def test_a_cluster_that_has_lost_its_majority_waits_for_people(
-    old: int, lost: set[int], new: int, how: Callable[[World, int], None]
+    old: int, lost: set[int], new: int, how: Callable[[Model, int], None]
 ) -> None:
     world = remade(old, new, lost, how)
 
     for _ in range(30):
-        world.turn()
+        world.step()
 
     assert len(world.rafts.clusters) == 1
     left = [name(ordinal) for ordinal in range(old) if ordinal not in lost]
@@ -101,38 +101,38 @@ def test_a_long_log_of_a_leader_that_was_cut_off_is_not_the_best() -> None:
     """It took entries that nobody acknowledged; the others have gone on in a later term."""
     world = running(5)
     old = str(world.raft.leader)
-    world.cut = {old}
+    world.partitioned = {old}
     for _ in range(5):
-        world.turn()
-    world.cut.clear()
+        world.step()
+    world.partitioned.clear()
     late, *others = sorted(ordinal for ordinal in world.pods if name(ordinal) != old)
     world.claims[int(old[-1])].incarnation.index += 1000
     for ordinal in others:
         world.empty_volume(ordinal)
-    world.turn()
+    world.step()
     assert f"`kubectl exec {name(late)} --" in problems(world)["MajorityLost"]
 
 
 def test_the_longest_log_that_is_left_is_named() -> None:
     world = running(5)
-    world.cut = {name(3)}
+    world.partitioned = {name(3)}
     for _ in range(5):
-        world.turn()
-    world.cut.clear()
+        world.step()
+    world.partitioned.clear()
     for ordinal in (0, 1, 2):
         world.empty_volume(ordinal)
-    world.turn()
+    world.step()
     assert "`kubectl exec orders-4 --" in problems(world)["MajorityLost"]
 
 
-@pytest.mark.parametrize("how", [World.empty_volume, World.lose_volume])
+@pytest.mark.parametrize("how", [Model.empty_volume, Model.lose_volume])
 @pytest.mark.parametrize("new", SIZES)
 def test_a_cluster_of_one_that_has_lost_its_volume_is_not_made_anew(
-    new: int, how: Callable[[World, int], None]
+    new: int, how: Callable[[Model, int], None]
 ) -> None:
     world = remade(1, new, {0}, how)
     for _ in range(30):
-        world.turn()
+        world.step()
     assert len(world.rafts.clusters) == 1
     assert problems(world)["ClusterLost"].startswith(f"all volumes of cluster {world.raft.id} are lost")
 
@@ -146,44 +146,44 @@ def test_where_nothing_was_kept_a_new_cluster_begins() -> None:
 @pytest.mark.parametrize("last", range(14))
 def test_an_operator_that_is_killed_while_a_cluster_begins_is_continued_by_the_next_one(last: int) -> None:
     """Each of its rounds is cut off after so many actions, and by then a new operator looks at what there is."""
-    world = World(desired(replicas=3))
+    world = Model(desired(replicas=3))
     for _ in range(40):
-        world.operate(last)
+        world.reconcile(last)
         world.controller()
         for ordinal in list(world.pods):
             world.kubelet(ordinal)
-        world.rafts.go_on()
+        world.rafts.step()
     world.settle()
     is_whole(world)
 
 
 @pytest.mark.parametrize("which", [{}, {"name": "0123456789abcdef"}])
 def test_a_cluster_begins_with_the_archive_if_the_spec_says_so(which: dict[str, str]) -> None:
-    world = World(desired(replicas=3, archive={"url": "s3://binlogs/orders"}, bootstrap={"archive": which}))
+    world = Model(desired(replicas=3, archive={"url": "s3://binlogs/orders"}, bootstrap={"archive": which}))
     world.settle()
     is_whole(world)
-    (order,) = world.taken(BootstrapCluster)
+    (order,) = world.actions(BootstrapCluster)
     assert isinstance(order, BootstrapCluster)
     assert (order.voters, order.archive) == (3, FromArchive(**which))
 
 
 def test_the_order_is_written_down_before_it_is_given() -> None:
-    world = World(desired(replicas=3))
-    while not world.taken(BootstrapCluster):
-        world.turn()
-    (order,) = world.taken(BootstrapCluster)
-    mark = world.taken(MarkVolume)[0]
+    world = Model(desired(replicas=3))
+    while not world.actions(BootstrapCluster):
+        world.step()
+    (order,) = world.actions(BootstrapCluster)
+    mark = world.actions(MarkVolume)[0]
     assert isinstance(order, BootstrapCluster)
     assert isinstance(mark, MarkVolume)
     assert (mark.claim, mark.cluster, mark.incarnation) == (f"data-{name(0)}", order.cluster, order.incarnation)
-    assert (order.pod, order.voters, world.written) == (name(0), 3, order.cluster)
+    assert (order.pod, order.voters, world.cluster_id) == (name(0), 3, order.cluster)
 
 
 @pytest.mark.parametrize("ordinal", [0, 1])
 def test_a_volume_that_is_lost_before_the_cluster_begins_is_replaced(ordinal: int) -> None:
     """Its pod had run: nobody waits for what it may have said."""
-    world = World(desired(replicas=3), unschedulable={2})
-    world.turn()
+    world = Model(desired(replicas=3), unschedulable={2})
+    world.step()
     world.pods[ordinal].has_run = True
     world.lose_volume(ordinal)
     world.unschedulable.clear()
@@ -193,11 +193,11 @@ def test_a_volume_that_is_lost_before_the_cluster_begins_is_replaced(ordinal: in
 
 def test_a_pod_that_crashes_from_the_first_day_is_named_as_what_the_birth_waits_for() -> None:
     """It has run, so there may be a cluster on its volume: only people can tell."""
-    world = World(desired(replicas=3), unschedulable={2})
-    world.turn()
+    world = Model(desired(replicas=3), unschedulable={2})
+    world.step()
     world.pods[2].has_run = True
     for _ in range(10):
-        world.turn()
+        world.step()
     assert world.rafts.clusters == []
     told = problems(world)["VolumeNotAsked"]
     assert "pod orders-2 does not respond" in told
@@ -205,7 +205,7 @@ def test_a_pod_that_crashes_from_the_first_day_is_named_as_what_the_birth_waits_
 
     del world.claims[2], world.pods[2]
     for _ in range(10):
-        world.turn()
+        world.step()
     assert world.raft.leader == name(0), "what has never run is not waited for"
     assert problems(world) == {}
 
@@ -218,10 +218,10 @@ def test_a_lost_volume_does_not_keep_a_stuck_pod_from_its_cure() -> None:
     world.crash(stuck)
     world.lose_volume(lost)
     for _ in range(5):
-        world.turn()
+        world.step()
     assert world.raft.leader is None
     while world.pods[stuck].template == "a typo":
-        assert world.operate().actions, "nobody cures it"
+        assert world.reconcile().actions, "nobody cures it"
         world.controller()
     world.unschedulable.clear()
     world.settle()
@@ -230,9 +230,9 @@ def test_a_lost_volume_does_not_keep_a_stuck_pod_from_its_cure() -> None:
 
 def test_who_types_init_in_another_pod_meanwhile_does_not_get_a_second_cluster() -> None:
     """What is written down and on no disk gives way."""
-    world = World(desired(replicas=3), unschedulable={2})
-    while not world.written:
-        world.turn()
+    world = Model(desired(replicas=3), unschedulable={2})
+    while not world.cluster_id:
+        world.step()
     world.rafts.bootstrap(name(1), "typed", str(world.claims[1].incarnation.incarnation), 1)
     world.unschedulable.clear()
     world.settle()
@@ -244,37 +244,37 @@ def test_pods_that_were_told_of_a_cluster_that_came_to_nothing_are_made_again() 
     """The operator was killed before it wrote the id into the status; then the volume is lost that has it. Nodes bear
     and lead only the cluster that they were told of.
     """
-    world = World(desired(replicas=3))
-    while not world.taken(MarkVolume):
-        world.turn()
+    world = Model(desired(replicas=3))
+    while not world.actions(MarkVolume):
+        world.step()
     while not any(pod.cluster for pod in world.pods.values()):
-        world.operate(len(plan(world.wanted, world.observed()).actions))
+        world.reconcile(len(plan(world.wanted, world.observed()).actions))
         for ordinal in (0, 1, 2):
             world.stop(ordinal)
         world.controller()
-    assert world.written == ""
+    assert world.cluster_id == ""
     world.stop(0)
     del world.claims[0]
     world.controller()
     world.settle()
     is_whole(world)
-    assert len(world.taken(BootstrapCluster)) == 1
+    assert len(world.actions(BootstrapCluster)) == 1
 
 
 def test_kept_volumes_behind_new_claims_are_asked_before_a_cluster_begins() -> None:
     """The namespace was lost, and the first volume; the others are bound again, and their pods come late."""
     world = running(3)
     disks = {ordinal: world.claims[ordinal].incarnation for ordinal in (1, 2)}
-    world.remake(3)
+    world.recreate(3)
     world.claims.clear()
     world.unschedulable = {1, 2}
-    world.operate()
+    world.reconcile()
     world.controller()
     for ordinal, disk in disks.items():
         world.keep_volume(ordinal, disk)
     for _ in range(10):
-        world.turn()
-    assert not world.taken(MarkVolume)
+        world.step()
+    assert not world.actions(MarkVolume)
     assert "pod orders-2 does not respond" in problems(world)["VolumeNotAsked"]
 
     world.unschedulable.clear()
@@ -286,17 +286,17 @@ def test_a_cluster_that_is_only_written_down_gives_way_to_one_that_disks_have() 
     """PersistentVolumes with a whole majority are bound when the new cluster is about to begin."""
     world = running(3)
     old, disks = world.raft.id, {ordinal: world.claims[ordinal].incarnation for ordinal in (1, 2)}
-    world.remake(3)
+    world.recreate(3)
     world.claims.clear()
     world.unschedulable = {1, 2}
-    while not world.written:
-        world.turn()
-    assert world.written != old
+    while not world.cluster_id:
+        world.step()
+    assert world.cluster_id != old
     for ordinal, disk in disks.items():
         world.keep_volume(ordinal, disk)
     for _ in range(10):
-        world.turn()
-    assert not world.taken(BootstrapCluster)
+        world.step()
+    assert not world.actions(BootstrapCluster)
     assert "VolumeNotAsked" in problems(world)
 
     world.unschedulable.clear()
@@ -308,42 +308,42 @@ def test_a_cluster_that_is_only_written_down_gives_way_to_one_that_disks_have() 
 def test_volumes_of_another_cluster_that_come_too_late_do_not_lead() -> None:
     """Their pods were made before there was a cluster, and nobody has told them to which one they belong."""
     old = running(3).raft
-    world = World(desired(replicas=3), unschedulable={1, 2})
+    world = Model(desired(replicas=3), unschedulable={1, 2})
     for _ in range(10):
-        world.turn()
+        world.step()
     own = world.raft
     old.id, old.leader = "an-old-one", None
     for ordinal in (1, 2):
         disk = old.members[name(ordinal)].incarnation
         assert disk is not None
         old.members[name(ordinal)].incarnation = -disk
-        world.keep_volume(ordinal, Disk(-disk, old.id, old.index))
+        world.keep_volume(ordinal, Disk(-disk, old.id, old.commit_index))
     world.rafts.clusters.append(old)
     world.unschedulable.clear()
     for _ in range(10):
-        world.turn()
-    assert (own.leader, old.leader, world.written) == (name(0), None, own.id)
+        world.step()
+    assert (own.leader, old.leader, world.cluster_id) == (name(0), None, own.id)
     assert "(orders-1: an-old-one, orders-2: an-old-one)" in problems(world)["DiskOfAnotherCluster"]
 
 
 def test_a_disk_that_was_replaced_before_the_order_came_bears_nothing() -> None:
     """What was ordered may have been done, and lost with that disk."""
-    world = World(desired(replicas=3))
-    while not world.written:
-        world.turn()
+    world = Model(desired(replicas=3))
+    while not world.cluster_id:
+        world.step()
     world.empty_volume(0)
     for _ in range(20):
-        world.turn()
+        world.step()
     assert world.rafts.clusters == []
     assert "ClusterLost" in problems(world)
 
 
-@pytest.mark.parametrize("how", [World.empty_volume, World.lose_volume])
-def test_a_disk_that_is_lost_before_the_order_could_be_given_is_chosen_anew(how: Callable[[World, int], None]) -> None:
-    world = World(desired(replicas=3))
+@pytest.mark.parametrize("how", [Model.empty_volume, Model.lose_volume])
+def test_a_disk_that_is_lost_before_the_order_could_be_given_is_chosen_anew(how: Callable[[Model, int], None]) -> None:
+    world = Model(desired(replicas=3))
     while not any(claim.bootstrap_on for claim in world.claims.values()):
-        world.turn()
-    assert not world.written
+        world.step()
+    assert not world.cluster_id
     how(world, 0)
     world.settle()
     is_whole(world)
@@ -351,12 +351,12 @@ def test_a_disk_that_is_lost_before_the_order_could_be_given_is_chosen_anew(how:
 
 @pytest.mark.parametrize("rounds", range(1, 9))
 def test_whenever_the_first_volume_is_lost_a_cluster_begins_or_says_what_it_needs(rounds: int) -> None:
-    world = World(desired(replicas=3))
+    world = Model(desired(replicas=3))
     for _ in range(rounds):
-        world.turn()
+        world.step()
     world.lose_volume(0)
     for _ in range(40):
-        world.turn()
+        world.step()
     if not problems(world).keys() & {"ClusterLost", "MajorityLost"}:
         world.rafts.clusters = [raft for raft in world.rafts.clusters if world.disks(raft)]
         is_whole(world)
@@ -369,7 +369,7 @@ def test_no_cluster_begins_while_a_kept_volume_has_not_been_asked() -> None:
         claim.cluster = ""
     world.unschedulable = {1, 2}
     for _ in range(20):
-        world.turn()
+        world.step()
     assert len(world.rafts.clusters) == 1
     assert world.replicas == 3, "they are to be asked"
 
@@ -381,7 +381,7 @@ def test_no_cluster_begins_while_a_kept_volume_has_not_been_asked() -> None:
 def test_an_upgraded_cluster_is_not_taken_for_a_new_one() -> None:
     """No id was written by release 0.1.0, and its claims are as young as the BinlogCluster. But somebody has led."""
     world = running(3)
-    world.written = ""
+    world.cluster_id = ""
     for claim in world.claims.values():
         claim.cluster = ""
     world.empty_volume(0)
@@ -389,8 +389,8 @@ def test_an_upgraded_cluster_is_not_taken_for_a_new_one() -> None:
         world.crash(ordinal)
     world.unschedulable = {1, 2}
     for _ in range(10):
-        world.turn()
-    assert not world.taken(BootstrapCluster)
+        world.step()
+    assert not world.actions(BootstrapCluster)
 
     world.unschedulable.clear()
     world.settle()
@@ -414,11 +414,11 @@ def test_a_node_of_release_0_1_0_that_leads_is_enough() -> None:
 @pytest.mark.parametrize("room", [{0}, {0, 1}])
 def test_three_were_wanted_and_there_is_room_for_fewer(room: set[int]) -> None:
     """The source is not read before three vote; unless one is wanted after all."""
-    world = World(desired(replicas=3), unschedulable={0, 1, 2} - room)
+    world = Model(desired(replicas=3), unschedulable={0, 1, 2} - room)
     for _ in range(30):
-        world.turn()
+        world.step()
     assert world.raft.expected_voters == 3
-    assert world.raft.index == 0
+    assert world.raft.commit_index == 0
     found = status(world.wanted, world.observed(), plan(world.wanted, world.observed()), {}, "2026-01-01T00:00:00Z")
     assert "replication starts once there are 3 voters" in str(found["conditions"])
 
@@ -428,9 +428,9 @@ def test_three_were_wanted_and_there_is_room_for_fewer(room: set[int]) -> None:
 
 
 def test_one_is_wanted_after_all_before_anything_could_be_scheduled() -> None:
-    world = World(desired(replicas=3), unschedulable={0, 1, 2})
+    world = Model(desired(replicas=3), unschedulable={0, 1, 2})
     for _ in range(10):
-        world.turn()
+        world.step()
     world.change(replicas=1)
     world.unschedulable = {1, 2}
     world.settle()
@@ -456,7 +456,7 @@ def test_scaled_to_one_whose_volume_is_lost_the_older_volumes_are_asked() -> Non
     world.settle()
     world.empty_volume(0)
     for _ in range(10):
-        world.turn()
+        world.step()
     assert len(world.rafts.clusters) == 1
     assert sorted(world.pods) == [0, 1, 2]
     assert "kubectl exec orders-1 -- kingbus init --force-new-cluster" in problems(world)["MajorityLost"]
@@ -466,7 +466,7 @@ def test_deleted_with_its_volumes_made_again_with_one_and_scaled_to_three() -> N
     """Release 0.1.0 had two clusters then, and said that all was as the spec wants it."""
     world = remade(3, 1, {0}, deleted)
     for _ in range(4):
-        world.turn()
+        world.step()
     world.change(replicas=3)
     world.settle()
     is_whole(world)
@@ -475,7 +475,7 @@ def test_deleted_with_its_volumes_made_again_with_one_and_scaled_to_three() -> N
 def test_volumes_that_go_with_the_former_cluster_are_not_built_on() -> None:
     """``storage.reclaim: Delete``, and it was made again at once: they go when the garbage collector comes to them."""
     world = running(3)
-    world.remake(3)
+    world.recreate(3)
     seen = world.observed()
     left = replace(seen, claims=[replace(claim, owner_deleted=True) for claim in seen.claims])
     made = plan(world.wanted, left)
@@ -504,8 +504,8 @@ def test_a_pod_whose_claim_was_deleted_is_not_restarted(size: int) -> None:
     world.claims[0].terminating = True
     world.change(image="kingbus:2")
     for _ in range(30):
-        world.turn()
-    assert name(0) not in [order.pod for order in world.taken(RestartPod) if isinstance(order, RestartPod)]
+        world.step()
+    assert name(0) not in [order.pod for order in world.actions(RestartPod) if isinstance(order, RestartPod)]
     assert (
         "data-orders-0 was deleted. Its data is lost when pod orders-0 terminates"
         in problems(world)["VolumeBeingDeleted"]
@@ -518,17 +518,17 @@ def test_a_pod_that_has_mounted_what_is_gone_is_not_restarted(size: int) -> None
     world = running(size)
     for ordinal in range(size // 2, size):
         world.claims[ordinal].lost = True
-    world.cut = {name(ordinal) for ordinal in range(size)}
+    world.partitioned = {name(ordinal) for ordinal in range(size)}
     world.change(image="kingbus:2")
     for _ in range(5):
         for pod in world.pods.values():
             pod.ready, pod.unready = False, 61.0
-        world.operate()
+        world.reconcile()
         world.controller()
-        world.rafts.go_on()
-    world.cut.clear()
+        world.rafts.step()
+    world.partitioned.clear()
     for _ in range(5):
-        world.turn()
+        world.step()
     assert world.raft.leader is not None
     if size == 1:
         assert "data-orders-0 has lost its PersistentVolume" in problems(world)["VolumeBeingDeleted"]
@@ -543,7 +543,7 @@ def test_nobody_goes_whose_volume_is_needed_when_those_that_stay_lose_theirs() -
     world.claims[0].terminating = True
     world.change(replicas=1)
     for _ in range(20):
-        world.turn()
+        world.step()
     assert len(world.raft.voters) == 3
     assert (
         plan(world.wanted, world.observed()).progress
@@ -578,7 +578,7 @@ def test_what_people_are_told_of_volumes_that_go_with_their_pods_keeps_the_log(
         world.claims[ordinal].terminating = True
     for _ in range(20):
         for _ in range(6):
-            world.turn()
+            world.step()
         told = " ".join(problem.message for problem in plan(world.wanted, world.observed()).problems)
         if not told:
             break
@@ -595,8 +595,8 @@ def test_a_removal_that_is_not_committed_is_none() -> None:
     world = running(3)
     lost = next(ordinal for ordinal in world.pods if name(ordinal) != world.raft.leader)
     world.claims[lost].lost = True
-    while not world.taken(RemoveMember):
-        world.operate()
+    while not world.actions(RemoveMember):
+        world.reconcile()
     seen = world.observed()
 
     def undecided(pod: PodView) -> PodView:
@@ -648,7 +648,7 @@ def test_volumes_that_were_exchanged_are_named() -> None:
     world = remade(3, 3, set(), deleted)
     world.claims[0].incarnation, world.claims[1].incarnation = world.claims[1].incarnation, world.claims[0].incarnation
     for _ in range(10):
-        world.turn()
+        world.step()
     told = problems(world)["MajorityLost"]
     assert "The cluster expects other volumes in orders-0, orders-1: if volumes were swapped" in told
 
@@ -657,11 +657,11 @@ def test_volumes_that_were_exchanged_are_named() -> None:
     is_whole(world)
 
 
-def with_stranger(world: World, ordinal: int) -> None:
+def with_stranger(world: Model, ordinal: int) -> None:
     """Another cluster's disk is there, which leads in a high term."""
     other = running(1).raft
     other.id, other.term, other.members = "another", 99, {name(ordinal): other.members.pop(name(0))}
-    disk = Disk(4711, "another", other.index)
+    disk = Disk(4711, "another", other.commit_index)
     other.members[name(ordinal)].incarnation, other.leader = disk.incarnation, None
     world.stop(ordinal)
     world.claims[ordinal] = Claim("claim-of-another", "50Gi", disk, 0)
@@ -673,7 +673,7 @@ def test_a_disk_of_another_cluster_takes_no_part_and_is_named() -> None:
     own = world.raft
     with_stranger(world, 2)
     for _ in range(20):
-        world.turn()
+        world.step()
         assert 2 not in world.pods or not world.pods[2].ready, "replicas would be served another cluster's data"
         assert dig(world.objects["Service", NAME], "spec", "selector", POD_NAME_LABEL) != name(2)
 
@@ -694,13 +694,13 @@ def test_a_stranger_does_not_take_the_place_of_a_cluster_that_has_lost_its_major
     own = world.raft
     with_stranger(world, 2)
     for _ in range(10):
-        world.turn()
+        world.step()
     world.empty_volume(1)
     for _ in range(20):
-        world.turn()
+        world.step()
 
     told = problems(world)
-    assert world.written == own.id
+    assert world.cluster_id == own.id
     assert "`kubectl exec orders-0 -- kingbus init --force-new-cluster`" in told["MajorityLost"]
     assert "(orders-2: another): if their data is not needed" in told["DiskOfAnotherCluster"]
 
@@ -710,23 +710,23 @@ def test_of_two_clusters_nobody_knows_it_is_for_people_to_choose() -> None:
     with_stranger(world, 0)
     world.claims[0].cluster = "another"
     for _ in range(20):
-        world.turn()
-    assert world.written == ""
+        world.step()
+    assert world.cluster_id == ""
     assert (
         "the volumes belong to different clusters (orders-0: another, orders-1: " in problems(world)["SeveralClusters"]
     )
 
 
-def go_on_from(world: World, ordinal: int) -> Raft:
+def go_on_from(world: Model, ordinal: int) -> FakeRaft:
     """``kingbus init --force-new-cluster``: the cluster of a new id, with what that disk holds."""
     old, disk = world.raft, world.claims[ordinal].incarnation
     disk.cluster = f"{old.id}.1"
     member = {name(ordinal): replace(old.members[name(ordinal)])}
-    world.rafts.clusters.append(Raft(disk.cluster, member, 0, term=old.term + 1, index=disk.index))
+    world.rafts.clusters.append(FakeRaft(disk.cluster, member, 0, term=old.term + 1, commit_index=disk.index))
     return old
 
 
-def two_given_up() -> tuple[World, Raft]:
+def two_given_up() -> tuple[Model, FakeRaft]:
     """Two of three machines are out of reach, and somebody goes on with the third one's log; the old cluster."""
     world = running(3)
     for ordinal in (0, 1):
@@ -738,7 +738,7 @@ def two_given_up() -> tuple[World, Raft]:
 def test_what_goes_on_from_one_log_is_followed() -> None:
     world = remade(3, 3, {0, 1}, deleted)
     for _ in range(10):
-        world.turn()
+        world.step()
     assert "MajorityLost" in problems(world)
 
     old = go_on_from(world, 2)
@@ -747,7 +747,7 @@ def test_what_goes_on_from_one_log_is_followed() -> None:
     assert world.disks(old) == []
     world.rafts.clusters.remove(old)
     is_whole(world)
-    assert world.written == f"{old.id}.1"
+    assert world.cluster_id == f"{old.id}.1"
 
 
 @pytest.mark.parametrize("scaled", [False, True])
@@ -761,7 +761,7 @@ def test_what_goes_on_from_one_log_is_not_called_a_stranger_while_others_have_th
     for ordinal in lost:
         world.empty_volume(ordinal)
     for _ in range(10):
-        world.turn()
+        world.step()
     assert "MajorityLost" in problems(world)
 
     old = go_on_from(world, 2)
@@ -769,9 +769,9 @@ def test_what_goes_on_from_one_log_is_not_called_a_stranger_while_others_have_th
         told = problems(world).get("DiskOfAnotherCluster", "")
         assert "orders-2" not in told or "is not needed" not in told
         assert "data-orders-2" not in told
-        world.turn()
+        world.step()
 
-    assert world.written == f"{old.id}.1"
+    assert world.cluster_id == f"{old.id}.1"
     assert set(world.disks(old)) == left
     if not scaled:
         told = problems(world)["DiskOfAnotherCluster"]
@@ -784,8 +784,8 @@ def test_what_goes_on_waits_until_people_give_up_volumes_that_are_out_of_reach()
     """They may come back, and would have a majority."""
     world, old = two_given_up()
     for _ in range(5):
-        world.turn()
-    assert world.written == old.id
+        world.step()
+    assert world.cluster_id == old.id
     told = problems(world)["DiskOfAnotherCluster"]
     assert told.endswith("delete its remaining claims (data-orders-0, data-orders-1)")
 
@@ -804,8 +804,8 @@ def test_claims_that_hang_on_a_dead_machine_are_given_up_when_they_are_deleted()
     for ordinal in (0, 1):
         world.claims[ordinal].terminating = True
     for _ in range(5):
-        world.turn()
-    assert world.written == f"{old.id}.1"
+        world.step()
+    assert world.cluster_id == f"{old.id}.1"
     assert "`kubectl delete pod orders-1 --force`" in problems(world)["VolumeBeingDeleted"]
 
     for ordinal in (0, 1):
@@ -820,12 +820,12 @@ def test_replicas_get_one_history_while_another_one_goes_on_from_a_log_of_it() -
     """The machines that were given up are back, and nobody has deleted their claims."""
     world, old = two_given_up()
     for _ in range(5):
-        world.turn()
+        world.step()
     world.unschedulable.clear()
     for _ in range(10):
-        world.turn()
+        world.step()
         assert len(world.served()) <= 1
-    assert world.served() == {old.id} == {world.written}
+    assert world.served() == {old.id} == {world.cluster_id}
 
 
 @pytest.mark.parametrize("new", SIZES)
@@ -836,16 +836,16 @@ def test_made_again_what_went_on_from_a_log_is_not_called_lost_for_the_older_cla
     world.settle()
     for ordinal in (0, 1):
         world.empty_volume(ordinal)
-    world.turn()
+    world.step()
     old = go_on_from(world, 2)
     world.settle()
 
-    world.remake(new)
+    world.recreate(new)
     for _ in range(60):
-        world.turn()
+        world.step()
         assert not problems(world).keys() & {"ClusterLost", "SeveralClusters"}
     (raft,) = (raft for raft in world.rafts.clusters if raft is not old)
-    assert world.written == raft.id == f"{old.id}.1"
+    assert world.cluster_id == raft.id == f"{old.id}.1"
     assert raft.leader is not None
     assert raft.voters >= {name(ordinal) for ordinal in range(min(new, 3))}
 
@@ -867,12 +867,12 @@ def test_a_second_volume_is_not_thrown_away_while_the_first_one_is_still_filled(
     first, second = (ordinal for ordinal in world.pods if name(ordinal) != world.raft.leader)
     for ordinal in (first, second):
         world.claims[ordinal].lost = True
-    while not world.taken(ReplaceVolume):
-        world.operate()
-    assert len(world.taken(RemoveMember)) == 1
+    while not world.actions(ReplaceVolume):
+        world.reconcile()
+    assert len(world.actions(RemoveMember)) == 1
     for _ in range(5):
-        world.operate()
-    assert len(world.taken(RemoveMember)) == 1, "it has the only other copy"
+        world.reconcile()
+    assert len(world.actions(RemoveMember)) == 1, "it has the only other copy"
     world.settle()
     is_whole(world)
-    assert len(world.taken(ReplaceVolume)) == 2
+    assert len(world.actions(ReplaceVolume)) == 2

@@ -8,8 +8,8 @@ import random
 import re
 
 import pytest
-from unit.operator.rafts import Raft
-from unit.operator.world import World, name, running
+from unit.operator.rafts import FakeRaft
+from unit.operator.world import Model, name, running
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.plan import plan
@@ -19,7 +19,7 @@ from kingbus_operator.planning.volume_ownership import is_successor
 NOW, LATER = "2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z"
 
 
-def degraded(world: World) -> str:
+def degraded(world: Model) -> str:
     """What the status says some minutes later; empty if nobody is needed."""
     seen = world.observed()
     made, found = plan(world.wanted, seen), dict[str, Json]()
@@ -32,18 +32,18 @@ def degraded(world: World) -> str:
     return str(found["Degraded"]["message"]) if found["Degraded"]["status"] == "True" else ""
 
 
-def begin_from(world: World, pod: str) -> None:
+def begin_from(world: Model, pod: str) -> None:
     """``kingbus init --force-new-cluster``, which is refused where a majority is there."""
     disk = world.claims[int(pod[-1])].incarnation
-    old = world.rafts.of(disk)
+    old = world.rafts.cluster_of(disk)
     assert old is not None, "it holds no log"
     if not world.rafts.has_quorum(old):
         disk.cluster = f"{old.id}.{len(world.rafts.clusters)}"
         member = {pod: type(next(iter(old.members.values())))(is_voter=True, incarnation=disk.incarnation)}
-        world.rafts.clusters.append(Raft(disk.cluster, member, 0, term=old.term + 1, index=disk.index))
+        world.rafts.clusters.append(FakeRaft(disk.cluster, member, 0, term=old.term + 1, commit_index=disk.index))
 
 
-def forget(world: World, ordinal: int) -> None:
+def forget(world: Model, ordinal: int) -> None:
     """The claim and the pod are deleted."""
     if ordinal in world.claims:
         world.claims[ordinal].terminating = True
@@ -52,12 +52,12 @@ def forget(world: World, ordinal: int) -> None:
     world.stop(ordinal)
 
 
-def obey(world: World, text: str) -> None:
+def obey(world: Model, text: str) -> None:
     """Does what the status says."""
     if "delete this BinlogCluster and its PersistentVolumeClaims, and create it again" in text:
         for ordinal in list(world.claims):
             forget(world, ordinal)
-        world.remake(world.wanted.cluster.spec.replicas)
+        world.recreate(world.wanted.cluster.spec.replicas)
         return
     if scaled := re.search(r"`kubectl scale blc orders --replicas=(\d)`", text):
         world.change(replicas=int(scaled[1]))
@@ -93,11 +93,11 @@ def test_what_the_status_says_ends_the_trouble(seed: int) -> None:
         elif what == "scale":
             world.change(replicas=dice.choice([1, 3, 5]))
         else:
-            world.turn()
+            world.step()
     told: list[str] = []
     for _ in range(12):
         for _ in range(25):
-            world.turn()
+            world.step()
             leaders = [raft.id for raft in world.rafts.clusters if raft.leader is not None]
             assert len(leaders) <= 1 or any(is_successor(a, b) for a in leaders for b in leaders), told
         made, text = plan(world.wanted, world.observed()), degraded(world)

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 import yaml
 from support.paths import ROOT
-from unit.operator.builders import inputs, made
+from unit.operator.builders import built, inputs
 from unit.operator.fake_api import observe_objects, secret
 from unit.operator.world import desired
 
@@ -111,7 +111,7 @@ def test_query_as_waits_until_every_pod_mounts_the_password():
 
 
 def test_the_network_policy_lets_every_node_reach_the_source():
-    assert dig(made(with_users(cdc()), "NetworkPolicy"), "spec", "policyTypes") == ["Ingress"]
+    assert dig(built(with_users(cdc()), "NetworkPolicy"), "spec", "policyTypes") == ["Ingress"]
 
 
 def test_the_admission_policy_checks_as_many_secrets_as_the_crd_allows():

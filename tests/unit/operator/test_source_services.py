@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 from unit.operator.statuses import condition, status_of
-from unit.operator.world import World, desired
+from unit.operator.world import Model, desired
 
 from kingbus_operator.api.types import Source
 from kingbus_operator.kube.client import ApiError
@@ -42,7 +42,7 @@ def status_with(host, mode="Manual"):
     source = {"endpoints": [{"host": "192.0.2.1"}], "credentialsSecretRef": {"name": "s"}, "failover": failover}
     wanted = desired()
     spec = wanted.cluster.spec.model_copy(update={"source": Source.model_validate(source)})
-    world = World(replace(wanted, cluster=replace(wanted.cluster, spec=spec)))
+    world = Model(replace(wanted, cluster=replace(wanted.cluster, spec=spec)))
     found = asyncio.run(source_services(Services(), world.wanted.cluster, "k8s.example"))
     return status_of(world, replace(world.observed(), source_services=found))
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 from support.paths import ROOT
-from unit.operator.builders import inputs, made
+from unit.operator.builders import built, inputs
 
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import Config
@@ -28,9 +28,9 @@ from kingbus_operator.planning.observed import dig
 
 def node_config(given: Inputs, pod: str = "orders-1") -> Config:
     """What the node makes of its file and environment. Fails if it would not start."""
-    text = str(dig(made(given, "ConfigMap", "orders-config"), "data", FILE))
+    text = str(dig(built(given, "ConfigMap", "orders-config"), "data", FILE))
     environment = {}
-    for variable in dig(made(given, "StatefulSet"), "spec", "template", "spec", "containers", 0, "env"):  # type: ignore[attr-defined]
+    for variable in dig(built(given, "StatefulSet"), "spec", "template", "spec", "containers", 0, "env"):  # type: ignore[attr-defined]
         environment[variable["name"]] = str(variable.get("value", pod)).replace("$(POD_NAME)", pod)
     return parse(yaml.safe_load(text), Path("/etc/kingbus/config"), environment)
 
@@ -99,7 +99,7 @@ def test_nodes_of_release_0_1_0_are_told_whom_to_ask_before_they_begin_a_cluster
 def test_every_file_of_the_configuration_is_mounted() -> None:
     given = inputs(source__tls={"mode": "VerifyCA", "secretRef": {"name": "ca"}}, access__usersSecretRef={"name": "u"})
     config = node_config(given)
-    container = dig(made(given, "StatefulSet"), "spec", "template", "spec", "containers", 0)
+    container = dig(built(given, "StatefulSet"), "spec", "template", "spec", "containers", 0)
     mounts = [Path(mount["mountPath"]) for mount in dig(container, "volumeMounts")]  # type: ignore[attr-defined]
     for file in (config.serve.users_file, config.source.user_file, config.source.tls.ca, config.raft.tls.key):
         assert file is not None
@@ -122,9 +122,9 @@ def test_nodes_know_the_archive_and_have_its_secrets() -> None:
     archive = node_config(given).archive
     assert (archive.url, archive.endpoint) == (ARCHIVE["url"], ARCHIVE["endpoint"])
     assert (archive.region, archive.interval) == ("eu-central-1", 90)
-    mounts = dig(made(given, "StatefulSet"), "spec", "template", "spec", "containers", 0, "volumeMounts")
+    mounts = dig(built(given, "StatefulSet"), "spec", "template", "spec", "containers", 0, "volumeMounts")
     assert isinstance(mounts, list)
-    volumes = dig(made(given, "StatefulSet"), "spec", "template", "spec", "volumes")
+    volumes = dig(built(given, "StatefulSet"), "spec", "template", "spec", "volumes")
     assert isinstance(volumes, list)
     secrets = {volume["name"]: volume["secret"] for volume in volumes if "secret" in volume}
     names = {mount["mountPath"]: secrets[mount["name"]] for mount in mounts if mount["name"] in secrets}
@@ -141,12 +141,12 @@ def test_nodes_know_the_archive_and_have_its_secrets() -> None:
 
 def test_an_archive_without_region_or_tls_leaves_both_out() -> None:
     """AWS_REGION counts then, nodes of an earlier release accept the file, and no pod restarts for a new default."""
-    text = dig(made(inputs(archive={"url": "s3://binlogs/orders"}), "ConfigMap", "orders-config"), "data", FILE)
+    text = dig(built(inputs(archive={"url": "s3://binlogs/orders"}), "ConfigMap", "orders-config"), "data", FILE)
     assert yaml.safe_load(text)["archive"] == {"url": "s3://binlogs/orders", "interval": "10s", "cache": 1024**3}
 
 
 def test_without_an_archive_nodes_of_an_older_release_are_told_of_none() -> None:
-    assert "archive" not in str(dig(made(inputs(), "ConfigMap", "orders-config"), "data", FILE))
+    assert "archive" not in str(dig(built(inputs(), "ConfigMap", "orders-config"), "data", FILE))
     assert config_digest(inputs(archive=ARCHIVE)) != config_digest(inputs()), "nodes read of it when they start"
 
 
@@ -161,9 +161,9 @@ def test_what_is_read_from_the_archive_has_room_beside_the_log(size: str) -> Non
 def test_pods_may_have_a_role_of_the_cloud_and_are_made_again_for_it() -> None:
     role = {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/binlogs"}
     given = inputs(serviceAccountAnnotations=role)
-    assert dig(made(given, "ServiceAccount"), "metadata", "annotations") == role
+    assert dig(built(given, "ServiceAccount"), "metadata", "annotations") == role
     assert template_version(pod_template(given)) != template_version(pod_template(inputs()))
-    assert dig(made(inputs(), "ServiceAccount"), "metadata", "annotations") is None
+    assert dig(built(inputs(), "ServiceAccount"), "metadata", "annotations") is None
 
 
 def test_the_retention_leaves_a_fifth_of_the_volume_by_default() -> None:
@@ -215,27 +215,27 @@ def test_probes_never_ask_for_leadership_and_liveness_never_for_a_quorum() -> No
 
 
 def test_pods_are_restarted_by_the_operator_only_and_start_together() -> None:
-    spec = made(inputs(), "StatefulSet")["spec"]
+    spec = built(inputs(), "StatefulSet")["spec"]
     assert dig(spec, "updateStrategy", "type") == "OnDelete"
     assert dig(spec, "podManagementPolicy") == "Parallel"
 
 
 @pytest.mark.parametrize(("replicas", "away"), [(1, 1), (3, 1), (5, 2), (7, 3)])
 def test_drains_leave_a_majority(replicas: int, away: int) -> None:
-    budget = made(replace(inputs(), replicas=replicas), "PodDisruptionBudget")
+    budget = built(replace(inputs(), replicas=replicas), "PodDisruptionBudget")
     assert dig(budget, "spec", "maxUnavailable") == away
 
 
 def test_the_leader_service_leaves_its_selector_to_the_leader() -> None:
-    assert "selector" not in dict(made(inputs(), "Service")["spec"])  # type: ignore[call-overload]
-    ready = made(inputs(), "Service", "orders-replicas")
+    assert "selector" not in dict(built(inputs(), "Service")["spec"])  # type: ignore[call-overload]
+    ready = built(inputs(), "Service", "orders-replicas")
     assert dig(ready, "spec", "selector", "app.kubernetes.io/instance") == "orders"
-    assert dig(made(inputs(), "Service", "orders-nodes"), "spec", "publishNotReadyAddresses") is True
+    assert dig(built(inputs(), "Service", "orders-nodes"), "spec", "publishNotReadyAddresses") is True
 
 
 def test_services_are_published_as_asked() -> None:
     given = inputs(services={"leader": {"type": "LoadBalancer", "annotations": {"a": "b"}}})
-    service = made(given, "Service")
+    service = built(given, "Service")
     assert dig(service, "spec", "type") == "LoadBalancer"
     assert dig(service, "metadata", "annotations") == {"a": "b"}
 
@@ -247,11 +247,11 @@ def test_a_pod_may_touch_its_own_leader_service_only() -> None:
         "resourceNames": ["orders"],
         "verbs": ["get", "patch"],
     }
-    assert made(inputs(), "Role")["rules"] == [rule]
+    assert built(inputs(), "Role")["rules"] == [rule]
 
 
 def test_raft_is_for_the_clusters_own_pods() -> None:
-    raft, others = made(inputs(), "NetworkPolicy")["spec"]["ingress"]  # type: ignore[index]
+    raft, others = built(inputs(), "NetworkPolicy")["spec"]["ingress"]  # type: ignore[index]
     assert raft["ports"] == [{"protocol": "TCP", "port": "raft"}]
     assert "from" in raft
     assert {port["port"] for port in others["ports"]} == {"mysql", "admin"}
@@ -297,16 +297,16 @@ def test_objects_of_optional_apis_are_made_only_where_they_are() -> None:
 
 def test_monitoring_labels_are_on_both_objects_and_restart_no_pod() -> None:
     given = replace(inputs(monitoring={"labels": {"release": "prometheus"}}), optional_kinds=frozenset(OPTIONAL))
-    ours = dig(made(given, "StatefulSet"), "metadata", "labels")
+    ours = dig(built(given, "StatefulSet"), "metadata", "labels")
     assert "release" not in ours
     for kind in ("PodMonitor", "PrometheusRule"):
-        assert dig(made(given, kind), "metadata", "labels") == {**ours, "release": "prometheus"}
+        assert dig(built(given, kind), "metadata", "labels") == {**ours, "release": "prometheus"}
     assert pod_template(given) == pod_template(inputs())
 
 
 def test_alerts_are_those_of_the_deployment_for_this_cluster_alone() -> None:
     given = replace(inputs(), optional_kinds=frozenset(OPTIONAL))
-    rules = str(made(given, "PrometheusRule")["spec"])
+    rules = str(built(given, "PrometheusRule")["spec"])
     assert 'namespace="default",job="orders"' in rules
     assert 'job=~".*"' not in rules
     ours = ROOT / "operator" / "kingbus_operator" / "build" / "rules.yaml"
@@ -379,4 +379,4 @@ def test_nodes_take_the_list_of_users_that_the_spec_makes(tmp_path: Path) -> Non
     assert accounts["cdc"].privileges == {Privilege.REPLICATION_SLAVE, Privilege.REPLICATION_CLIENT}
     assert accounts["ops"].privileges == {Privilege.PROCESS, Privilege.CONNECTION_ADMIN}
     assert set(Privilege) == {Privilege(str(one)) for one in Offered}, "the CRD offers what nodes know"
-    assert USERS in dig(made(given, "Secret", "orders-admin"), "data")  # type: ignore[operator]
+    assert USERS in dig(built(given, "Secret", "orders-admin"), "data")  # type: ignore[operator]

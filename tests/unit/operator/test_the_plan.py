@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.operator.rafts import Disk, Member, Raft
-from unit.operator.world import NAME, Claim, World, desired, name, running
+from unit.operator.rafts import Disk, FakeRaft, Member
+from unit.operator.world import NAME, Claim, Model, desired, name, running
 
 from kingbus_operator.api.types import Compression, Json, Reclaim, SecretRef, SourceTls, TlsMode
 from kingbus_operator.build.common import TEMPLATE_ANNOTATION, labels
@@ -32,19 +32,19 @@ from kingbus_operator.planning.quorum import quorum
 
 @pytest.mark.parametrize("replicas", [1, 3, 5, 7])
 def test_a_new_cluster_is_made_and_then_left_alone(replicas: int) -> None:
-    world = World(desired(replicas=replicas))
+    world = Model(desired(replicas=replicas))
     world.settle()
 
     assert world.raft.voters == {name(ordinal) for ordinal in range(replicas)}
     assert all(pod.ready for pod in world.pods.values())
-    assert not world.taken(RestartPod)
-    assert len(world.taken(BootstrapCluster)) == 1
+    assert not world.actions(RestartPod)
+    assert len(world.actions(BootstrapCluster)) == 1
     made = plan(world.wanted, world.observed())
     assert (made.actions, made.progress) == ((), None)
 
 
 def test_what_pods_need_is_applied_before_the_statefulset() -> None:
-    made = plan(desired(), World(desired()).observed())
+    made = plan(desired(), Model(desired()).observed())
     kinds = [action.kind for action in made.actions if isinstance(action, Apply)]
     assert kinds.index("StatefulSet") == len(kinds) - 1
     assert {"ServiceAccount", "Secret", "ConfigMap", "Service"} < set(kinds)
@@ -52,14 +52,14 @@ def test_what_pods_need_is_applied_before_the_statefulset() -> None:
 
 def test_pods_have_no_right_to_a_service_that_is_not_there_and_may_become_somebody_elses() -> None:
     """The API server may refuse the cluster's own for ever."""
-    world = World(desired())
-    world.operate()
+    world = Model(desired())
+    world.reconcile()
     assert ("Role", NAME) not in world.objects
     service = world.objects.pop(("Service", NAME))
-    world.operate()
+    world.reconcile()
     assert ("Role", NAME) not in world.objects
     world.objects["Service", NAME] = service
-    world.operate()
+    world.reconcile()
     assert ("Role", NAME) in world.objects
 
 
@@ -83,8 +83,8 @@ def test_endpoints_are_switched_without_a_restart() -> None:
     world.change(source=other)
     world.settle()
 
-    assert world.taken(SwitchSource) == [SwitchSource(("other:3306",))]
-    assert not world.taken(RestartPod)
+    assert world.actions(SwitchSource) == [SwitchSource(("other:3306",))]
+    assert not world.actions(RestartPod)
 
 
 def test_other_settings_of_the_source_are_told_to_the_leader_without_a_restart() -> None:
@@ -94,10 +94,10 @@ def test_other_settings_of_the_source_are_told_to_the_leader_without_a_restart()
     world.change(source=source.model_copy(update={"semi_sync": False, "server_id": 7, "compression": compression}))
     world.settle()
 
-    assert world.taken(SetSource) == [
+    assert world.actions(SetSource) == [
         SetSource({"server_id": 7, "semi_sync": False, "compression": ["zstd", "uncompressed"]})
     ]
-    assert not world.taken(RestartPod)
+    assert not world.actions(RestartPod)
 
 
 def test_another_mode_of_tls_is_told_to_a_leader_whose_own_file_says_so() -> None:
@@ -107,8 +107,8 @@ def test_another_mode_of_tls_is_told_to_a_leader_whose_own_file_says_so() -> Non
     world.change(source=source.model_copy(update={"tls": SourceTls(mode=TlsMode.DISABLED)}))
     world.settle()
 
-    assert len(world.taken(RestartPod)) == 3
-    assert world.taken(SetSource) == [SetSource({"tls": {"mode": "disabled"}})]
+    assert len(world.actions(RestartPod)) == 3
+    assert world.actions(SetSource) == [SetSource({"tls": {"mode": "disabled"}})]
     done = [type(action) for action in world.history]
     assert TransferLeadership in done[: done.index(SetSource)]
 
@@ -120,9 +120,9 @@ def test_one_three_five_three() -> None:
         world.settle()
         assert world.raft.voters == {name(ordinal) for ordinal in range(size)}
         assert sorted(world.pods) == list(range(size))
-    assert [a.pod for a in world.taken(AddMember) if isinstance(a, AddMember)] == [name(o) for o in (1, 2, 3, 4)]
-    assert [a.pod for a in world.taken(RemoveMember) if isinstance(a, RemoveMember)] == [name(4), name(3)]
-    assert not world.taken(RestartPod)
+    assert [a.pod for a in world.actions(AddMember) if isinstance(a, AddMember)] == [name(o) for o in (1, 2, 3, 4)]
+    assert [a.pod for a in world.actions(RemoveMember) if isinstance(a, RemoveMember)] == [name(4), name(3)]
+    assert not world.actions(RestartPod)
 
 
 def test_a_leader_that_is_to_be_removed_hands_over_first() -> None:
@@ -133,7 +133,7 @@ def test_a_leader_that_is_to_be_removed_hands_over_first() -> None:
 
     order = [type(a) for a in world.history if isinstance(a, TransferLeadership | RemoveMember)]
     assert order == [TransferLeadership, RemoveMember, RemoveMember]
-    transfer = world.taken(TransferLeadership)[0]
+    transfer = world.actions(TransferLeadership)[0]
     assert isinstance(transfer, TransferLeadership)
     assert transfer.to in {name(0), name(1), name(2)}
 
@@ -143,46 +143,46 @@ def test_nobody_is_removed_while_the_rest_would_have_no_majority() -> None:
     world.change(replicas=3)
     world.pods[0].alive = world.pods[0].ready = False
     world.pods[1].alive = world.pods[1].ready = False
-    world.rafts.go_on()
+    world.rafts.step()
 
     for _ in range(5):
-        world.operate()
-    assert not world.taken(RemoveMember)
+        world.reconcile()
+    assert not world.actions(RemoveMember)
 
 
 def test_what_the_leader_cannot_reach_does_not_count_however_ready_it_is() -> None:
     world = running()
     far, near = sorted(world.raft.voters - {world.raft.leader})
-    world.cut = {far}
+    world.partitioned = {far}
     world.change(image="kingbus:2")
-    world.operate()
+    world.reconcile()
     world.controller()
 
-    assert world.operate().disruptive == world.taken(RestartPod)[-1]
-    assert [a.pod for a in world.taken(RestartPod) if isinstance(a, RestartPod)] == [far], f"{near} is needed"
+    assert world.reconcile().disruptive == world.actions(RestartPod)[-1]
+    assert [a.pod for a in world.actions(RestartPod) if isinstance(a, RestartPod)] == [far], f"{near} is needed"
 
 
 def test_nobody_is_removed_while_those_that_remain_cannot_reach_one_another() -> None:
     world = running(5)
     world.raft.leader = name(0)
-    world.cut = {name(1), name(2)}
+    world.partitioned = {name(1), name(2)}
     world.change(replicas=3)
 
     for _ in range(5):
-        world.operate()
-    assert not world.taken(RemoveMember)
+        world.reconcile()
+    assert not world.actions(RemoveMember)
 
 
 def test_a_pod_that_is_down_holds_a_rollout() -> None:
     world = running()
     world.change(image="kingbus:2")
-    world.operate()  # the StatefulSet
+    world.reconcile()  # the StatefulSet
     world.controller()
     down = next(o for o in world.pods if name(o) != world.raft.leader)
     world.pods[down].alive = world.pods[down].ready = False
 
     for _ in range(5):
-        made = world.operate()
+        made = world.reconcile()
         assert not [a for a in made.actions if isinstance(a, RestartPod) and a.pod != name(down)]
 
 
@@ -190,14 +190,14 @@ def test_a_broken_image_stops_at_the_first_pod_and_is_cured_by_the_next_one() ->
     world = running()
     world.change(image="broken")
     for _ in range(20):  # the kubelet never starts the new pod
-        world.operate()
+        world.reconcile()
         world.controller()
-        world.rafts.go_on()
-    assert len(world.taken(RestartPod)) == 1
+        world.rafts.step()
+    assert len(world.actions(RestartPod)) == 1
     assert world.rafts.has_quorum(world.raft)
 
     world.change(image="kingbus:3")
-    world.operate()
+    world.reconcile()
     world.controller()
     stuck = next(pod for pod in world.pods.values() if not pod.alive)
     stuck.unready = 120.0
@@ -211,12 +211,12 @@ def test_with_no_leader_for_long_a_new_template_reaches_pods_that_are_not_ready(
     for pod in world.pods.values():
         pod.alive = pod.ready = False
         pod.unready = 300.0
-    world.rafts.go_on()
+    world.rafts.step()
     for _ in range(10):  # nothing comes up before it has the new template
-        world.operate()
+        world.reconcile()
         world.controller()
 
-    restarted = [step for step in world.taken(RestartPod) if isinstance(step, RestartPod) and step.bypass_budget]
+    restarted = [step for step in world.actions(RestartPod) if isinstance(step, RestartPod) and step.bypass_budget]
     assert [step.pod for step in restarted[:1]] == [name(2)]
     for pod in world.pods.values():
         pod.unready = 300.0
@@ -227,13 +227,13 @@ def test_with_no_leader_for_long_a_new_template_reaches_pods_that_are_not_ready(
 @pytest.mark.parametrize("replicas", [1, 3, 5])
 def test_a_cluster_that_never_received_anything_gets_the_spec_that_cures_it(replicas: int) -> None:
     """Its credentials were wrong, so no pod has ever been ready; the leader needs the right ones to make them so."""
-    world = World(desired(replicas=replicas))
-    world.operate()
-    world.deaf = {template(world)}
+    world = Model(desired(replicas=replicas))
+    world.reconcile()
+    world.no_source = {template(world)}
     for _ in range(20):
-        world.operate()
+        world.reconcile()
         world.controller()
-        world.rafts.go_on()
+        world.rafts.step()
         for ordinal in list(world.pods):
             world.kubelet(ordinal)
     assert world.raft.leader is not None
@@ -246,7 +246,7 @@ def test_a_cluster_that_never_received_anything_gets_the_spec_that_cures_it(repl
     assert all(pod.ready for pod in world.pods.values())
 
 
-def template(world: World) -> str:
+def template(world: Model) -> str:
     """The present version of the pod template."""
     annotations = dig(world.objects["StatefulSet", NAME], "spec", "template", "metadata", "annotations")
     return str(dig(annotations, TEMPLATE_ANNOTATION))
@@ -262,7 +262,7 @@ def test_with_no_leader_for_a_moment_nothing_is_restarted() -> None:
 
     for _ in range(5):
         assert plan(world.wanted, world.observed()).disruptive is None
-        world.operate()
+        world.reconcile()
         world.controller()
 
 
@@ -280,7 +280,7 @@ def test_a_lost_volume_is_replaced_when_a_majority_is_there_without_it() -> None
     world.lose_volume(lost)
     world.settle()
 
-    assert len(world.taken(ReplaceVolume)) == 1
+    assert len(world.actions(ReplaceVolume)) == 1
     assert all(pod.ready for pod in world.pods.values())
 
 
@@ -292,19 +292,19 @@ def test_a_volume_that_nobody_wants_any_more_is_replaced_with_all_others_there()
     world.crash(away)
     world.claims[leader].replace_requested = True
     for _ in range(5):
-        world.operate()
-        world.rafts.go_on()
-    assert not world.taken(ReplaceVolume), "it may be one of two full copies"
-    assert str(world.operate().progress).startswith(
+        world.reconcile()
+        world.rafts.step()
+    assert not world.actions(ReplaceVolume), "it may be one of two full copies"
+    assert str(world.reconcile().progress).startswith(
         f"volume data-orders-{leader} is marked for replacement; waiting for all other"
     )
 
     world.unschedulable.clear()
     world.settle()
-    (replaced,) = world.taken(ReplaceVolume)
+    (replaced,) = world.actions(ReplaceVolume)
     assert isinstance(replaced, ReplaceVolume)
     assert replaced.pod == name(leader)
-    assert world.taken(TransferLeadership), "the leader hands over first"
+    assert world.actions(TransferLeadership), "the leader hands over first"
     assert all(pod.ready for pod in world.pods.values())
 
 
@@ -316,30 +316,30 @@ def test_nobody_hands_over_for_a_volume_that_can_not_be_replaced_yet(what: str) 
     for ordinal in (0, 1):
         world.claims[ordinal].replace_requested = True
     for _ in range(60):
-        world.turn()
-    assert len(world.taken(TransferLeadership)) <= 3
+        world.step()
+    assert len(world.actions(TransferLeadership)) <= 3
 
 
 def test_volumes_that_were_never_of_this_cluster_are_not_thrown_away_with_its_own() -> None:
     """One of last year is bound under the next name, to be looked at."""
-    world = World(desired(replicas=3, storage={"size": "50Gi", "reclaim": "Delete"}))
+    world = Model(desired(replicas=3, storage={"size": "50Gi", "reclaim": "Delete"}))
     world.settle()
     members = {name(ordinal): Member(True, 90 + ordinal) for ordinal in range(3)}
-    world.rafts.clusters.append(Raft("last-year", members, 0, index=500, term=7))
+    world.rafts.clusters.append(FakeRaft("last-year", members, 0, commit_index=500, term=7))
     world.claims[3] = Claim("by-hand", "50Gi", Disk(90, "last-year", 500, 7), created=0, retained=True)
     world.settle()
     world.change(replicas=5)
     for _ in range(12):
-        world.turn()
-    assert [problem.reason for problem in world.turn().problems] == ["DiskOfAnotherCluster"]
+        world.step()
+    assert [problem.reason for problem in world.step().problems] == ["DiskOfAnotherCluster"]
     world.change(replicas=3)
     for _ in range(20):
-        world.turn()
+        world.step()
     assert sorted(world.claims) == [0, 1, 2, 3]
     assert not world.claims[3].owned
-    world.remake(replicas=3)
+    world.recreate(replicas=3)
     world.settle()
-    assert world.served() == {world.written}, "what lies beside is of no matter"
+    assert world.served() == {world.cluster_id}, "what lies beside is of no matter"
 
 
 def test_nobody_makes_thousands_of_pods_because_of_a_number_somewhere() -> None:
@@ -356,7 +356,7 @@ def test_another_mode_of_tls_reaches_the_source_while_an_update_is_held() -> Non
     def source(mode: str) -> Json:
         return {"endpoints": [{"host": "db"}], "credentialsSecretRef": {"name": "s"}, "tls": {"mode": mode}}
 
-    world = World(desired(source=source("Required"), updates={"approval": "Manual"}))
+    world = Model(desired(source=source("Required"), updates={"approval": "Manual"}))
     world.settle()
     world.change(image="kingbus:2", source=desired(source=source("Disabled")).cluster.spec.source)
     world.settle()
@@ -365,7 +365,7 @@ def test_another_mode_of_tls_reaches_the_source_while_an_update_is_held() -> Non
 
 
 def test_a_volume_is_kept_as_soon_as_the_spec_says_so_even_of_a_paused_cluster() -> None:
-    world = World(desired(storage={"size": "50Gi", "reclaim": "Delete"}))
+    world = Model(desired(storage={"size": "50Gi", "reclaim": "Delete"}))
     world.settle()
     assert all(claim.owned for claim in world.claims.values())
     storage = world.wanted.cluster.spec.storage
@@ -411,13 +411,13 @@ def test_a_volume_that_goes_with_its_pod_is_counted_on_by_nobody() -> None:
     world.claims[goes].terminating = True
     world.claims[unwanted].replace_requested = True
     for _ in range(3):
-        world.operate()
-    assert not world.taken(RemoveMember)
+        world.reconcile()
+    assert not world.actions(RemoveMember)
 
 
 @pytest.mark.parametrize(("reclaim", "left"), [("Retain", 5), ("Delete", 3)])
 def test_volumes_of_removed_members_are_kept_or_not(reclaim: str, left: int) -> None:
-    world = World(desired(replicas=5, storage={"size": "50Gi", "reclaim": reclaim}))
+    world = Model(desired(replicas=5, storage={"size": "50Gi", "reclaim": reclaim}))
     world.settle()
     world.change(replicas=3)
     world.settle()
@@ -427,8 +427,8 @@ def test_volumes_of_removed_members_are_kept_or_not(reclaim: str, left: int) -> 
 def test_the_only_copy_is_not_given_up_for_an_empty_volume() -> None:
     world = running(1)
     world.claims[0].replace_requested = True
-    waits = [world.operate().progress for _ in range(5)]
-    assert not world.taken(ReplaceVolume)
+    waits = [world.reconcile().progress for _ in range(5)]
+    assert not world.actions(ReplaceVolume)
     assert "set spec.replicas to 3" in str(waits[-1])
 
 
@@ -437,8 +437,8 @@ def test_a_lost_volume_that_was_deleted_without_its_pod_takes_the_pod_along() ->
     world = running()
     lost = next(o for o in world.pods if name(o) != world.raft.leader)
     world.lose_volume(lost)
-    world.operate()
-    assert world.taken(RemoveMember) == [RemoveMember(name(lost))]
+    world.reconcile()
+    assert world.actions(RemoveMember) == [RemoveMember(name(lost))]
     seen = world.observed()
     half = replace(seen, claims=[replace(claim, terminating=claim.ordinal == lost) for claim in seen.claims])
 
@@ -455,20 +455,20 @@ def test_a_lost_volume_waits_while_nobody_leads() -> None:
     world = running()
     for ordinal in (0, 1):
         world.lose_volume(ordinal)
-    world.rafts.go_on()
+    world.rafts.step()
 
     for _ in range(5):
-        world.operate()
-        world.rafts.go_on()
-    assert not world.taken(ReplaceVolume)
+        world.reconcile()
+        world.rafts.step()
+    assert not world.actions(ReplaceVolume)
 
 
 def test_the_only_volume_of_a_cluster_of_one_is_never_replaced() -> None:
     world = running(1)
     world.lose_volume(0)
     for _ in range(5):
-        world.operate()
-    assert not world.taken(ReplaceVolume)
+        world.reconcile()
+    assert not world.actions(ReplaceVolume)
 
 
 def test_volumes_grow_with_the_spec_and_the_statefulset_is_not_made_again() -> None:
@@ -488,7 +488,7 @@ def test_a_leader_service_that_names_nobody_is_repaired_with_the_term() -> None:
     spec = service["spec"]
     assert isinstance(spec, dict)
     spec["selector"] = {"statefulset.kubernetes.io/pod-name": "orders-9"}
-    made = world.operate()
+    made = world.reconcile()
 
     (repair,) = made.actions
     assert isinstance(repair, PointLeaderService)
@@ -517,7 +517,7 @@ def test_a_leader_service_of_another_history_is_repaired() -> None:
     assert isinstance(metadata, dict)
     metadata["annotations"]["kingbus.io/term"] = "57"
 
-    (repair,) = world.operate().actions
+    (repair,) = world.reconcile().actions
     assert isinstance(repair, PointLeaderService)
     assert (repair.pod, repair.term) == (world.raft.leader, world.raft.term)
 
@@ -526,7 +526,7 @@ def test_labels_never_name_two_leaders() -> None:
     world = running()
     old = world.raft.leader
     world.raft.leader, world.raft.term = next(p for p in world.raft.voters if p != old), world.raft.term + 1
-    labels = [a for a in world.operate().actions if isinstance(a, LabelPod)]
+    labels = [a for a in world.reconcile().actions if isinstance(a, LabelPod)]
     assert [label.role for label in labels] == ["follower", "leader"]
 
 
@@ -536,7 +536,7 @@ def test_labels_never_name_two_leaders() -> None:
 def test_what_somebody_deletes_or_changes_is_put_back(kind: str, thing: str) -> None:
     world = running()
     before = world.objects.pop((kind, thing))
-    made = world.operate()
+    made = world.reconcile()
     assert [(a.kind, a.name) for a in made.actions if isinstance(a, Apply)] == [(kind, thing)]
     assert dig(world.objects[kind, thing], "data") == before.get("data")
 
@@ -558,10 +558,10 @@ def test_what_belongs_to_somebody_else_is_neither_taken_over_nor_deleted_with_th
     kind: str, thing: str
 ) -> None:
     """A cluster may be named as the server that it reads from: its Service must go on leading there."""
-    world = World(desired())
+    world = Model(desired())
     theirs: Json = {"kind": kind, "metadata": {"name": thing, "uid": "theirs", "labels": STRANGERS}}
     world.objects[kind, thing] = theirs
-    made = world.operate()
+    made = world.reconcile()
 
     assert made.actions == ()
     (problem,) = made.problems
@@ -576,7 +576,7 @@ def test_what_belongs_to_somebody_else_is_neither_taken_over_nor_deleted_with_th
 
 def test_a_claim_of_somebody_else_is_not_taken() -> None:
     """Another chart has left the only copy of its data there; the StatefulSet would use it, and delete it some day."""
-    world = World(desired())
+    world = Model(desired())
     theirs = ClaimView(f"data-{NAME}-0", 0, "theirs", "500Gi")
     made = plan(world.wanted, replace(world.observed(), foreign_claims=[theirs]))
     assert made.actions == ()
@@ -590,16 +590,16 @@ def test_a_claim_of_somebody_else_is_not_taken() -> None:
 
 def test_an_object_that_another_controller_owns_is_left_to_it() -> None:
     """A second cluster, whose name makes the same names: `orders-replicas` beside `orders`."""
-    world = World(desired())
+    world = Model(desired())
     other = {"kind": "BinlogCluster", "name": "orders", "uid": "of-the-other", "controller": True}
     metadata: Json = {"name": f"{NAME}-nodes", "labels": labels(NAME), "ownerReferences": [{**other, "name": "others"}]}
     world.objects["Service", f"{NAME}-nodes"] = {"metadata": metadata}
-    made = world.operate()
+    made = world.reconcile()
     assert made.actions == ()
     assert "belongs to BinlogCluster others" in made.problems[0].message
 
     metadata["ownerReferences"] = [other]  # what a cluster of this very name has left goes by itself
-    made = world.operate()
+    made = world.reconcile()
     assert (made.actions, made.problems) == ((), ())
     assert made.progress == f"waiting for Service {NAME}-nodes of a previous BinlogCluster of this name to be deleted"
 
@@ -611,17 +611,17 @@ def test_what_a_cluster_of_the_same_name_has_left_without_an_owner_is_taken_over
         metadata = body["metadata"]
         assert isinstance(metadata, dict)
         del metadata["ownerReferences"]
-    made = world.operate()
+    made = world.reconcile()
     assert {(a.kind, a.name) for a in made.actions if isinstance(a, Apply)} == set(world.objects)
     world.settle()
-    assert not world.taken(RestartPod)
+    assert not world.actions(RestartPod)
 
 
 def test_a_statefulset_that_was_deleted_is_made_again_for_all_that_may_be_members() -> None:
     world = running()
     world.change(replicas=1)
     del world.objects["StatefulSet", NAME]
-    world.operate()
+    world.reconcile()
     assert world.replicas == 3, "the first members are known from the ConfigMap; shrinking comes later"
     world.settle()
     assert sorted(world.pods) == [0]
@@ -635,7 +635,7 @@ def test_a_statefulset_that_was_deleted_on_the_way_to_fewer_pods_is_made_again_f
     del world.objects["StatefulSet", NAME]
     for ordinal in list(world.pods):
         world.stop(ordinal)
-    world.operate()
+    world.reconcile()
     assert world.replicas == 7, "three of the seven members would wait for a leader for ever"
     world.settle()
     assert sorted(world.pods) == [0, 1, 2]
@@ -673,25 +673,25 @@ MOVES = st.one_of(
 )
 
 
-def _move(world: World, what: str, number: int) -> None:
+def _move(world: Model, what: str, number: int) -> None:
     if what == "operate":
-        world.operate()
+        world.reconcile()
     elif what == "killed":
-        world.operate(number)
+        world.reconcile(number)
     elif what == "controller":
         world.controller()
     elif what == "consensus":
-        world.rafts.go_on()
+        world.rafts.step()
     elif what == "kubelet":
         world.kubelet(number)
     elif what == "scale":
         world.change(replicas=number)
     elif what == "remake":
-        world.remake(number)
+        world.recreate(number)
     elif what == "image":
         world.change(image=f"kingbus:{number}")
     elif what == "mend":
-        world.cut.discard(name(number))
+        world.partitioned.discard(name(number))
     elif what == "full":
         world.unschedulable.add(number)
     elif what == "room":
@@ -699,11 +699,11 @@ def _move(world: World, what: str, number: int) -> None:
     elif number in world.pods and world.rafts.clusters:
         # Bad luck strikes only where a majority survives it: the operator can't be blamed for what comes after.
         fleeting = {name(ordinal) for ordinal, claim in world.claims.items() if claim.terminating or claim.lost}
-        rest = world.raft.voters & (world.rafts.counting(world.raft) - {name(number)} - fleeting)
+        rest = world.raft.voters & (world.rafts.live_members(world.raft) - {name(number)} - fleeting)
         if len(rest) < len(world.raft.voters) // 2 + 1:
             return
         if what == "cut":
-            world.cut.add(name(number))
+            world.partitioned.add(name(number))
         elif what == "crash":
             world.crash(number)
         elif what == "delete":
@@ -716,7 +716,7 @@ def _move(world: World, what: str, number: int) -> None:
             world.empty_volume(number)
         else:
             world.lose_volume(number)
-        world.rafts.go_on()
+        world.rafts.step()
 
 
 @pytest.mark.fuzz
@@ -724,16 +724,16 @@ def _move(world: World, what: str, number: int) -> None:
 def test_whatever_happens_in_between_there_is_one_cluster_with_a_quorum_and_it_settles(
     size: int, born: bool, moves: list[tuple[str, int]]
 ) -> None:
-    world = running(size) if born else World(desired(replicas=size))
+    world = running(size) if born else Model(desired(replicas=size))
     for what, number in moves:
         _move(world, what, number)
-    world.cut.clear()
+    world.partitioned.clear()
     world.unschedulable.clear()
     for pod in world.pods.values():
         pod.unready = 0.0 if pod.alive else 120.0
     for ordinal in [ordinal for ordinal, claim in world.claims.items() if claim.terminating]:
         for _ in range(50):
-            world.turn()
+            world.step()
         world.stop(ordinal)  # as people are told, when enough others have the log
     world.settle()
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 from unit.operator.statuses import LATER, NOW, condition, status_of
-from unit.operator.world import World, desired, name, running
+from unit.operator.world import Model, desired, name, running
 
 from kingbus_operator.api.status import Status
 from kingbus_operator.api.types import Archive, Json
@@ -21,7 +21,7 @@ from kingbus_operator.shell.observe import pod_view
 AT = datetime(2026, 1, 1, tzinfo=UTC)
 
 
-def with_source(world: World, source: SourceView) -> Observed:
+def with_source(world: Model, source: SourceView) -> Observed:
     """The leader sees its source like this."""
 
     def change(pod: PodView) -> PodView:
@@ -48,7 +48,7 @@ def test_a_settled_cluster_is_ready_and_nothing_else() -> None:
 
 
 def test_a_new_cluster_is_pending() -> None:
-    found = status_of(World(desired()))
+    found = status_of(Model(desired()))
     assert (found["ready"], found["phase"]) == ("0/3", "Pending")
     assert condition(found, "SourceConnected")["status"] == "Unknown"
 
@@ -56,7 +56,7 @@ def test_a_new_cluster_is_pending() -> None:
 def test_progress_is_told_in_words() -> None:
     world = running()
     world.change(image="kingbus:2")
-    world.operate()
+    world.reconcile()
     world.controller()
     found = status_of(world)
     assert "restarting pod" in str(condition(found, "Progressing")["message"])
@@ -108,7 +108,7 @@ def test_what_will_go_wrong_with_the_source_is_told_before() -> None:
     assert (connected["status"], connected["message"]) == ("True", "replicating from db:3306. db will ask for a key")
 
 
-def with_archive(world: World, archive: ArchiveView | None) -> Observed:
+def with_archive(world: Model, archive: ArchiveView | None) -> Observed:
     """The leader says this of its archive."""
     if world.wanted.cluster.spec.archive is None:
         world.change(archive=Archive(url="s3://binlogs/orders", interval="1h"))
@@ -203,7 +203,7 @@ def test_a_stuck_pod_is_named() -> None:
 
 def test_nodes_that_the_operator_cannot_reach_are_a_problem_after_a_minute() -> None:
     """Their kubelets hear them; a NetworkPolicy may forbid the rest. Nothing begins or heals then."""
-    seen = World(desired()).observed()
+    seen = Model(desired()).observed()
     pods = [PodView(name(ordinal), ordinal, "uid", started=True) for ordinal in range(3)]
     silent = replace(seen, pods=pods)
     first = status_of(running(), silent)
@@ -330,10 +330,10 @@ def test_pods_that_cannot_start_are_known_as_stuck() -> None:
     assert pod_view(_body(conditions=[ready]), 0, now).ready
 
 
-def stood_still(world: World) -> Json:
+def stood_still(world: Model) -> Json:
     """What the status says after a while in which nobody could do anything."""
     for _ in range(10):
-        world.turn()
+        world.step()
     return condition(status_of(world, present=status_of(world), now=LATER), "Degraded")
 
 
@@ -365,7 +365,7 @@ def test_a_majority_that_depends_on_a_silent_pod_is_a_problem_after_a_minute() -
     world.empty_volume(0)
     world.kubelet(0)
     world.crash(1)
-    world.rafts.go_on()
+    world.rafts.step()
     seen = world.observed()
     first = status_of(world, seen)
     assert condition(first, "Degraded")["status"] == "False", "it may be on its way"

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 from unit.operator.builders import inputs
-from unit.operator.world import World, desired, running
+from unit.operator.world import Model, desired, running
 
 from kingbus_operator.api.types import Json, Spec
 from kingbus_operator.build.common import SPEC_ANNOTATION
@@ -40,13 +40,13 @@ def test_a_window_is_open_when_it_says_so(window: str, now: str, expected: bool)
     assert in_window([window], datetime.fromisoformat(now)) is expected
 
 
-def upgraded(world: World, **updates: object) -> Desired:
+def upgraded(world: Model, **updates: object) -> Desired:
     """As a new release of the operator wants it: another image for clusters that name none."""
     spec = desired(updates=updates).cluster.spec
     return replace(world.wanted, image="kingbus:2", cluster=replace(world.wanted.cluster, spec=spec))
 
 
-def template(world: World) -> Json:
+def template(world: Model) -> Json:
     found = dig(world.objects["StatefulSet", "orders"], "spec", "template")
     assert isinstance(found, dict)
     return found
@@ -57,18 +57,18 @@ def test_an_update_waits_for_its_turn_and_pods_that_are_made_again_meanwhile_are
     before = template(world)
     world.wanted = replace(upgraded(world), update_limit_reached=True)
 
-    made = world.operate()
+    made = world.reconcile()
     assert made.progress is None, "the cluster is as its spec says"
     assert "for other clusters to finish updating" in str(made.update_delay)
     world.stop(1)
     world.settle()
     assert template(world) == before
-    assert not world.taken(RestartPod)
+    assert not world.actions(RestartPod)
 
     world.wanted = replace(world.wanted, update_limit_reached=False)
-    assert world.operate().updating
+    assert world.reconcile().updating
     world.settle()
-    assert len(world.taken(RestartPod)) == 3
+    assert len(world.actions(RestartPod)) == 3
     assert dig(template(world), "spec", "containers", 0, "image") == "kingbus:2"
 
 
@@ -84,16 +84,16 @@ def test_pods_have_their_disk_whatever_somebody_does_to_the_statefulset_while_an
     mounts = dig(template(world), "spec", "containers", 0, "volumeMounts")
     assert isinstance(mounts, list)
     assert "data" in {mount["name"] for mount in mounts}
-    assert not world.taken(RestartPod)
+    assert not world.actions(RestartPod)
 
 
 def test_an_update_that_has_begun_goes_on_to_its_end_when_the_next_one_waits() -> None:
-    world = World(desired(updates={"approval": "Manual"}))
+    world = Model(desired(updates={"approval": "Manual"}))
     world.settle()
     approved = replace(world.wanted.cluster, approved_update="kingbus:2")
     world.wanted = replace(world.wanted, image="kingbus:2", cluster=approved)
     while "kingbus:2" not in {pod.release for pod in world.pods.values()}:
-        world.turn()
+        world.step()
     world.wanted = replace(world.wanted, image="kingbus:3")
     world.settle()
     assert {pod.release for pod in world.pods.values()} == {"kingbus:2"}
@@ -103,7 +103,7 @@ def test_what_the_spec_asks_for_waits_for_nothing() -> None:
     world = running()
     world.wanted = replace(desired(resources={"requests": {"cpu": "1"}}), update_limit_reached=True)
     world.settle()
-    assert len(world.taken(RestartPod)) == 3
+    assert len(world.actions(RestartPod)) == 3
 
 
 @pytest.mark.parametrize("change", [{"replicas": 5}, {"services": {"leader": {"port": 3307}}}])
@@ -120,15 +120,15 @@ def test_a_change_that_restarts_nobody_brings_no_update_with_it(change: dict[str
 def test_an_update_waits_for_its_window_and_for_the_approval_that_it_asks_for() -> None:
     world = running()
     world.wanted = replace(upgraded(world, windows=["Sat 02:00-04:00"]), now=datetime(2026, 12, 24, 3))
-    assert "waiting for Sat 02:00-04:00 (UTC)" in str(world.operate().update_delay)
+    assert "waiting for Sat 02:00-04:00 (UTC)" in str(world.reconcile().update_delay)
 
     world.wanted = replace(upgraded(world, approval="Manual"))
-    asked = str(world.operate().update_delay)
+    asked = str(world.reconcile().update_delay)
     order = asked.partition("`")[2].partition("`")[0].split()
     assert order[:7] == ["kubectl", "annotate", "--overwrite", "binlogclusters", "orders", "-n", "default"]
     assert order[7] == "kingbus.io/approved-update=kingbus:2"
     world.wanted = replace(world.wanted, cluster=replace(world.wanted.cluster, approved_update="kingbus:2"))
-    assert world.operate().updating
+    assert world.reconcile().updating
 
 
 def test_what_the_spec_asks_for_meanwhile_comes_with_the_former_image() -> None:
@@ -136,10 +136,10 @@ def test_what_the_spec_asks_for_meanwhile_comes_with_the_former_image() -> None:
     spec = desired(updates={"approval": "Manual"}, resources={"requests": {"cpu": "1"}}).cluster.spec
     world.wanted = replace(world.wanted, image="kingbus:2", cluster=replace(world.wanted.cluster, spec=spec))
     world.settle()
-    assert len(world.taken(RestartPod)) == 3
+    assert len(world.actions(RestartPod)) == 3
     container = dig(template(world), "spec", "containers", 0)
     assert (dig(container, "image"), dig(container, "resources", "requests", "cpu")) == ("kingbus:1", "1")
-    assert "your approval" in str(world.operate().update_delay)
+    assert "your approval" in str(world.reconcile().update_delay)
 
 
 def test_the_way_back_to_the_former_release_waits_for_nothing() -> None:
@@ -149,10 +149,10 @@ def test_the_way_back_to_the_former_release_waits_for_nothing() -> None:
     wanted = upgraded(world, approval="Manual")
     world.wanted = replace(wanted, cluster=replace(wanted.cluster, approved_update="kingbus:2"))
     world.unschedulable = {0, 1, 2}
-    while not world.taken(RestartPod):
-        world.turn()
+    while not world.actions(RestartPod):
+        world.step()
     world.wanted = replace(former, cluster=wanted.cluster)
-    world.turn()
+    world.step()
     assert dig(template(world), "spec", "containers", 0, "image") == "kingbus:1"
     world.unschedulable = set()
     world.settle()

@@ -13,7 +13,7 @@ import marshal
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
-from unit.operator.rafts import Disk, Raft, Rafts, RefusedError
+from unit.operator.rafts import Disk, FakeRaft, FakeRafts, RefusedError
 
 from kingbus_operator.api.types import Cluster, Json, Spec
 from kingbus_operator.build.common import (
@@ -114,15 +114,15 @@ class Claim:
 
 
 @dataclass(slots=True)
-class World:
+class Model:
     """The model's pods, volumes, Raft clusters and other objects."""
 
     wanted: Desired
     objects: dict[tuple[str, str], Json] = field(default_factory=dict)
     pods: dict[int, Pod] = field(default_factory=dict)
     claims: dict[int, Claim] = field(default_factory=dict)
-    rafts: Rafts = field(init=False)
-    written: str = ""
+    rafts: FakeRafts = field(init=False)
+    cluster_id: str = ""
     """The cluster id in the BinlogCluster's status."""
     created: int = 0
     """When the BinlogCluster was created."""
@@ -137,18 +137,21 @@ class World:
             "user": "",
         }
     )
-    cut: set[str] = field(default_factory=set)
+    partitioned: set[str] = field(default_factory=set)
     """Pods that the others can't reach, although Kubernetes still calls them ready."""
     unschedulable: set[int] = field(default_factory=set)
     """Ordinals of the pods that cannot be scheduled."""
-    deaf: set[str] = field(default_factory=set)
+    no_source: set[str] = field(default_factory=set)
     """Templates whose pods receive nothing from the source when they lead, as with a wrong password."""
     history: list[Action] = field(default_factory=list)
     _numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
 
     def __post_init__(self) -> None:
-        self.rafts = Rafts(
-            self._reached, self._name_leader, lambda pod: self._pod(pod).template not in self.deaf, self._may_lead
+        self.rafts = FakeRafts(
+            self._reachable,
+            self._select_leader,
+            lambda pod: self._pod(pod).template not in self.no_source,
+            self._may_lead,
         )
 
     # -- what the operator sees
@@ -158,7 +161,7 @@ class World:
             objects=marshal.loads(marshal.dumps(self.objects)),  # a fast deep copy
             pods=[self._pod_view(ordinal) for ordinal in sorted(self.pods)],
             claims=[self._claim_view(ordinal) for ordinal in sorted(self.claims)],
-            cluster_id=self.written,
+            cluster_id=self.cluster_id,
         )
 
     def _claim_view(self, ordinal: int) -> ClaimView:
@@ -181,9 +184,9 @@ class World:
         )
 
     def _pod_view(self, ordinal: int) -> PodView:
-        pod, own = self.pods[ordinal], name(ordinal)
+        pod, pod_name = self.pods[ordinal], name(ordinal)
         return PodView(
-            name=own,
+            name=pod_name,
             ordinal=ordinal,
             uid=pod.uid,
             ready=pod.ready,
@@ -205,16 +208,16 @@ class World:
         view = self.rafts.view(name(ordinal), self.claims[ordinal].incarnation, source)
         return replace(view, ready=self.pods[ordinal].ready)
 
-    def _reached(self) -> Mapping[str, Disk]:
+    def _reachable(self) -> Mapping[str, Disk]:
         alive = {name(ordinal): self.claims[ordinal].incarnation for ordinal, pod in self.pods.items() if pod.alive}
-        return {own: disk for own, disk in alive.items() if own not in self.cut}
+        return {pod_name: disk for pod_name, disk in alive.items() if pod_name not in self.partitioned}
 
     def _may_lead(self, pod: str, cluster: str) -> bool:
         expected = self._pod(pod).cluster
         return not expected or cluster == expected or is_successor(cluster, expected)
 
     @property
-    def raft(self) -> Raft:
+    def raft(self) -> FakeRaft:
         """The only cluster."""
         (raft,) = self.rafts.clusters
         return raft
@@ -225,7 +228,7 @@ class World:
 
     # -- what the operator does
 
-    def operate(self, steps: int | None = None) -> Plan:
+    def reconcile(self, steps: int | None = None) -> Plan:
         """Reconcile once and assert the invariants. With `steps`, the operator is killed after that many actions."""
         seen = self.observed()
         new_id = f"cluster-{next(self._numbers)}"
@@ -238,12 +241,12 @@ class World:
         for action in result.actions[:steps]:
             self.history.append(action)
             with contextlib.suppress(RefusedError):
-                self._carry_out(action, view.leader if view is not None else None)
+                self._execute(action, view.leader if view is not None else None)
         if steps is None:
-            self.written = own_cluster(seen)
+            self.cluster_id = own_cluster(seen)
         return result
 
-    def _carry_out(self, action: Action, leader: str | None) -> None:
+    def _execute(self, action: Action, leader: str | None) -> None:
         match action:
             case Apply():
                 self._apply(action)
@@ -260,7 +263,7 @@ class World:
             case BootstrapCluster(pod, cluster, disk, voters):
                 existing = [raft for raft in self.rafts.clusters if self.disks(raft)]
                 assert [raft.id for raft in existing] in ([], [cluster]), "there is a cluster already"
-                assert self.written == cluster == self.claims[_ordinal(pod)].cluster, "it is written down first"
+                assert self.cluster_id == cluster == self.claims[_ordinal(pod)].cluster, "it is written down first"
                 self.rafts.bootstrap(pod, cluster, disk, voters)
             case AddMember(pod, address):
                 assert address == f"{pod}.{NAME}-nodes.default.svc:7401"
@@ -268,8 +271,8 @@ class World:
                 joining = raft.members.keys() - raft.voters
                 assert len(joining) == 1 or (len(joining), len(raft.voters)) == (2, 1), "one by one, later on"
             case RemoveMember(pod):
-                goes = _ordinal(pod) >= self.wanted.cluster.spec.replicas
-                assert goes or self.claims[_ordinal(pod)].lost or self.claims[_ordinal(pod)].replace_requested
+                surplus = _ordinal(pod) >= self.wanted.cluster.spec.replicas
+                assert surplus or self.claims[_ordinal(pod)].lost or self.claims[_ordinal(pod)].replace_requested
                 self.rafts.remove(str(leader), pod)
             case TransferLeadership(_, to, _):
                 self.rafts.transfer(str(leader), to)
@@ -280,7 +283,7 @@ class World:
                 assert self.claims[ordinal].uid == claim_uid
                 assert name_of_claim == f"data-{pod}"
                 assert self.claims[ordinal].lost or self.claims[ordinal].replace_requested
-                assert all(pod not in raft.members for raft in self._own()), "the leader lets go of it first"
+                assert all(pod not in raft.members for raft in self._own_clusters()), "the leader lets go of it first"
                 del self.claims[ordinal]
                 self.pods.pop(ordinal, None)
             case ExpandVolume(claim, size):
@@ -289,17 +292,17 @@ class World:
                 self.endpoints = endpoints
             case SetSource(changes):
                 self.settings |= changes
-            case DeleteObject(_, "PersistentVolumeClaim", own, claim_uid):
-                ordinal = _ordinal(own)
+            case DeleteObject(_, "PersistentVolumeClaim", object_name, claim_uid):
+                ordinal = _ordinal(object_name)
                 old = self.claims[ordinal]
                 assert old.uid == claim_uid
-                assert old.incarnation.cluster == self.written or not (old.incarnation.cluster or old.retained), (
+                assert old.incarnation.cluster == self.cluster_id or not (old.incarnation.cluster or old.retained), (
                     "it is somebody else's"
                 )
-                assert all(name(ordinal) not in raft.members for raft in self._own())
+                assert all(name(ordinal) not in raft.members for raft in self._own_clusters())
                 del self.claims[ordinal]
-            case DeleteObject(_, kind, own, _):
-                del self.objects[kind, own]
+            case DeleteObject(_, kind, object_name, _):
+                del self.objects[kind, object_name]
 
     def _mark(self, mark: MarkVolume) -> None:
         claim = self.claims[_ordinal(mark.claim)]
@@ -312,11 +315,11 @@ class World:
             )
             claim.removed = mark.removed
 
-    def _own(self) -> list[Raft]:
+    def _own_clusters(self) -> list[FakeRaft]:
         """Return the clusters that match the id in the status, or all if it has none."""
-        return [raft for raft in self.rafts.clusters if self.written in ("", raft.id)]
+        return [raft for raft in self.rafts.clusters if self.cluster_id in ("", raft.id)]
 
-    def disks(self, raft: Raft) -> list[int]:
+    def disks(self, raft: FakeRaft) -> list[int]:
         """Return the ordinals of the volumes that hold data of a cluster."""
         return [
             ordinal for ordinal, claim in self.claims.items() if not claim.lost and claim.incarnation.cluster == raft.id
@@ -326,17 +329,17 @@ class World:
         assert self._pod(pod).uid == uid
         if not useless and not self._budget_allows(pod):
             return  # the eviction keeps getting 429
-        raft = next((item for item in self._own() if pod in item.members), None)
+        raft = next((item for item in self._own_clusters() if pod in item.members), None)
         claim = self.claims[_ordinal(pod)]
         ends = self._pod(pod).alive and (claim.terminating or claim.lost)
         assert not ends or raft is None, f"the volume of {pod} lasts as long as the pod"
         alone = raft is not None and raft.voters == {pod}
-        had = raft is not None and self.rafts.has_quorum(raft)
+        had_quorum = raft is not None and self.rafts.has_quorum(raft)
         assert raft is None or pod != raft.leader or alone, "the leader hands over first"
         others = [p for o, p in self.pods.items() if not p.ready and name(o) != pod]
         assert useless or not others or alone or not self._pod(pod).ready, "one at a time"
         self.stop(_ordinal(pod))
-        assert raft is None or self.rafts.has_quorum(raft) or not had or alone, (
+        assert raft is None or self.rafts.has_quorum(raft) or not had_quorum or alone, (
             f"{pod} was restarted, and no quorum is left"
         )
 
@@ -351,23 +354,25 @@ class World:
     def _apply(self, action: Apply) -> None:
         key = action.kind, action.name
         before = self.objects.get(key, {})
-        made = copy.deepcopy(action.manifest)
-        metadata, found = made["metadata"], before.get("metadata", {})
+        body = copy.deepcopy(action.manifest)
+        metadata, found = body["metadata"], before.get("metadata", {})
         assert isinstance(metadata, dict)
         assert isinstance(found, dict)
         metadata["annotations"] = {**found.get("annotations", {}), **metadata["annotations"]}
         metadata["generation"] = found.get("generation", 0) + 1
         metadata["resourceVersion"] = str(next(self._numbers))
         if key == ("Service", NAME) and dig(before, "spec", "selector"):
-            section = made["spec"]
+            section = body["spec"]
             assert isinstance(section, dict)
             section["selector"] = dig(before, "spec", "selector")
         if action.kind == "StatefulSet":
-            made["status"] = before.get("status", {})
-            less = number(dig(made, "spec", "replicas"))
-            for ordinal in range(less, self.replicas):
-                assert all(name(ordinal) not in raft.members for raft in self._own()), "members go before their pods"
-        self.objects[key] = made
+            body["status"] = before.get("status", {})
+            replicas = number(dig(body, "spec", "replicas"))
+            for ordinal in range(replicas, self.replicas):
+                assert all(name(ordinal) not in raft.members for raft in self._own_clusters()), (
+                    "members go before their pods"
+                )
+        self.objects[key] = body
 
     def _point(self, pod: str, term: int) -> None:
         service = self.objects["Service", NAME]
@@ -377,8 +382,8 @@ class World:
         metadata["annotations"][TERM_ANNOTATION] = str(term)
         section["selector"] = {POD_NAME_LABEL: pod}
 
-    def _pod(self, own: str) -> Pod:
-        return self.pods[_ordinal(own)]
+    def _pod(self, pod_name: str) -> Pod:
+        return self.pods[_ordinal(pod_name)]
 
     # -- what Kubernetes and the nodes do
 
@@ -401,8 +406,8 @@ class World:
             if ordinal not in self.pods:
                 release = str(dig(live, "spec", "template", "metadata", "annotations", RELEASE_ANNOTATION))
                 asked = str(dig(live, "spec", "template", "metadata", "annotations", SPEC_ANNOTATION))
-                own = None if label is None else str(label)
-                pod = Pod(f"pod-{next(self._numbers)}", template, release, cluster, asked, cluster_label=own)
+                cluster_label = None if label is None else str(label)
+                pod = Pod(f"pod-{next(self._numbers)}", template, release, cluster, asked, cluster_label=cluster_label)
                 self.pods[ordinal] = pod
         for ordinal in [o for o in self.pods if o >= self.replicas]:
             self.stop(ordinal)
@@ -415,11 +420,11 @@ class World:
         if not pod.alive:
             pod.alive = not self.claims[ordinal].lost and ordinal not in self.unschedulable
         else:
-            raft = self.rafts.of(self.claims[ordinal].incarnation)
-            serves = raft is not None and name(ordinal) in self.rafts.counting(raft) and raft.index > 0
+            raft = self.rafts.cluster_of(self.claims[ordinal].incarnation)
+            serves = raft is not None and name(ordinal) in self.rafts.live_members(raft) and raft.commit_index > 0
             pod.ready = serves and raft is not None and raft.leader is not None and self.rafts.has_quorum(raft)
 
-    def _name_leader(self, raft: Raft) -> None:
+    def _select_leader(self, raft: FakeRaft) -> None:
         """Point the leader Service at the new leader, unless it names a later term."""
         assert raft.leader is not None
         service = self.objects.get(("Service", NAME))
@@ -466,29 +471,29 @@ class World:
         ready = [ordinal for ordinal, pod in self.pods.items() if pod.ready and wanted in (None, pod.cluster_label)]
         return {self.claims[ordinal].incarnation.cluster for ordinal in ready}
 
-    def remake(self, replicas: int) -> None:
+    def recreate(self, replicas: int) -> None:
         """Delete the BinlogCluster with everything except its volumes, and create it again."""
         for ordinal in list(self.pods):
             self.stop(ordinal)
         self.objects.clear()
-        self.written, self.created = "", next(self._numbers)
+        self.cluster_id, self.created = "", next(self._numbers)
         self.change(replicas=replicas)
 
-    def turn(self) -> Plan:
+    def step(self) -> Plan:
         """Step the operator, the controller, the nodes and the kubelets once."""
-        result = self.operate()
+        result = self.reconcile()
         self.controller()
-        self.rafts.go_on()
+        self.rafts.step()
         for ordinal in list(self.pods):
             self.kubelet(ordinal)
-        self.rafts.go_on()
+        self.rafts.step()
         return result
 
     def settle(self, rounds: int = 200) -> None:
         """Step everything until the operator has nothing left to do."""
         quiet = 0
         for _ in range(rounds):
-            result = self.turn()
+            result = self.step()
             quiet = quiet + 1 if not result.actions and result.progress is None else 0
             if quiet == 3:
                 return
@@ -504,14 +509,14 @@ class World:
             cluster=replace(cluster, spec=new, generation=cluster.generation + 1),
         )
 
-    def taken(self, kind: type[Action]) -> list[Action]:
+    def actions(self, kind: type[Action]) -> list[Action]:
         """Return the executed actions of one type."""
         return [action for action in self.history if isinstance(action, kind)]
 
 
-def running(replicas: int = 3) -> World:
+def running(replicas: int = 3) -> Model:
     """Return a model with a settled cluster."""
-    world = World(desired(replicas=replicas))
+    world = Model(desired(replicas=replicas))
     world.settle()
     world.history.clear()
     return world
@@ -522,6 +527,6 @@ def name(ordinal: int) -> str:
     return f"{NAME}-{ordinal}"
 
 
-def _ordinal(own: str) -> int:
+def _ordinal(pod_name: str) -> int:
     """Return the ordinal of a pod or a claim."""
-    return int(own.rpartition("-")[2])
+    return int(pod_name.rpartition("-")[2])

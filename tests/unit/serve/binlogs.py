@@ -50,9 +50,9 @@ class Importer:
         """Append a file of these events, FORMAT_DESCRIPTION first. `source_name`: its name on the source."""
         self._file_id += 1
         self._names, self._position = SourceFile(name, source_name or name), 4
-        self.more([fix_format_description(events[0]), *events[1:]], start=True)
+        self.append_events([fix_format_description(events[0]), *events[1:]], start=True)
 
-    def more(self, events: Sequence[bytes], *, start: bool = False) -> None:
+    def append_events(self, events: Sequence[bytes], *, start: bool = False) -> None:
         """Append events to the current file."""
         packed = [packetize(event) for event in events]
         buffer = b"".join(packed)
@@ -91,7 +91,7 @@ class Importer:
             begin, deltas, flags = row + 1, ended, 0
         self._log.commit(self._log.last_index)
 
-    def leave_out(self, size: int) -> None:
+    def skip(self, size: int) -> None:
         """Leave a gap of `size` bytes in the current file, as when the source skips events."""
         self._position += size
 
@@ -107,14 +107,14 @@ class Importer:
         delta: bytes,
     ) -> None:
         start, end = offsets[first], offsets[stop]
-        place = packets & np.uint32(CONTINUATION - 1)
-        mine = packets[(place >= start) & (place < end)] - np.uint32(start)
+        starts = packets & np.uint32(CONTINUATION - 1)
+        table = packets[(starts >= start) & (starts < end)] - np.uint32(start)
         length = sum(map(len, events[first:stop]))
         source = self._names if flags & Flag.FILE_START else None
         (timestamp,) = struct.unpack_from("<I", events[stop - 1])
         entry = Entry(
             Kind.DATA, flags, self._file_id, timestamp, self._position, self._position + length,
-            Meta(delta, source), mine, buffer[start:end], stop - first, int(bool(delta)),
+            Meta(delta, source), table, buffer[start:end], stop - first, int(bool(delta)),
         )  # fmt: skip
         self._position += length
         append(self._log, [entry], 1)

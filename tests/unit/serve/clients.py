@@ -43,7 +43,7 @@ USERS = f"""
 
 
 # Long enough never to expire by chance. Idle connections are aborted when the server closes.
-PATIENT = Timeouts(connect=60, idle=60, write=60)
+LONG_TIMEOUTS = Timeouts(connect=60, idle=60, write=60)
 
 
 class Keys:
@@ -88,7 +88,7 @@ class TestServer:
             node=self.neighbours,
             unready_reason=lambda: unready,
             dump=dump or self._record_dump,
-            timeouts=timeouts or PATIENT,
+            timeouts=timeouts or LONG_TIMEOUTS,
             on_login=lambda state, _: self.logins.append(state.user),
         )
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -142,9 +142,9 @@ class TestServer:
         """Connect and read the greeting."""
         return RawClient(socket.create_connection(("127.0.0.1", self.port), timeout=60))
 
-    def become_patient(self) -> None:
+    def use_long_timeouts(self) -> None:
         """Give new connections the long timeouts."""
-        self._server = replace(self._server, timeouts=PATIENT)
+        self._server = replace(self._server, timeouts=LONG_TIMEOUTS)
 
 
 if TYPE_CHECKING:
@@ -182,11 +182,11 @@ class Client(_Connection):
         if default_auth is not None:
             read_greeting = self._untyped._get_server_information
 
-            def pretend() -> None:
+            def override_plugin() -> None:
                 read_greeting()
                 self._untyped._auth_plugin_name = default_auth
 
-            self._untyped._get_server_information = pretend
+            self._untyped._get_server_information = override_plugin
         self.connect()
 
     @property
@@ -204,7 +204,7 @@ class Client(_Connection):
         """The connection id in the greeting."""
         return int(self._untyped.thread_id())
 
-    def last_words(self) -> tuple[int, str]:
+    def read_error(self) -> tuple[int, str]:
         """Read until the server sends an error, and return its code and message."""
         try:
             while True:
@@ -239,7 +239,7 @@ class Client(_Connection):
         """Send authentication data, continuing the packet sequence."""
         self._untyped.write_packet(payload)
 
-    def end(self, connection_id: int) -> None:
+    def kill_connection(self, connection_id: int) -> None:
         """Kill a connection."""
         self._untyped.kill(connection_id)
 
@@ -274,7 +274,7 @@ class RawClient:
         self.sock.sendall(len(payload).to_bytes(3, "little") + bytes((sequence,)) + payload)
 
     @property
-    def ended(self) -> bool:
+    def is_closed(self) -> bool:
         """The server has closed the connection."""
         try:
             return self.sock.recv(1) == b""

@@ -35,7 +35,7 @@ from kingbus_node.wire.errors import MySQLError
 
 SERVER_ID = 77
 """The serving node's server id."""
-SECONDS = 30.0
+TIMEOUT = 30.0
 CRC32: dict[str, UserValue] = {"source_binlog_checksum": b"CRC32"}
 NONE: dict[str, UserValue] = {"master_binlog_checksum": b"NONE"}
 CAPABLE: dict[str, UserValue] = {"master_binlog_checksum": b"CRC32", "mariadb_slave_capability": 4}
@@ -43,14 +43,14 @@ CAPABLE: dict[str, UserValue] = {"master_binlog_checksum": b"CRC32", "mariadb_sl
 _FULL = 0xFFFFFF
 
 
-def at(
+def by_position(
     position: int = FIRST_POSITION, file: str = "", flags: int = DumpFlag.NON_BLOCK, server_id: int = 5
 ) -> DumpRequest:
     """Build a COM_BINLOG_DUMP request."""
     return DumpRequest(DumpKind.FILE, flags, server_id, file, position)
 
 
-def beyond(
+def by_gtid(
     executed: GtidSet | str | bytes, flags: int = DumpFlag.NON_BLOCK, file: str = "", position: int = FIRST_POSITION
 ) -> DumpRequest:
     """Build the COM_BINLOG_DUMP_GTID request of a replica that has `executed`. Bytes are passed unchanged."""
@@ -61,7 +61,7 @@ def beyond(
     )
 
 
-def placed(events: Sequence[bytes], start: int = FIRST_POSITION, *, checksum: bool = True) -> list[bytes]:
+def with_positions(events: Sequence[bytes], start: int = FIRST_POSITION, *, checksum: bool = True) -> list[bytes]:
     """Return the events with their positions set as if they were consecutive in a file, from `start`."""
     out = []
     for event in events:
@@ -71,7 +71,7 @@ def placed(events: Sequence[bytes], start: int = FIRST_POSITION, *, checksum: bo
     return out
 
 
-def names(count: int) -> list[str]:
+def file_names(count: int) -> list[str]:
     """Return the names of the first `count` binlog files."""
     return [f"binlog.{number:06}" for number in range(1, count + 1)]
 
@@ -147,7 +147,7 @@ class Client:
         except TimeoutError:
             return True
         finally:
-            self.sock.settimeout(SECONDS)
+            self.sock.settimeout(TIMEOUT)
 
     @property
     def dump(self) -> Dump:
@@ -155,15 +155,15 @@ class Client:
         (dump,) = self.registry.dumps()
         return dump
 
-    def leave(self) -> None:
+    def disconnect(self) -> None:
         """Close the connection, as a replica that is stopped does."""
         self.sock.close()
-        self.thread.join(SECONDS)
+        self.thread.join(TIMEOUT)
         assert not self.thread.is_alive(), "the dump goes on without a client"
 
-    def ended(self) -> BaseException | None:
+    def wait_end(self) -> BaseException | None:
         """Wait for the dump to end, and return its exception, if any."""
-        self.thread.join(SECONDS)
+        self.thread.join(TIMEOUT)
         assert not self.thread.is_alive(), "the dump goes on"
         return self.raised[0] if self.raised else None
 
@@ -182,10 +182,10 @@ class Client:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self.leave()
+        self.disconnect()
 
 
-class Served:
+class ServedLog:
     """A log that is filled from files and serves dumps."""
 
     def __init__(
@@ -227,16 +227,16 @@ class Served:
         self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False
     ) -> Client:
         """Start a dump in a new thread. `replica`: the client has registered as a replica."""
-        ours, theirs = socket.socketpair()
-        theirs.settimeout(SECONDS)
+        server_end, client_end = socket.socketpair()
+        client_end.settimeout(TIMEOUT)
         self._connections += 1
         variables = (CRC32 if self.flavor is Flavor.MYSQL else CAPABLE) if variables is None else variables
         state = ConnectionInfo(self._connections, user_variables=dict(variables))
         if replica:
             state.registration = Registration(request.server_id, "", "", 3306, 0, 0)
-        channel = Channel(ours, timeout=None)
+        channel = Channel(server_end, timeout=None)
         channel.sequence = 1
-        client = Client(theirs, self.registry, threading.Thread())
+        client = Client(client_end, self.registry, threading.Thread())
 
         def run() -> None:
             try:
@@ -266,6 +266,6 @@ class Served:
                     events.append(payload[1:])
                 else:
                     end = payload
-            error = client.ended()
+            error = client.wait_end()
         assert error is None or isinstance(error, MySQLError), error
         return DumpResult(events, client.sequences, end, error)

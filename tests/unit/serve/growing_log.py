@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from support.binlogs.make import UUID, Maker
-from unit.serve.dumps import SERVER_ID, Served, placed
+from unit.serve.dumps import SERVER_ID, ServedLog, with_positions
 
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.serve.dump.artificial import ArtificialEvents
@@ -11,10 +11,10 @@ from kingbus_node.serve.dump.artificial import ArtificialEvents
 MAKER = Maker()
 
 
-class Growing:
+class GrowingLog:
     """A log that grows by transactions and files."""
 
-    def __init__(self, served: Served) -> None:
+    def __init__(self, served: ServedLog) -> None:
         self.served = served
         self.number = 0
         self.files = 0
@@ -26,7 +26,7 @@ class Growing:
         if self.files:
             self.append([MAKER.event(EventType.ROTATE, bytes(8) + b"next")])
         self.files += 1
-        head = placed([MAKER.format_description(), MAKER.event(EventType.PREVIOUS_GTIDS, bytes(8))])
+        head = with_positions([MAKER.format_description(), MAKER.event(EventType.PREVIOUS_GTIDS, bytes(8))])
         self.served.importer.events(self.name, head)
         self.position = 4 + sum(map(len, head))
         self.served.registry.wake_all()
@@ -41,12 +41,12 @@ class Growing:
         self.number += 1
         return self.append([MAKER.gtid(self.number), MAKER.query(b"DROP TABLE t")])
 
-    def append(self, more: list[bytes]) -> list[bytes]:
-        made = placed(more, self.position)
-        self.position += sum(map(len, made))
-        self.served.importer.more(made)
+    def append(self, events: list[bytes]) -> list[bytes]:
+        positioned = with_positions(events, self.position)
+        self.position += sum(map(len, positioned))
+        self.served.importer.append_events(positioned)
         self.served.registry.wake_all()
-        return made
+        return positioned
 
     def heartbeat(self, version: int = 1) -> bytes:
         return ArtificialEvents(SERVER_ID, version, True, self.name).heartbeat(self.position)
@@ -55,5 +55,5 @@ class Growing:
         return ArtificialEvents(SERVER_ID, 1, True, self.name).rotate(4)
 
 
-def uuid(first: int, last: int) -> str:
+def gtid_range(first: int, last: int) -> str:
     return f"{UUID[:4].hex()}-{UUID[4:6].hex()}-{UUID[6:8].hex()}-{UUID[8:10].hex()}-{UUID[10:].hex()}:{first}-{last}"

@@ -21,14 +21,14 @@ from kingbus_node.store.log import Log
 
 UUID = "11111111-2222-3333-4444-555555555555"
 REPLICA = "aaaaaaaa-2222-3333-4444-555555555555"
-SECONDS = 90.0
+TIMEOUT = 90.0
 
 
-def until(condition: Callable[[], object], what: str) -> None:
+def wait_for(condition: Callable[[], object], what: str) -> None:
     """Wait for a condition of other processes."""
-    deadline = time.monotonic() + SECONDS
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
-        assert time.monotonic() < deadline, f"waited {SECONDS:g} s for {what}"
+        assert time.monotonic() < deadline, f"waited {TIMEOUT:g} s for {what}"
         select.select([], [], [], 0.01)
 
 
@@ -51,7 +51,7 @@ class Node:
 
     def start(self) -> Node:
         self.supervisor.start()
-        until(lambda: self.supervisor.workers_ready() == 2, "the workers")
+        wait_for(lambda: self.supervisor.workers_ready() == 2, "the workers")
         return self
 
     def stop(self) -> None:
@@ -60,7 +60,7 @@ class Node:
 
     def grow(self) -> None:
         """Commit the file's last event."""
-        self._importer.more(self._events[-1:])
+        self._importer.append_events(self._events[-1:])
         self.supervisor.wake()
 
     def connect(self, user: str = "repl") -> Client:
@@ -102,9 +102,9 @@ def rows(client: Client, statement: str) -> list[tuple[object, ...]]:
         return list(cursor.fetchall())
 
 
-def ended(client: Client) -> bool:
+def wait_closed(client: Client) -> bool:
     """Discard data until the server closes the connection."""
-    client.sock.settimeout(SECONDS)
+    client.sock.settimeout(TIMEOUT)
     try:
         while client.sock.recv(65536):
             pass

@@ -160,12 +160,12 @@ class MariadbDump:
     def _contains_all(self, before: MariadbState) -> bool:
         entries = list(before)
         for index, gtid in enumerate(entries):
-            mine = self.start.get(gtid.domain)
-            if mine is None:
+            requested = self.start.get(gtid.domain)
+            if requested is None:
                 return False
-            if mine.server == gtid.server and mine.sequence <= gtid.sequence:
+            if requested.server == gtid.server and requested.sequence <= gtid.sequence:
                 last = index + 1 == len(entries) or entries[index + 1].domain != gtid.domain
-                if mine.sequence < gtid.sequence or not last:
+                if requested.sequence < gtid.sequence or not last:
                     return False
         return True
 
@@ -197,32 +197,32 @@ class MariadbDump:
                 if kind == _T.MARIADB_GTID and (self.start or self.until is not None):
                     gtid, standalone = _mariadb_gtid(event)
                     passed.update(*gtid)
-                    how = "standalone" if standalone else "transaction"
-                    mine = self.start.get(gtid.domain)
-                    if mine is not None:
+                    form = "standalone" if standalone else "transaction"
+                    requested = self.start.get(gtid.domain)
+                    if requested is not None:
                         if gtid.domain in self.foreign:
-                            if not executed.has(mine):
-                                newest = executed.newest(mine.domain)
-                                ahead = newest is None or newest.sequence < mine.sequence
-                                raise Refused("ahead" if ahead else "diverged", mine, out)
+                            if not executed.has(requested):
+                                newest = executed.newest(requested.domain)
+                                ahead = newest is None or newest.sequence < requested.sequence
+                                raise Refused("ahead" if ahead else "diverged", requested, out)
                             self.foreign.discard(gtid.domain)
-                        if gtid.server != mine.server or gtid.sequence <= mine.sequence:
-                            skip = how
-                        if gtid.server == mine.server and gtid.sequence >= mine.sequence:
-                            if self.strict and gtid.sequence > mine.sequence:
-                                raise Refused("hole", mine, out)
+                        if gtid.server != requested.server or gtid.sequence <= requested.sequence:
+                            skip = form
+                        if gtid.server == requested.server and gtid.sequence >= requested.sequence:
+                            if self.strict and gtid.sequence > requested.sequence:
+                                raise Refused("hole", requested, out)
                             listing = True
                             del self.start[gtid.domain]
                     if self.until is not None:
                         end = self.until.get(gtid.domain)
                         if end is None:
-                            skip = how
+                            skip = form
                         elif gtid.server == end.server and gtid.sequence >= end.sequence:
                             del self.until[gtid.domain]
                             if not self.until:
-                                stopping = how
+                                stopping = form
                             if gtid.sequence > end.sequence:
-                                skip = how
+                                skip = form
                 if skip != "no":
                     if _ends(kind, event, skip):
                         skip = "no"
@@ -237,8 +237,8 @@ class MariadbDump:
         return out
 
 
-def _ends(kind: int, event: bytes, how: str) -> bool:
+def _ends(kind: int, event: bytes, form: str) -> bool:
     """Return whether the event ends a group of this form."""
-    if how == "standalone":
+    if form == "standalone":
         return kind not in (_T.MARIADB_GTID, _T.INTVAR, _T.RAND, _T.USER_VAR, _T.TABLE_MAP, _T.ANNOTATE_ROWS)
     return kind in (_T.XID, _T.XA_PREPARE) or (kind == _T.QUERY and event[:-4].endswith((b"COMMIT", b"ROLLBACK")))

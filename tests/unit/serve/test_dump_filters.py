@@ -12,8 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.binlogs.make import GTID_FLAGS_STANDALONE, Maker
-from unit.serve.dumps import CAPABLE, Served, beyond, names, placed
-from unit.serve.dumps import at as from_file
+from unit.serve.dumps import CAPABLE, ServedLog, by_gtid, file_names, with_positions
+from unit.serve.dumps import by_position as from_file
 from unit.serve.reference import File, MariadbDump, mysql_stream
 
 from kingbus_node.binlog.build import make_event
@@ -39,9 +39,9 @@ cuts = st.tuples(st.sampled_from([1, 150, 400, 1 << 20]), st.sampled_from([65536
 
 
 @contextmanager
-def served(flavor: Flavor, files: list[File], target: int, block: int) -> Iterator[Served]:
+def served(flavor: Flavor, files: list[File], target: int, block: int) -> Iterator[ServedLog]:
     """A log of these files."""
-    with tempfile.TemporaryDirectory() as directory, Served(Path(directory), flavor, target=target) as log:
+    with tempfile.TemporaryDirectory() as directory, ServedLog(Path(directory), flavor, target=target) as log:
         for file in files:
             log.importer.events(file.name, file.events)
         yield log.with_block(block)
@@ -71,7 +71,7 @@ def mysql_files(draw: st.DrawFn) -> list[File]:
     chosen = draw(st.permutations(gtids))[: draw(st.integers(0, 20))]
     files = []
     last = draw(st.integers(1, 4))
-    for number, name in enumerate(names(last), 1):
+    for number, name in enumerate(file_names(last), 1):
         events = [
             description("9.7.4", draw(st.sampled_from([0, 1_700_000_000]))),
             MAKER.event(_T.PREVIOUS_GTIDS, bytes(8)),
@@ -82,7 +82,7 @@ def mysql_files(draw: st.DrawFn) -> list[File]:
         chosen = chosen[share:]
         if number < last:
             events += draw(st.sampled_from([[], [MAKER.event(_T.STOP)], [MAKER.event(_T.ROTATE, bytes(8) + b"next")]]))
-        files.append(File(name, placed(events)))
+        files.append(File(name, with_positions(events)))
     return files
 
 
@@ -103,7 +103,7 @@ def test_mysql_groups_that_the_replica_has_are_left_out(
 ) -> None:
     name = data.draw(st.sampled_from(["", *(file.name for file in files)]))
     with served(Flavor.MYSQL, files, *cut) as log:
-        answer = log.run(beyond(held, flags=flags, file=name))
+        answer = log.run(by_gtid(held, flags=flags, file=name))
     assert answer.error is None
     version = 2 if flags & DumpFlag.MYSQL_HEARTBEAT_V2 else 1
     assert answer.events == mysql_stream(files, held, name=name, heartbeat_version=version)
@@ -113,10 +113,10 @@ def test_mysql_groups_that_the_replica_has_are_left_out(
 def test_an_anonymous_transaction_ends_a_gtid_dump(tmp_path: Path) -> None:
     group = [MAKER.query(b"BEGIN"), MAKER.xid()]
     head = [description("9.7.4", 0), MAKER.gtid(1), *group]
-    file = placed([*head, MAKER.anonymous_gtid(), *group])
-    with Served(tmp_path, Flavor.MYSQL) as log:
+    file = with_positions([*head, MAKER.anonymous_gtid(), *group])
+    with ServedLog(tmp_path, Flavor.MYSQL) as log:
         log.importer.events("binlog.000001", file)
-        answer = log.run(beyond(""))
+        answer = log.run(by_gtid(""))
         assert answer.events[1:] == file[:4]
         position = 4 + sum(map(len, head))
         assert answer.message == (
@@ -156,7 +156,7 @@ def mariadb_files(draw: st.DrawFn) -> list[File]:
     files = []
     last = draw(st.integers(1, 4))
     state = MariadbState()
-    for number, name in enumerate(names(last), 1):
+    for number, name in enumerate(file_names(last), 1):
         listed = state.encode() if state else state.encode() + bytes(2)
         created = draw(st.sampled_from([0, 1_700_000_000]))
         events = [description("10.11.19-MariaDB", created), MAKER.event(_T.GTID_LIST, listed)]
@@ -169,7 +169,7 @@ def mariadb_files(draw: st.DrawFn) -> list[File]:
         gtids = gtids[share:]
         if number < last:
             events += draw(st.sampled_from([[], [MAKER.event(_T.STOP)], [MAKER.event(_T.ROTATE, bytes(8) + b"next")]]))
-        files.append(File(name, placed(events)))
+        files.append(File(name, with_positions(events)))
     return files
 
 
@@ -225,8 +225,8 @@ def test_mariadb_groups_that_the_replica_has_are_left_out(
 def test_what_is_wrong_behind_the_end_that_was_asked_for_is_nobodys_business(tmp_path: Path) -> None:
     head = [description("10.11.19-MariaDB", 0), MAKER.event(_T.GTID_LIST, MariadbState().encode() + bytes(2))]
     wanted, unwanted = mariadb_group(MariadbGtid(1, 1, 1), 0), mariadb_group(MariadbGtid(2, 1, 5), 0)
-    with Served(tmp_path, Flavor.MARIADB) as log:
-        log.importer.events("binlog.000001", placed([*head, *wanted, *unwanted]))
+    with ServedLog(tmp_path, Flavor.MARIADB) as log:
+        log.importer.events("binlog.000001", with_positions([*head, *wanted, *unwanted]))
         hole = {**CAPABLE, "slave_connect_state": b"2-1-4", "slave_gtid_strict_mode": 1}
         assert "GTID strict mode" in log.run(from_file(), hole).message
         assert log.run(from_file(), {**hole, "slave_until_gtid": b"1-1-1"}).error is None
@@ -235,14 +235,14 @@ def test_what_is_wrong_behind_the_end_that_was_asked_for_is_nobodys_business(tmp
 def test_a_domain_that_is_on_its_way_stops_nobody_for_good(tmp_path: Path) -> None:
     """A replica comes from the source, and has more of a new domain than this node, which has nothing of it yet."""
     head = [description("10.11.19-MariaDB", 0), MAKER.event(_T.GTID_LIST, MariadbState().encode() + bytes(2))]
-    first = placed([*head, *mariadb_group(MariadbGtid(0, 1, 1), 0)])
-    with Served(tmp_path, Flavor.MARIADB) as log:
+    first = with_positions([*head, *mariadb_group(MariadbGtid(0, 1, 1), 0)])
+    with ServedLog(tmp_path, Flavor.MARIADB) as log:
         log.importer.events("binlog.000001", first)
         client = log.start(from_file(flags=0), {**CAPABLE, "slave_connect_state": b"0-1-1,9-1-3"})
         client.events(2)
-        log.importer.more(placed(mariadb_group(MariadbGtid(9, 1, 1), 0), 4 + sum(map(len, first))))
+        log.importer.append_events(with_positions(mariadb_group(MariadbGtid(9, 1, 1), 0), 4 + sum(map(len, first))))
         log.registry.wake_all()
-        error = client.ended()
-        client.leave()
+        error = client.wait_end()
+        client.disconnect()
     assert isinstance(error, MySQLError)
     assert (error.code, "9-1-3" in error.message) == (ErrorCode.SERVER_SHUTDOWN, True)

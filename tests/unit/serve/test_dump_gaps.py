@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 from support.binlogs.make import UUID, Maker
-from unit.serve.dumps import SERVER_ID, Served, at, beyond, placed
+from unit.serve.dumps import SERVER_ID, ServedLog, by_gtid, by_position, with_positions
 
 from kingbus_node.binlog.build import fix_format_description, rotate_event
 from kingbus_node.binlog.constants import EventType, Flavor
@@ -32,18 +32,18 @@ class Gap:
     """A file with transactions 1 and 2, a gap, and 3 to 5. `edge`: where 2 ends; `behind`: where 3 begins."""
 
     def __init__(self, directory: Path, target: int, *, filled: bool = True) -> None:
-        self.served = Served(directory, Flavor.MYSQL, target=target)
-        self.before = placed([MAKER.format_description(), *transactions(1, 2)])
+        self.served = ServedLog(directory, Flavor.MYSQL, target=target)
+        self.before = with_positions([MAKER.format_description(), *transactions(1, 2)])
         self.edge = 4 + sum(map(len, self.before))
         self.behind = self.edge + GAP
-        self.after = placed(transactions(3, 3), self.behind)
+        self.after = with_positions(transactions(3, 3), self.behind)
         self.served.importer.events(FILE, self.before)
         if filled:
             self.go_on()
 
     def go_on(self) -> None:
-        self.served.importer.leave_out(GAP)
-        self.served.importer.more(self.after)
+        self.served.importer.skip(GAP)
+        self.served.importer.append_events(self.after)
 
     @property
     def format(self) -> bytes:
@@ -59,31 +59,31 @@ def gap(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Gap]:
 
 
 def test_a_replica_is_carried_over_a_gap_and_events_stay_as_they_are(gap: Gap) -> None:
-    answer = gap.served.run(at(), replica=True)
+    answer = gap.served.run(by_position(), replica=True)
     assert answer.events == [rotate(4), *gap.before, rotate(gap.behind), gap.format, *gap.after]
 
 
 def test_whoever_copies_a_file_gets_its_head_only_once(gap: Gap) -> None:
-    assert gap.served.run(at()).events == [rotate(4), *gap.before, rotate(gap.behind), *gap.after]
+    assert gap.served.run(by_position()).events == [rotate(4), *gap.before, rotate(gap.behind), *gap.after]
 
 
 def test_a_replica_that_stands_at_the_edge_goes_on_behind_the_gap(gap: Gap) -> None:
-    answer = gap.served.run(at(gap.edge, FILE), replica=True)
+    answer = gap.served.run(by_position(gap.edge, FILE), replica=True)
     assert answer.events == [rotate(gap.edge), gap.format, rotate(gap.behind), gap.format, *gap.after]
-    answer = gap.served.run(at(gap.behind, FILE), replica=True)
+    answer = gap.served.run(by_position(gap.behind, FILE), replica=True)
     assert answer.events == [rotate(gap.behind), gap.format, *gap.after]
 
 
 @pytest.mark.parametrize("into", [1, GAP - 1])
 def test_a_position_inside_a_gap_is_refused_with_what_to_do(gap: Gap, into: int) -> None:
-    message = gap.served.run(at(gap.edge + into, FILE), replica=True).message
+    message = gap.served.run(by_position(gap.edge + into, FILE), replica=True).message
     assert message.startswith(f"Position {gap.edge + into} of {FILE} is not available")
     assert "SOURCE_AUTO_POSITION = 1" in message
 
 
 def test_a_replica_that_waits_at_the_edge_is_carried_over_when_something_comes(tmp_path: Path) -> None:
     gap = Gap(tmp_path, 1, filled=False)
-    with gap.served, gap.served.start(at(gap.edge, FILE, flags=0), replica=True) as client:
+    with gap.served, gap.served.start(by_position(gap.edge, FILE, flags=0), replica=True) as client:
         assert client.events(2) == [rotate(gap.edge), gap.format]
         gap.go_on()
         client.dump.wakeup.set()
@@ -92,7 +92,7 @@ def test_a_replica_that_waits_at_the_edge_is_carried_over_when_something_comes(t
 
 @pytest.mark.parametrize("held", [2, 4])
 def test_a_replica_by_gtid_is_never_told_of_a_place_that_it_has_passed(gap: Gap, held: int) -> None:
-    answer = gap.served.run(beyond(f"{format_uuid(UUID)}:1-{held}"), replica=True)
+    answer = gap.served.run(by_gtid(f"{format_uuid(UUID)}:1-{held}"), replica=True)
     leap = answer.events.index(rotate(gap.behind))
     later = answer.events[leap + 1 :]
     assert later[0] == gap.format
@@ -105,18 +105,18 @@ def test_a_replica_by_gtid_is_never_told_of_a_place_that_it_has_passed(gap: Gap,
 def test_a_replica_that_was_sent_to_a_file_that_never_came_goes_on_with_the_next(tmp_path: Path, follows: bool) -> None:
     """The source ended between its ROTATE and the next file, and another one took its place."""
     end = rotate_event("binlog.000008", server_id=1, checksum=True, position=4)
-    first = placed([MAKER.format_description(), *transactions(1, 1), end])
-    after = placed([MAKER.format_description(), *transactions(2, 1)])
-    with Served(tmp_path, Flavor.MYSQL) as served:
+    first = with_positions([MAKER.format_description(), *transactions(1, 1), end])
+    after = with_positions([MAKER.format_description(), *transactions(2, 1)])
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
         served.importer.events("binlog.000007", first)
         if follows:
             served.importer.events("binlog.000009", after)
-        answer = served.run(at(4, "binlog.000008"))
+        answer = served.run(by_position(4, "binlog.000008"))
         assert answer.events[0] == rotate(4 + sum(map(len, first)), "binlog.000007")
         assert answer.events[2:] == ([rotate(4, "binlog.000009"), *after] if follows else [])
         for other in ("binlog.000009", "binlog.000011", "binlog", "other.000008"):
             if not follows or other != "binlog.000009":
-                assert "Could not find first log file name" in served.run(at(4, other)).message
+                assert "Could not find first log file name" in served.run(by_position(4, other)).message
 
 
 @pytest.mark.parametrize("held", ["", f"{format_uuid(UUID)}:1"])
@@ -125,13 +125,13 @@ def test_a_rotate_that_calls_the_next_file_by_its_sources_name_is_not_sent(tmp_p
 
     def file(following: int) -> list[bytes]:
         end = rotate_event(f"binlog.{following:06}", server_id=1, checksum=True, position=4)
-        return placed([MAKER.format_description(), *transactions(following, 1), end])
+        return with_positions([MAKER.format_description(), *transactions(following, 1), end])
 
-    with Served(tmp_path, Flavor.MYSQL) as served:
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
         own, other, last = file(8), file(3), file(4)
         served.importer.events("binlog.000007", own)
         served.importer.events("binlog.100002", other, "binlog.000002")
         served.importer.events("binlog.100003", last, "binlog.000003")
-        answer = served.run(beyond(held) if held else at())
+        answer = served.run(by_gtid(held) if held else by_position())
     events = [rotate(4, "binlog.000007"), *own, rotate(4, "binlog.100002"), *other[:-1]]
     assert answer.events == [*events, rotate(4, "binlog.100003"), *last[:-1]]

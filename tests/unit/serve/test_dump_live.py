@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 from support.binlogs.captured import MARIADB, events
-from unit.serve.dumps import CAPABLE, CRC32, SECONDS, Client, Served, at, beyond, placed
-from unit.serve.growing_log import MAKER, Growing, uuid
+from unit.serve.dumps import CAPABLE, CRC32, TIMEOUT, Client, ServedLog, by_gtid, by_position, with_positions
+from unit.serve.growing_log import MAKER, GrowingLog, gtid_range
 from unit.store.samples import append
 
 from kingbus_node.binlog.constants import EventType, Flavor
@@ -38,30 +38,30 @@ EOF = b"\xfe\0\0\x02\0"
 
 
 @pytest.fixture
-def log(tmp_path: Path) -> Iterator[Growing]:
-    with Served(tmp_path, Flavor.MYSQL) as served:
-        yield Growing(served)
+def log(tmp_path: Path) -> Iterator[GrowingLog]:
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
+        yield GrowingLog(served)
 
 
-def caught_up(log: Growing, client: Client, count: int) -> list[bytes]:
+def caught_up(log: GrowingLog, client: Client, count: int) -> list[bytes]:
     """The next events, after which the dump waits."""
     taken = client.events(count)
     wait_for_rest(log, client)
     return taken
 
 
-def wait_for_rest(log: Growing, client: Client) -> None:
+def wait_for_rest(log: GrowingLog, client: Client) -> None:
     wait_until(
         lambda: client.dump.index >= log.served.log.visible_index,
-        SECONDS,
+        TIMEOUT,
         "the dump to come to the end of the log",
         interval=0.001,
     )
 
 
-def test_transactions_and_files_are_sent_as_they_are_committed(log: Growing) -> None:
+def test_transactions_and_files_are_sent_as_they_are_committed(log: GrowingLog) -> None:
     first = log.transaction()
-    with log.served.start(at(flags=0)) as client:
+    with log.served.start(by_position(flags=0)) as client:
         assert client.events(5)[3:] == first
         for _ in range(20):
             assert log.transaction() == client.events(2)
@@ -71,26 +71,29 @@ def test_transactions_and_files_are_sent_as_they_are_committed(log: Growing) -> 
         assert (rotate[4], artificial, after) == (_T.ROTATE, log.rotate(), head)
         assert log.transaction() == client.events(2)
         wait_for_rest(log, client)
-        assert client.dump.gtid_sent() == f"{GtidSet.parse(uuid(1, end + 1))}"
+        assert client.dump.gtid_sent() == f"{GtidSet.parse(gtid_range(1, end + 1))}"
 
 
-def test_another_cluster_is_sent_away_when_the_data_comes_another_way(log: Growing) -> None:
+def test_another_cluster_is_sent_away_when_the_data_comes_another_way(log: GrowingLog) -> None:
     """It asks again then whether it reads in a circle. Who has not asked is left alone."""
     told = dict(CRC32, kingbus_clusters=b"")
-    with log.served.start(at(flags=0)) as replica, log.served.start(at(flags=0, server_id=6), told) as cluster:
+    with (
+        log.served.start(by_position(flags=0)) as replica,
+        log.served.start(by_position(flags=0, server_id=6), told) as cluster,
+    ):
         replica.events(3)
         cluster.events(3)
         append(log.served.log, [Entry(Kind.STATE, meta=Meta(json={"source": {"clusters": "a,b"}}))], 1)
         head = log.file()
         assert replica.events(4)[2:] == head
         assert cluster.event()[4] == _T.ROTATE
-        error = cluster.ended()
+        error = cluster.wait_end()
         assert isinstance(error, MySQLError)
         assert error.code == ErrorCode.SERVER_SHUTDOWN
 
 
-def test_without_a_period_there_are_no_heartbeats(log: Growing) -> None:
-    with log.served.start(at(flags=0)) as client:
+def test_without_a_period_there_are_no_heartbeats(log: GrowingLog) -> None:
+    with log.served.start(by_position(flags=0)) as client:
         client.events(3)
         assert client.is_quiet(0.5)
 
@@ -104,14 +107,14 @@ def three_in_time(client: Client, heartbeat: bytes) -> bool:
 
 @pytest.mark.parametrize("name", ["source_heartbeat_period", "master_heartbeat_period"])
 @pytest.mark.parametrize("version", [1, 2])
-def test_heartbeats_come_every_period_with_the_position(log: Growing, version: int, name: str) -> None:
+def test_heartbeats_come_every_period_with_the_position(log: GrowingLog, version: int, name: str) -> None:
     flags = DumpFlag.MYSQL_HEARTBEAT_V2 if version == 2 else 0
     start = time.monotonic()
-    with log.served.start(at(flags=flags), {**CRC32, name: 100_000_000}) as client:
+    with log.served.start(by_position(flags=flags), {**CRC32, name: 100_000_000}) as client:
         client.events(3)
         assert client.events(3) == [log.heartbeat(version)] * 3
         assert time.monotonic() - start > 0.25
-        wait_until(lambda: three_in_time(client, log.heartbeat(version)), SECONDS, "heartbeats to come in time")
+        wait_until(lambda: three_in_time(client, log.heartbeat(version)), TIMEOUT, "heartbeats to come in time")
         made = log.transaction()
         heartbeat = _T.HEARTBEAT_V2 if version == 2 else _T.HEARTBEAT
         taken: list[bytes] = []
@@ -122,18 +125,18 @@ def test_heartbeats_come_every_period_with_the_position(log: Growing, version: i
         assert client.event() == log.heartbeat(version)
 
 
-def test_heartbeats_come_once_in_a_millisecond_at_most(log: Growing) -> None:
+def test_heartbeats_come_once_in_a_millisecond_at_most(log: GrowingLog) -> None:
     """A replica cannot be told a shorter period; without that limit one client would take a whole serve process."""
     start = time.monotonic()
-    with log.served.start(at(flags=0), {**CRC32, "source_heartbeat_period": 1}) as client:
+    with log.served.start(by_position(flags=0), {**CRC32, "source_heartbeat_period": 1}) as client:
         client.events(303)
         assert time.monotonic() - start > 0.29
 
 
 @pytest.mark.parametrize("period", [4_294_967_000_000_000, 10**60])
-def test_a_period_may_be_as_long_as_a_replica_can_be_told(log: Growing, period: int) -> None:
+def test_a_period_may_be_as_long_as_a_replica_can_be_told(log: GrowingLog, period: int) -> None:
     """SOURCE_HEARTBEAT_PERIOD may be 4294967 s, which is more milliseconds than poll takes."""
-    with log.served.start(at(flags=0), {**CRC32, "source_heartbeat_period": period}) as client:
+    with log.served.start(by_position(flags=0), {**CRC32, "source_heartbeat_period": period}) as client:
         client.events(3)
         for _ in range(2):
             made = log.transaction()
@@ -141,16 +144,16 @@ def test_a_period_may_be_as_long_as_a_replica_can_be_told(log: Growing, period: 
             wait_for_rest(log, client)
 
 
-def test_the_newer_name_of_the_period_counts(log: Growing) -> None:
+def test_the_newer_name_of_the_period_counts(log: GrowingLog) -> None:
     both = {**CRC32, "source_heartbeat_period": 3_600_000_000_000, "master_heartbeat_period": 50_000_000}
-    with log.served.start(at(flags=0), both) as client:
+    with log.served.start(by_position(flags=0), both) as client:
         client.events(3)
         assert client.is_quiet(0.4)
 
 
-def test_what_is_held_moves_the_replicas_position(log: Growing) -> None:
+def test_what_is_held_moves_the_replicas_position(log: GrowingLog) -> None:
     log.transaction()
-    with log.served.start(beyond(uuid(1, 3), flags=0)) as client:
+    with log.served.start(by_gtid(gtid_range(1, 3), flags=0)) as client:
         assert caught_up(log, client, 4)[3] == log.heartbeat()
         log.transaction()
         assert client.event() == log.heartbeat()
@@ -161,14 +164,14 @@ def test_what_is_held_moves_the_replicas_position(log: Growing) -> None:
 
 
 def test_a_long_skip_is_interrupted_by_heartbeats(tmp_path: Path) -> None:
-    with Served(tmp_path, Flavor.MYSQL) as served:
-        log = Growing(served)
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
+        log = GrowingLog(served)
         big = MAKER.event(_T.WRITE_ROWS, bytes(200_000))
         for number in range(1, 120):
             log.append([MAKER.gtid(number), MAKER.query(b"BEGIN"), big, MAKER.xid()])
         served.with_block(65536)
         variables = {**CRC32, "source_heartbeat_period": 1_000_000}
-        answer = served.run(beyond(uuid(1, 200)), variables)
+        answer = served.run(by_gtid(gtid_range(1, 200)), variables)
     kinds = answer.types
     assert kinds[:3] == [_T.ROTATE, _T.FORMAT_DESCRIPTION, _T.PREVIOUS_GTIDS]
     assert set(kinds[3:]) == {_T.HEARTBEAT}
@@ -178,21 +181,21 @@ def test_a_long_skip_is_interrupted_by_heartbeats(tmp_path: Path) -> None:
     assert positions[-1] == log.position
 
 
-def test_a_client_that_leaves_ends_its_dump_at_once(log: Growing) -> None:
-    client = log.served.start(at(flags=0))
+def test_a_client_that_leaves_ends_its_dump_at_once(log: GrowingLog) -> None:
+    client = log.served.start(by_position(flags=0))
     client.events(3)
-    client.leave()
-    assert isinstance(client.ended(), DisconnectedError)
+    client.disconnect()
+    assert isinstance(client.wait_end(), DisconnectedError)
     assert log.served.registry.dumps() == []
 
 
 @pytest.mark.parametrize(("reason", "code"), [(StopReason.DUPLICATE, 1236), (StopReason.NOT_SERVING, 1053)])
-def test_a_dump_that_is_stopped_says_why(log: Growing, reason: StopReason, code: int) -> None:
+def test_a_dump_that_is_stopped_says_why(log: GrowingLog, reason: StopReason, code: int) -> None:
     log.transaction()
-    with log.served.start(at(file=log.name, flags=0)) as client:
+    with log.served.start(by_position(file=log.name, flags=0)) as client:
         caught_up(log, client, 5)
         client.dump.request_stop(reason)
-        error = client.ended()
+        error = client.wait_end()
     assert isinstance(error, MySQLError)
     assert error.code == code
     if reason is StopReason.DUPLICATE:
@@ -204,14 +207,14 @@ def test_a_dump_that_is_stopped_says_why(log: Growing, reason: StopReason, code:
 
 
 def test_mariadb_names_a_second_connection_by_another_number(tmp_path: Path) -> None:
-    with Served(tmp_path, Flavor.MARIADB) as served:
+    with ServedLog(tmp_path, Flavor.MARIADB) as served:
         served.importer.events("binlog.000001", events(MARIADB[0]))
         wanted = DumpFlag.MARIADB_ANNOTATE_ROWS
-        with served.start(at(flags=wanted), CAPABLE) as client:
+        with served.start(by_position(flags=wanted), CAPABLE) as client:
             client.events(1 + len(events(MARIADB[0])))
-            wait_until(lambda: client.dump.position, SECONDS, "the dump to know where it is", interval=0.001)
+            wait_until(lambda: client.dump.position, TIMEOUT, "the dump to know where it is", interval=0.001)
             client.dump.request_stop(StopReason.DUPLICATE)
-            error = client.ended()
+            error = client.wait_end()
     end = 4 + sum(map(len, events(MARIADB[0])))
     last = end - len(events(MARIADB[0])[-1])
     assert isinstance(error, MySQLError)
@@ -222,27 +225,27 @@ def test_mariadb_names_a_second_connection_by_another_number(tmp_path: Path) -> 
     )
 
 
-def test_the_same_replicas_second_connection_ends_the_first(log: Growing) -> None:
+def test_the_same_replicas_second_connection_ends_the_first(log: GrowingLog) -> None:
     variables = {**CRC32, "replica_uuid": b"3091a0af-e696-11f1-9062-02fc00000001"}
-    with log.served.start(at(flags=0), variables) as first:
+    with log.served.start(by_position(flags=0), variables) as first:
         first.events(3)
-        with log.served.start(at(flags=0), variables) as second:
-            assert isinstance(first.ended(), MySQLError)
+        with log.served.start(by_position(flags=0), variables) as second:
+            assert isinstance(first.wait_end(), MySQLError)
             second.events(3)
             assert log.transaction() == second.events(2)
 
 
-def test_a_shutdown_is_an_eof(log: Growing) -> None:
-    with log.served.start(at(flags=0)) as client:
+def test_a_shutdown_is_an_eof(log: GrowingLog) -> None:
+    with log.served.start(by_position(flags=0)) as client:
         client.events(3)
         log.served.registry.stop_all(StopReason.SHUTDOWN, closing=True)
         assert client.packet() == EOF
         assert client.packet() is None
-        assert client.ended() is None
+        assert client.wait_end() is None
 
 
 def test_a_stop_that_comes_just_before_the_dump_rests_is_not_slept_through(
-    log: Growing, monkeypatch: pytest.MonkeyPatch
+    log: GrowingLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(LiveLoop, "join", lambda *_: False)  # the race is in the dump's own thread
     clear = Wakeup.clear
@@ -252,7 +255,7 @@ def test_a_stop_that_comes_just_before_the_dump_rests_is_not_slept_through(
         log.served.registry.stop_all(StopReason.SHUTDOWN)
         clear(wakeup)
 
-    with log.served.start(at(flags=0)) as client:
+    with log.served.start(by_position(flags=0)) as client:
         caught_up(log, client, 3)
         monkeypatch.setattr(Wakeup, "clear", clear_late)
         made = log.transaction()
@@ -261,14 +264,14 @@ def test_a_stop_that_comes_just_before_the_dump_rests_is_not_slept_through(
         assert client.packet() is None
 
 
-def test_a_kill_cuts_a_dump_whose_client_does_not_read(log: Growing) -> None:
+def test_a_kill_cuts_a_dump_whose_client_does_not_read(log: GrowingLog) -> None:
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
-    client = log.served.start(at(flags=0))
+    client = log.served.start(by_position(flags=0))
     client.events(3)
     client.dump.request_stop(StopReason.KILLED)
-    ended = client.ended()  # None: it was not in the middle of sending
+    ended = client.wait_end()  # None: it was not in the middle of sending
     assert ended is None or isinstance(ended, DisconnectedError)
-    client.leave()
+    client.disconnect()
 
 
 @pytest.mark.parametrize(
@@ -280,27 +283,29 @@ def test_stalled_dump_ends_after_net_write_timeout_or_when_it_is_stopped(log, de
     ours, theirs = socket.socketpair()
     channel = Channel(ours, timeout=default)
     with ThreadPoolExecutor() as threads, ours, theirs:
-        dump = threads.submit(run_dump, at(flags=0), facts, channel, served.reader, served.settings, served.registry)
+        dump = threads.submit(
+            run_dump, by_position(flags=0), facts, channel, served.reader, served.settings, served.registry
+        )
         if stop is not None:
-            wait_until(lambda: channel.sent_bytes > 10_000, SECONDS, "the big event to begin")
+            wait_until(lambda: channel.sent_bytes > 10_000, TIMEOUT, "the big event to begin")
             assert not wait([dump], timeout=1).done
             served.registry.stop_all(stop)
-        assert isinstance(dump.exception(SECONDS), PeerTimeoutError)
+        assert isinstance(dump.exception(TIMEOUT), PeerTimeoutError)
 
 
-def test_a_client_that_does_not_read_holds_up_nobody_else(log: Growing) -> None:
+def test_a_client_that_does_not_read_holds_up_nobody_else(log: GrowingLog) -> None:
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
-    with log.served.start(at(flags=0)) as slow:
+    with log.served.start(by_position(flags=0)) as slow:
         slow.event()
-        assert len(log.served.run(at(server_id=6)).events) == 7
+        assert len(log.served.run(by_position(server_id=6)).events) == 7
         assert slow.thread.is_alive()
 
 
-def test_a_position_that_is_on_its_way_is_waited_for(log: Growing) -> None:
-    log.served.settings = replace(log.served.settings, late_timeout=SECONDS)
-    group = placed([MAKER.gtid(1), MAKER.query(b"DROP TABLE t")], log.position)
+def test_a_position_that_is_on_its_way_is_waited_for(log: GrowingLog) -> None:
+    log.served.settings = replace(log.served.settings, late_timeout=TIMEOUT)
+    group = with_positions([MAKER.gtid(1), MAKER.query(b"DROP TABLE t")], log.position)
     later = log.position + sum(map(len, group))
-    for request in (at(later, log.name, flags=0), at(file="binlog.000002", flags=0)):
+    for request in (by_position(later, log.name, flags=0), by_position(file="binlog.000002", flags=0)):
         client = log.served.start(request)
         assert client.is_quiet(0.2)
         if request.file == log.name:
@@ -308,19 +313,19 @@ def test_a_position_that_is_on_its_way_is_waited_for(log: Growing) -> None:
         else:
             log.file()
         assert client.events(2)[1][4] == _T.FORMAT_DESCRIPTION
-        client.leave()
+        client.disconnect()
 
 
-def test_a_client_that_leaves_is_not_waited_for(log: Growing) -> None:
-    log.served.settings = replace(log.served.settings, late_timeout=SECONDS)
-    client = log.served.start(at(1 << 20, log.name))
+def test_a_client_that_leaves_is_not_waited_for(log: GrowingLog) -> None:
+    log.served.settings = replace(log.served.settings, late_timeout=TIMEOUT)
+    client = log.served.start(by_position(1 << 20, log.name))
     start = time.monotonic()
-    client.leave()
-    assert time.monotonic() - start < SECONDS / 2
+    client.disconnect()
+    assert time.monotonic() - start < TIMEOUT / 2
 
 
-def test_many_dumps_follow_a_log_that_grows(log: Growing) -> None:
-    clients = [log.served.start(at(flags=0, server_id=100 + number)) for number in range(20)]
+def test_many_dumps_follow_a_log_that_grows(log: GrowingLog) -> None:
+    clients = [log.served.start(by_position(flags=0, server_id=100 + number)) for number in range(20)]
     taken: list[list[bytes]] = [[] for _ in clients]
 
     def read(number: int) -> None:
@@ -331,21 +336,21 @@ def test_many_dumps_follow_a_log_that_grows(log: Growing) -> None:
         thread.start()
     made = [event for _ in range(100) for event in log.transaction()]
     for thread in threads:
-        thread.join(SECONDS)
+        thread.join(TIMEOUT)
     for events_ in taken:
         assert events_[3:] == made
     for client in clients:
-        client.leave()
+        client.disconnect()
 
 
 def test_a_log_that_is_being_replaced_for_long_is_no_reason_to_give_up_for_good(
-    log: Growing, monkeypatch: pytest.MonkeyPatch
+    log: GrowingLog, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """For 1236 a replica stops until somebody comes; for 1053 it connects again, to another node perhaps."""
     monkeypatch.setattr(segments, "_REPLACE_TIMEOUT", 0.1)
-    with log.served.start(at(flags=0)) as client:
+    with log.served.start(by_position(flags=0)) as client:
         client.events(3)
         log.served.log._watermark.bump_generation()
         log.transaction()
         assert client.packet() == b"\xff\x1d\x04"
-    assert log.served.run(at()).end == b"\xff\x1d\x04"
+    assert log.served.run(by_position()).end == b"\xff\x1d\x04"

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from support.binlogs.captured import events
-from unit.serve.dumps import CAPABLE, Served, at, beyond
+from unit.serve.dumps import CAPABLE, ServedLog, by_gtid, by_position
 from unit.store.samples import append
 
 from kingbus_node.binlog.constants import EventType, Flavor
@@ -32,16 +32,16 @@ MYSQL_FILE, MARIADB_FILE = "mysql-9.7.4-000001", "mariadb-10.11.19-000001"
 
 
 @pytest.fixture
-def mysql(tmp_path: Path) -> Iterator[Served]:
+def mysql(tmp_path: Path) -> Iterator[ServedLog]:
     """One file, after transactions 1 to 10 of a server that were purged before the log began."""
-    with Served(tmp_path, Flavor.MYSQL, metadata={"purged": f"{UUID}:1-10", "cluster_uuid": UUID}) as served:
+    with ServedLog(tmp_path, Flavor.MYSQL, metadata={"purged": f"{UUID}:1-10", "cluster_uuid": UUID}) as served:
         served.importer.events(MYSQL_FILE, events(MYSQL_FILE))
         yield served
 
 
 @pytest.fixture
-def mariadb(tmp_path: Path) -> Iterator[Served]:
-    with Served(tmp_path, Flavor.MARIADB) as served:
+def mariadb(tmp_path: Path) -> Iterator[ServedLog]:
+    with ServedLog(tmp_path, Flavor.MARIADB) as served:
         served.importer.events(MARIADB_FILE, events(MARIADB_FILE))
         yield served
 
@@ -59,8 +59,8 @@ def size(name: str) -> int:
         (1 << 31, "Client requested source to start replication from position > file size"),
     ],
 )
-def test_mysql_positions_outside_the_file(mysql: Served, position: int, text: str) -> None:
-    for request in (at(position, MYSQL_FILE), beyond(f"{UUID}:1-10", position=position)):
+def test_mysql_positions_outside_the_file(mysql: ServedLog, position: int, text: str) -> None:
+    for request in (by_position(position, MYSQL_FILE), by_gtid(f"{UUID}:1-10", position=position)):
         answer = mysql.run(request)
         assert (answer.events, answer.message) == ([], text)
         assert answer.error is not None
@@ -68,8 +68,8 @@ def test_mysql_positions_outside_the_file(mysql: Served, position: int, text: st
 
 
 @pytest.mark.parametrize("position", [0, 3, size(MARIADB_FILE) + 1, 1 << 31])
-def test_mariadb_positions_outside_the_file(mariadb: Served, position: int) -> None:
-    answer = mariadb.run(at(position, MARIADB_FILE))
+def test_mariadb_positions_outside_the_file(mariadb: ServedLog, position: int) -> None:
+    answer = mariadb.run(by_position(position, MARIADB_FILE))
     assert answer.message == (
         f"Client requested master to start replication from impossible position; the first event '{MARIADB_FILE}' at "
         f"{position}, the last event read from '{MARIADB_FILE}' at 4, the last byte read from '{MARIADB_FILE}' at 4."
@@ -77,15 +77,15 @@ def test_mariadb_positions_outside_the_file(mariadb: Served, position: int) -> N
 
 
 @pytest.mark.parametrize("name", ["binlog.000099", "other.000001", "x" * 300])
-def test_files_that_are_not_there(mysql: Served, name: str) -> None:
+def test_files_that_are_not_there(mysql: ServedLog, name: str) -> None:
     text = "Could not find first log file name in binary log index file"
-    assert mysql.run(at(file=name)).message == text
-    assert mysql.run(beyond("", file=name)).message == text
+    assert mysql.run(by_position(file=name)).message == text
+    assert mysql.run(by_gtid("", file=name)).message == text
 
 
 def test_only_what_may_come_is_waited_for(tmp_path: Path) -> None:
     """A file that is gone, and a place behind the end of one that is closed, are refused at once, whoever is away."""
-    with Served(tmp_path, Flavor.MYSQL, segment_bytes=4096) as served:
+    with ServedLog(tmp_path, Flavor.MYSQL, segment_bytes=4096) as served:
         for number in range(1, 5):
             served.importer.events(f"binlog.{number:06}", events("mysql-9.7.4-000013"))
         purge(served.log, 3)
@@ -109,7 +109,7 @@ def coordinates(name: str, position: int, before: int, last: int, path: str = ".
     )
 
 
-def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there(mysql: Served) -> None:
+def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there(mysql: ServedLog) -> None:
     data = b"\xfebin" + b"".join(events(MYSQL_FILE))
     starts, end = {4}, 4
     for event in events(MYSQL_FILE):
@@ -118,7 +118,7 @@ def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there
     for position in range(5, len(data), 7):
         if position in starts:
             continue
-        answer = mysql.run(at(position, MYSQL_FILE))
+        answer = mysql.run(by_position(position, MYSQL_FILE))
         assert answer.types == [_T.ROTATE, _T.FORMAT_DESCRIPTION]
         length = int.from_bytes(data[position + 9 : position + 13], "little")
         if len(data) - position < 19 or (19 < length <= 1 << 30 and position + length > len(data)):
@@ -133,8 +133,8 @@ def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there
         assert answer.message == what + coordinates(MYSQL_FILE, position, 127, last)
 
 
-def test_mariadb_says_so_in_other_words(mariadb: Served) -> None:
-    answer = mariadb.run(at(size(MARIADB_FILE) - 5, MARIADB_FILE))
+def test_mariadb_says_so_in_other_words(mariadb: ServedLog) -> None:
+    answer = mariadb.run(by_position(size(MARIADB_FILE) - 5, MARIADB_FILE))
     place = size(MARIADB_FILE) - 5
     assert answer.message == (
         "binlog truncated in the middle of event; consider out of disk space on master"
@@ -142,7 +142,7 @@ def test_mariadb_says_so_in_other_words(mariadb: Served) -> None:
     )
 
 
-def test_purged_transactions_are_named(mysql: Served) -> None:
+def test_purged_transactions_are_named(mysql: ServedLog) -> None:
     start = (
         "Cannot replicate because the source purged required binary logs. Replicate the missing transactions from "
         "elsewhere, or provision a new replica from backup. Consider increasing the source's binary log expiration "
@@ -152,9 +152,9 @@ def test_purged_transactions_are_named(mysql: Served) -> None:
     for held, missing in (("", "1-10"), (f"{UUID}:1-3", "4-10"), (f"{UUID}:1-2:7,{other}:1-9", "3-6:8-10")):
         printed = held.replace(",", ",\n")
         text = f"The GTID set sent by the replica is '{printed}', and the missing transactions are '{UUID}:{missing}'"
-        assert mysql.run(beyond(held)).message == start + text
+        assert mysql.run(by_gtid(held)).message == start + text
     many = ",".join(f"{number:08x}-e696-11f1-9062-02fc00000001:1-9" for number in range(20))
-    assert mysql.run(beyond(many)).message == start + (
+    assert mysql.run(by_gtid(many)).message == start + (
         "The GTID sets and the missing purged transactions are too long to print in this message. For more "
         "information, please see the source's error log or the manual for GTID_SUBTRACT"
     )
@@ -173,25 +173,25 @@ def test_gtids_are_named_where_mysql_has_room_for_them(length: int, shown: int) 
     assert len(purged(held, missing).message) == shown
 
 
-def test_purged_transactions_that_the_replica_names_a_file_for_are_its_own_business(mysql: Served) -> None:
-    assert mysql.run(beyond("", file=MYSQL_FILE)).error is None
+def test_purged_transactions_that_the_replica_names_a_file_for_are_its_own_business(mysql: ServedLog) -> None:
+    assert mysql.run(by_gtid("", file=MYSQL_FILE)).error is None
 
 
-def test_a_replica_that_is_ahead_under_the_servers_own_uuid_is_refused_first(mysql: Served) -> None:
-    answer = mysql.run(beyond(f"{UUID}:2-900"))
+def test_a_replica_that_is_ahead_under_the_servers_own_uuid_is_refused_first(mysql: ServedLog) -> None:
+    answer = mysql.run(by_gtid(f"{UUID}:2-900"))
     assert len(answer.message) == 511
     assert answer.message.startswith("Replica has more GTIDs than the source has, using the source's SERVER_UUID. This")
     assert answer.message.endswith("committed on source but are not included in GTID_EXECU")
 
 
-def test_gtids_of_servers_that_nobody_knows_are_accepted(mysql: Served) -> None:
+def test_gtids_of_servers_that_nobody_knows_are_accepted(mysql: ServedLog) -> None:
     held = f"{UUID}:1-10,aaaaaaaa-e696-11f1-9062-02fc00000001:1-9:tag:7"
-    assert mysql.run(beyond(held)).events[1:] == events(MYSQL_FILE)
+    assert mysql.run(by_gtid(held)).events[1:] == events(MYSQL_FILE)
 
 
 @pytest.mark.parametrize("data", [b"", b"\1" + bytes(7) + b"abc", bytes.fromhex("0101000000000001") + b"x" * 20])
-def test_a_malformed_set_is_refused(mysql: Served, data: bytes) -> None:
-    answer = mysql.run(beyond(data))
+def test_a_malformed_set_is_refused(mysql: ServedLog, data: bytes) -> None:
+    answer = mysql.run(by_gtid(data))
     assert answer.message == "Malformed GTID set encoding."
     assert answer.error is not None
     assert answer.error.code == 1773
@@ -204,40 +204,40 @@ def test_a_malformed_set_is_refused(mysql: Served, data: bytes) -> None:
         ("0-1-3,0-2-3", 1943, "GTID 0-2-3 and 0-1-3 conflict (duplicate domain id 0)"),
     ],
 )
-def test_a_malformed_position_is_refused(mariadb: Served, state: str, code: int, text: str) -> None:
-    answer = mariadb.run(at(), {**CAPABLE, "slave_connect_state": state.encode()})
+def test_a_malformed_position_is_refused(mariadb: ServedLog, state: str, code: int, text: str) -> None:
+    answer = mariadb.run(by_position(), {**CAPABLE, "slave_connect_state": state.encode()})
     assert answer.message == text
     assert answer.error is not None
     assert answer.error.code == code
 
 
-def test_mariadb_does_not_know_mysqls_gtid_dump(mariadb: Served) -> None:
+def test_mariadb_does_not_know_mysqls_gtid_dump(mariadb: ServedLog) -> None:
     answer = mariadb.run(DumpRequest(DumpKind.GTID, DumpFlag.NON_BLOCK, 5, "", 4, bytes(8)))
     assert answer.error is not None
     assert answer.error.code == 1047
 
 
 def test_a_log_without_files_is_not_ready(tmp_path: Path) -> None:
-    with Served(tmp_path, Flavor.MYSQL) as served:
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
         served.log.commit(served.log.last_index)
-        answer = served.run(at())
+        answer = served.run(by_position())
     assert answer.error is not None
     assert answer.error.code == 1053
 
 
 def test_a_file_that_is_purged_while_it_is_read_is_the_end(tmp_path: Path) -> None:
     name = "mysql-9.7.4-000013"
-    with Served(tmp_path, Flavor.MYSQL, segment_bytes=4096) as served:
+    with ServedLog(tmp_path, Flavor.MYSQL, segment_bytes=4096) as served:
         for number in range(1, 40):
             served.importer.events(f"binlog.{number:06}", events(name))
-        client = served.start(at(flags=0))
+        client = served.start(by_position(flags=0))
         client.sock.settimeout(30)
         taken = client.events(5)
         assert taken[1:] == events(name)[:4]
         purge(served.log, 39)
-        answer = served.run(at(file="binlog.000002"))
+        answer = served.run(by_position(file="binlog.000002"))
         assert answer.message == "Could not find first log file name in binary log index file"
-        client.leave()
+        client.disconnect()
 
 
 def purge(log: Log, file_id: int) -> None:

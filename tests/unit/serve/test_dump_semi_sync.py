@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support.binlogs.captured import MARIADB, MYSQL, events
 from support.binlogs.make import UUID, Maker
-from unit.serve.dumps import CAPABLE, CRC32, Served, at, beyond, placed
+from unit.serve.dumps import CAPABLE, CRC32, ServedLog, by_gtid, by_position, with_positions
 
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import format_uuid
@@ -52,13 +52,13 @@ def stripped(payloads: list[bytes], sequences: list[int]) -> tuple[list[bytes], 
     return out, asked
 
 
-def ask(served: Served) -> tuple[list[bytes], list[bytes]]:
-    client = served.start(at(), wants(served.flavor))
+def ask(served: ServedLog) -> tuple[list[bytes], list[bytes]]:
+    client = served.start(by_position(), wants(served.flavor))
     payloads = []
     with client:
         while (payload := client.packet()) is not None:
             payloads.append(payload)
-        assert client.ended() is None
+        assert client.wait_end() is None
     assert payloads[-1][0] == 0xFE  # without prefix
     return stripped(payloads, client.sequences)
 
@@ -68,11 +68,11 @@ def ask(served: Served) -> tuple[list[bytes], list[bytes]]:
 @pytest.mark.parametrize("name", MYSQL + MARIADB)
 def test_the_events_are_the_same(name: str, target: int, block: int, tmp_path: Path) -> None:
     flavor = Flavor.MYSQL if name in MYSQL else Flavor.MARIADB
-    with Served(tmp_path, flavor, target=target) as served:
+    with ServedLog(tmp_path, flavor, target=target) as served:
         served.importer.events(name, events(name))
         served.with_block(block)
         found, asked = ask(served)
-        assert found == served.run(at()).events
+        assert found == served.run(by_position()).events
     assert {event[4] for event in asked} <= ENDS_TRANSACTION
     assert (asked[-1:] == found[-1:]) == (found[-1][4] in ENDS_TRANSACTION)
 
@@ -86,12 +86,12 @@ def test_events_near_the_limit_of_a_packet_are_split_with_their_prefix(over: int
     assert len(row) + 1 == LIMIT + over
     group = [maker.gtid(1), maker.query(b"BEGIN"), maker.event(_T.TABLE_MAP, b"t"), row, maker.xid()]
     again = [maker.gtid(2), maker.query(b"DROP TABLE t")]
-    with Served(tmp_path, Flavor.MYSQL) as served:
-        served.importer.events("binlog.000001", placed([maker.format_description(), *group, *again]))
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
+        served.importer.events("binlog.000001", with_positions([maker.format_description(), *group, *again]))
         served.with_block(block)
         found, asked = ask(served)
         assert [event[4] for event in asked][-1:] == [_T.QUERY]
-        assert found == served.run(at()).events
+        assert found == served.run(by_position()).events
 
 
 def test_what_a_replica_has_is_left_out_and_the_rest_has_its_prefix(tmp_path: Path) -> None:
@@ -99,24 +99,24 @@ def test_what_a_replica_has_is_left_out_and_the_rest_has_its_prefix(tmp_path: Pa
     groups = [event for number in range(1, 400) for event in (maker.gtid(number), maker.query(b"DROP TABLE t"))]
     gtids = ":".join(str(number) for number in range(2, 400, 2))
     held = f"{format_uuid(UUID)}:{gtids}"
-    with Served(tmp_path, Flavor.MYSQL) as served:
-        served.importer.events("binlog.000001", placed([maker.format_description(), *groups]))
-        client = served.start(beyond(held), wants(Flavor.MYSQL))
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
+        served.importer.events("binlog.000001", with_positions([maker.format_description(), *groups]))
+        client = served.start(by_gtid(held), wants(Flavor.MYSQL))
         payloads = []
         with client:
             while (payload := client.packet()) is not None:
                 payloads.append(payload)
         found, asked = stripped(payloads, client.sequences)
-        assert found == served.run(beyond(held)).events
+        assert found == served.run(by_gtid(held)).events
         assert len(asked) == 1
 
 
 def test_acknowledgements_are_counted_and_say_how_far_the_replica_is(tmp_path: Path) -> None:
     maker = Maker()
     group = [maker.gtid(1), maker.query(b"DROP TABLE t")]
-    with Served(tmp_path, Flavor.MYSQL) as served:
-        served.importer.events("binlog.000001", placed([maker.format_description(), *group]))
-        with served.start(at(flags=0), wants(Flavor.MYSQL)) as client:
+    with ServedLog(tmp_path, Flavor.MYSQL) as served:
+        served.importer.events("binlog.000001", with_positions([maker.format_description(), *group]))
+        with served.start(by_position(flags=0), wants(Flavor.MYSQL)) as client:
             while client.packet()[2] != 1:  # type: ignore[index]
                 pass
             dump = client.dump

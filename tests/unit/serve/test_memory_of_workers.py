@@ -9,7 +9,7 @@ from pathlib import Path
 import pymysql
 import pytest
 from unit.serve.clients import PASSWORD, USERS, Client
-from unit.serve.nodes import Node, rows, until, workers
+from unit.serve.nodes import Node, rows, wait_for, workers
 
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.wire import limits
@@ -72,7 +72,7 @@ def test_a_serve_process_holds_no_more_than_it_may(node: Node, greed: Callable[[
     for client in greedy:
         if client.open:
             client.close()
-    until(lambda: not refusal(keeps_variables, node.connect("nobody")), "room for others")
+    wait_for(lambda: not refusal(keeps_variables, node.connect("nobody")), "room for others")
 
 
 def refusal(greed: Callable[[Client], None], client: Client) -> int:

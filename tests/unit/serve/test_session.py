@@ -243,7 +243,7 @@ def test_without_tls_on_offer_a_request_for_it_is_a_bad_handshake(keys: Keys) ->
     with TestServer(keys, tls=False) as server, server.raw() as client:
         client.send(struct.pack("<IIB23x", 0x99B8AA85, 1 << 24, 255), 1)
         assert client.packet() == b"\xff\x13\x04Bad handshake"
-        assert client.ended
+        assert client.is_closed
 
 
 def test_tls_may_be_required(keys: Keys) -> None:
@@ -273,14 +273,14 @@ def test_a_node_that_is_not_ready_says_so_instead_of_a_greeting(keys: Keys) -> N
     """With ER_SERVER_SHUTDOWN, after which replicas try again."""
     with TestServer(keys, unready="no source has been reached yet") as server, server.raw() as client:
         assert client.greeting == b"\xff\x1d\x04Server shutdown in progress (no source has been reached yet)"
-        assert client.ended
+        assert client.is_closed
 
 
 def test_a_client_that_stalls_in_the_login_is_told_and_cut(keys: Keys) -> None:
     timeouts = Timeouts(connect=3, idle=30, write=5)  # in which the greeting must come, too
     with TestServer(keys, timeouts=timeouts) as server, server.raw() as client:
         assert client.packet().endswith(b"Got timeout reading communication packets")
-        assert client.ended
+        assert client.is_closed
 
 
 def test_an_idle_client_is_told_and_cut(keys: Keys) -> None:
@@ -289,7 +289,7 @@ def test_an_idle_client_is_told_and_cut(keys: Keys) -> None:
     with TestServer(keys, timeouts=timeouts) as server, server.raw() as client:
         log_in(client)
         assert b"because of inactivity" in client.packet()
-        assert client.ended
+        assert client.is_closed
     with TestServer(keys) as server, server.raw() as client:
         log_in(client)
         started = time.monotonic()
@@ -338,9 +338,9 @@ def test_simple_commands_are_answered(server: TestServer) -> None:
         connection.select_db("other")
         assert one(connection, "SELECT DATABASE()") == "other"
         assert refusal(lambda: connection.select_db("x" * 65)) == (1102, f"Incorrect database name '{'x' * 65}'")
-        connection.end(7)
+        connection.kill_connection(7)
         assert server.neighbours.killed == [7]
-        assert refusal(lambda: connection.end(8)) == (1094, "Unknown thread id: 8")
+        assert refusal(lambda: connection.kill_connection(8)) == (1094, "Unknown thread id: 8")
         connection.command(0x09, b"")  # COM_STATISTICS
         assert connection.receive().startswith(b"Uptime: 3723  Threads: ")
         connection.command(0x0C, struct.pack("<I", 7))  # COM_PROCESS_KILL
@@ -524,7 +524,7 @@ def test_who_may_only_replicate_ends_its_own_connections_only(server: TestServer
             connection.receive()
         assert refused.value.args[0] == 1095
         with pytest.raises(pymysql.err.OperationalError, match="Unknown thread id: 8"):
-            connection.end(8)
+            connection.kill_connection(8)
         with pytest.raises(pymysql.err.OperationalError, match="SUPER or BINLOG_ADMIN"), connection.cursor() as cursor:
             cursor.execute("PURGE BINARY LOGS TO 'binlog.000002'")
     assert server.neighbours.killed == []
@@ -605,7 +605,7 @@ def test_nonsense_instead_of_a_login_gets_a_clear_error(server: TestServer, data
     with server.raw() as client:
         client.sock.sendall(data)
         assert answer in client.packet()
-        assert client.ended
+        assert client.is_closed
 
 
 @pytest.mark.parametrize(
@@ -623,7 +623,7 @@ def test_nonsense_instead_of_a_command_gets_a_clear_error(server: TestServer, da
         log_in(client)
         client.sock.sendall(data)
         assert answer in client.packet()
-        assert client.ended
+        assert client.is_closed
 
 
 @pytest.mark.parametrize(
@@ -691,7 +691,7 @@ def test_arbitrary_packets_end_in_a_clear_way(keys: Keys, packets: list[bytes], 
         except (EOFError, OSError):
             pass
         assert server.logins[:1] == ["repl"] * logged_in
-        server.become_patient()
+        server.use_long_timeouts()
         with server.connect() as after:
             after.ping(reconnect=False)
 

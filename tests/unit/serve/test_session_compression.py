@@ -121,7 +121,7 @@ def test_a_level_that_zstd_has_not_is_refused(keys: Keys, level: bytes) -> None:
     with TestServer(keys) as server, server.raw() as client:
         answer = log_in(client, ZSTD, level)
         assert answer == b"\xff\x53\x0f#HY000Invalid zstd compression level for algorithm 'zstd'."
-        assert client.ended
+        assert client.is_closed
 
 
 @pytest.mark.parametrize(

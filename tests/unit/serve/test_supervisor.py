@@ -21,7 +21,7 @@ from pathlib import Path
 import pymysql
 import pytest
 from unit.serve.clients import PASSWORD, USERS, Client
-from unit.serve.nodes import REPLICA, SECONDS, Node, ended, rows, until, workers
+from unit.serve.nodes import REPLICA, TIMEOUT, Node, rows, wait_closed, wait_for, workers
 
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.supervisor import Supervisor
@@ -41,41 +41,41 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 def test_connections_are_spread_over_the_workers_and_known_to_all(node: Node) -> None:
     clients = [node.connect() for _ in range(4)]
-    until(lambda: len(rows(clients[0], "SHOW PROCESSLIST")) == 4, "all logins to be known")
+    wait_for(lambda: len(rows(clients[0], "SHOW PROCESSLIST")) == 4, "all logins to be known")
     assert [client.id - clients[0].id for client in clients] == [0, 1, 2, 3]
     assert clients[0].id >= 100_000_000  # random, so that a KILL meant for another node finds nothing
     assert {row[0] for row in rows(clients[3], "SHOW PROCESSLIST")} == {client.id for client in clients}
     for client in clients:
         client.close()
-    until(lambda: node.supervisor.connections() == 0, "the connections to end")
+    wait_for(lambda: node.supervisor.connections() == 0, "the connections to end")
 
 
 def test_a_dump_streams_what_comes_and_is_reported(node: Node) -> None:
     replica = node.dump()
-    until(lambda: [one.file for one in node.replicas()] == ["binlog.000001"], "a report")
+    wait_for(lambda: [one.file for one in node.replicas()] == ["binlog.000001"], "a report")
     (report,) = node.replicas()
     assert (report.uuid, report.server_id, report.user, report.host) == (REPLICA, 2, "repl", "127.0.0.1")
     assert (report.registered, report.report_host, report.report_port) == (True, "my-own", 12345)
     before = report.position
     node.grow()
     assert replica.receive()[0] == 0
-    until(lambda: node.replicas()[0].position > before, "the report of its progress")
+    wait_for(lambda: node.replicas()[0].position > before, "the report of its progress")
     with node.connect() as other:
         assert rows(other, "SHOW REPLICAS") == [(2, "my-own", 12345, 101, REPLICA)]
     replica.close()
-    until(lambda: node.replicas() == [], "the dump to end")
+    wait_for(lambda: node.replicas() == [], "the dump to end")
 
 
 def test_the_same_replica_ends_its_older_dump_in_whichever_worker(node: Node) -> None:
     older = node.dump()
     for _ in range(3):
         newer = node.dump()
-        code, text = older.last_words()
+        code, text = older.read_error()
         assert code == 1236
         assert text.startswith("A replica with the same server_uuid/server_id as this replica has connected")
         older = newer
-    until(lambda: node.supervisor.dump_errors() == {1236: 3}, "the refusals to be counted")
-    until(lambda: len(node.replicas()) == 1, "the older ones to be gone")
+    wait_for(lambda: node.supervisor.dump_errors() == {1236: 3}, "the refusals to be counted")
+    wait_for(lambda: len(node.replicas()) == 1, "the older ones to be gone")
 
 
 def test_whatever_clients_say_of_themselves_the_processes_go_on(node: Node) -> None:
@@ -83,13 +83,13 @@ def test_whatever_clients_say_of_themselves_the_processes_go_on(node: Node) -> N
     before = workers()
     long = "ü" * 100_000
     replica = node.dump(uuid=long)
-    until(node.replicas, "the dump's report")
+    wait_for(node.replicas, "the dump's report")
     assert node.replicas()[0].uuid == long[:255]
     talkers = [node.connect() for _ in range(4)]
     for client in talkers:
         client.command(0x11, b"repl\0\0" + long[:64].encode() + b"\0\x21\0caching_sha2_password\0")
     client = node.connect()
-    until(lambda: len(rows(client, "SHOW PROCESSLIST")) == 6, "all to be known")
+    wait_for(lambda: len(rows(client, "SHOW PROCESSLIST")) == 6, "all to be known")
     assert [row[:2] for row in rows(client, "SHOW REPLICAS")] == [(2, "my-own")]
     assert workers() == before
     for one in (*talkers, replica, client):
@@ -101,25 +101,25 @@ def test_only_the_owner_and_an_administrator_may_kill_a_connection(node: Node) -
     mine = [node.connect("replica") for _ in range(4)]
     for number in [other.id for other in others]:
         with pytest.raises(pymysql.MySQLError, match=f"You are not owner of thread {number}"):
-            mine[0].end(number)
+            mine[0].kill_connection(number)
     for one in mine[1:]:
-        mine[0].end(one.id)
-        assert ended(one)
-    until(lambda: node.supervisor.connections() == 5, "only those to end")
+        mine[0].kill_connection(one.id)
+        assert wait_closed(one)
+    wait_for(lambda: node.supervisor.connections() == 5, "only those to end")
     for other in others:
         assert rows(other, "SELECT 1") == [(1,)]
 
 
 def test_kill_reaches_a_connection_in_another_worker(node: Node) -> None:
     one, two = node.connect(), node.connect()
-    two.end(one.id)
-    assert ended(one)
+    two.kill_connection(one.id)
+    assert wait_closed(one)
     with pytest.raises(pymysql.MySQLError, match="Unknown thread id: 4711"):
-        two.end(4711)
+        two.kill_connection(4711)
     replica = node.dump()
-    until(node.replicas, "the dump's report")
+    wait_for(node.replicas, "the dump's report")
     assert node.supervisor.kill(replica.id)
-    assert ended(replica)
+    assert wait_closed(replica)
     assert not node.supervisor.kill(4711)
 
 
@@ -131,7 +131,7 @@ def test_kill_query_ends_what_a_connection_does_and_nothing_more(node: Node) -> 
         killer.query(f"KILL QUERY {one.id}")
     for replica in replicas:
         assert replica.receive() == b"\xfe\0\0\x02\0"
-        assert ended(replica)
+        assert wait_closed(replica)
     assert rows(idle, "SELECT 1") == [(1,)]
 
 
@@ -185,7 +185,7 @@ def test_without_descriptors_a_worker_comes_back_later(node: Node, monkeypatch: 
 
     monkeypatch.setattr(socket, "socketpair", scarce)
     os.kill(workers()[0], signal.SIGKILL)
-    until(lambda: len(calls) == 3 and node.supervisor.workers_ready() == 2, "another worker")
+    wait_for(lambda: len(calls) == 3 and node.supervisor.workers_ready() == 2, "another worker")
     assert node.supervisor.alive
 
 
@@ -205,9 +205,9 @@ def test_without_descriptors_clients_wait_and_the_core_does_not_spin(
     monkeypatch.setattr(socket.socket, "accept", scarce)
     with ThreadPoolExecutor() as pool:
         client = pool.submit(node.connect)
-        until(lambda: len(failed) >= 3, "three attempts")
+        wait_for(lambda: len(failed) >= 3, "three attempts")
         enough.set()
-        client.result(SECONDS).close()
+        client.result(TIMEOUT).close()
     assert failed[2] - failed[0] > 1
 
 
@@ -216,9 +216,9 @@ def test_a_worker_that_dies_takes_only_its_own_connections_and_comes_back(node: 
     before = workers()
     assert len(before) == 2
     os.kill(before[0], signal.SIGKILL)
-    until(lambda: node.supervisor.connections() == 1, "its connection to be gone")
+    wait_for(lambda: node.supervisor.connections() == 1, "its connection to be gone")
     assert sorted([answers(first), answers(second)]) == [False, True]
-    until(lambda: node.supervisor.workers_ready() == 2, "another worker")
+    wait_for(lambda: node.supervisor.workers_ready() == 2, "another worker")
     assert len(set(workers()) - set(before)) == 1
     node.connect().close()
 
@@ -233,9 +233,9 @@ def test_a_worker_without_descriptors_keeps_the_connections_that_it_has(node: No
     with contextlib.ExitStack() as stack:
         for _ in range(4):
             address = ("127.0.0.1", node.supervisor.address[1])
-            client = stack.enter_context(socket.create_connection(address, timeout=SECONDS))
+            client = stack.enter_context(socket.create_connection(address, timeout=TIMEOUT))
             assert not client.recv(1)
-        until(lambda: node.supervisor.connections() == 2, "the connections to be gone")
+        wait_for(lambda: node.supervisor.connections() == 2, "the connections to be gone")
     for pid, limit in limits.items():
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limit)
     node.grow()
@@ -284,28 +284,28 @@ def test_a_worker_that_stands_still_is_replaced(node: Node, monkeypatch) -> None
     """Its replicas would wait for ever, and so would who is handed to it."""
     monkeypatch.setattr("kingbus_node.serve.supervisor._KILL_MISSES", 8)
     replicas = {f"{REPLICA[:-1]}{number}": node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)}
-    until(lambda: len(node.replicas()) == 2, "the reports of both")
+    wait_for(lambda: len(node.replicas()) == 2, "the reports of both")
     before = workers()
     os.kill(before[0], signal.SIGSTOP)
-    until(lambda: len(node.replicas()) == 1, "its end")
+    wait_for(lambda: len(node.replicas()) == 1, "its end")
     assert not Path(f"/proc/{before[0]}").exists()
     (left,) = (report.uuid for report in node.replicas())
     (gone,) = replicas.keys() - {left}
-    assert ended(replicas[gone])
+    assert wait_closed(replicas[gone])
     replicas[gone] = node.dump(uuid=gone)
     node.grow()
     assert [replica.receive()[0] for replica in replicas.values()] == [0, 0]
-    until(lambda: node.supervisor.workers_ready() == 2, "another worker")
+    wait_for(lambda: node.supervisor.workers_ready() == 2, "another worker")
 
 
 def test_who_is_silent_for_a_while_gets_nobody_new_and_lives_on(node: Node) -> None:
     before = workers()
     (slot,) = (one for one in node.supervisor._workers if one.process and one.process.pid == before[0])
     os.kill(before[0], signal.SIGSTOP)
-    until(lambda: slot.missed >= 3, "its silence to be noticed")
+    wait_for(lambda: slot.missed >= 3, "its silence to be noticed")
     clients = [node.connect() for _ in range(2)]
     os.kill(before[0], signal.SIGCONT)
-    until(lambda: slot.missed == 0, "a sign of life")
+    wait_for(lambda: slot.missed == 0, "a sign of life")
     assert [answers(client) for client in clients] == [True, True]
     assert workers() == before
 
@@ -315,7 +315,7 @@ def test_all_workers_may_die_and_clients_only_wait(node: Node) -> None:
     for pid in dying:
         os.kill(pid, signal.SIGKILL)
     # The supervisor buries them. It has others soon: whether none is ready may be looked at too late.
-    until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in dying), "their end to be noticed")
+    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in dying), "their end to be noticed")
     with node.connect() as client:
         assert rows(client, "SELECT 1") == [(1,)]
 
@@ -338,7 +338,7 @@ def test_connections_beyond_the_limit_are_refused(tmp_path: Path) -> None:
             node.connect()
         assert caught.value.args == (1040, "Too many connections")
         clients[0].close()
-        until(lambda: connects(node), "room")
+        wait_for(lambda: connects(node), "room")
     finally:
         node.stop()
 
@@ -352,7 +352,7 @@ def test_who_says_nothing_gives_way_to_who_comes(tmp_path: Path) -> None:
         with contextlib.ExitStack() as silent:
             for _ in range(20):
                 silent.enter_context(socket.create_connection(node.supervisor.address, timeout=60))
-            until(lambda: connects(node), "room, though none of them leaves")
+            wait_for(lambda: connects(node), "room, though none of them leaves")
             assert rows(client, "SELECT 1") == [(1,)]
     finally:
         node.stop()
@@ -363,8 +363,8 @@ def test_stopping_ends_dumps_as_a_source_does_and_leaves_no_process(tmp_path: Pa
     replica, idle = node.dump(), node.connect()
     node.stop()
     assert replica.receive()[0] == 0xFE
-    assert ended(replica)
-    assert ended(idle)
+    assert wait_closed(replica)
+    assert wait_closed(idle)
     assert workers() == []
     assert not node.supervisor.alive
     with pytest.raises(ConnectionRefusedError):
@@ -409,8 +409,8 @@ time.sleep(600)
         core.wait()
         if core.stdout is not None:
             core.stdout.close()
-    assert ended(client)
-    until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in children), "the workers to end")
+    assert wait_closed(client)
+    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in children), "the workers to end")
     node.log.close()
 
 
@@ -461,8 +461,8 @@ def test_settings_survive_the_way_to_the_worker(tmp_path: Path) -> None:
 
 def test_current_index_of_a_dump_is_shared_with_the_core(node: Node) -> None:
     replica = node.dump()
-    until(lambda: [one.current_index for one in node.replicas()] == [node.log.visible_index], "the dump's index")
+    wait_for(lambda: [one.current_index for one in node.replicas()] == [node.log.visible_index], "the dump's index")
     node.grow()
     replica.receive()
-    until(lambda: node.replicas()[0].current_index == node.log.visible_index, "the dump's new index")
+    wait_for(lambda: node.replicas()[0].current_index == node.log.visible_index, "the dump's new index")
     replica.close()

@@ -1,4 +1,4 @@
-"""A fake source on loopback that serves an `Origin`, with one thread per connection.
+"""A fake source on loopback that serves an `SourceModel`, with one thread per connection.
 
 It produces faults that a real server cannot produce on demand: no response, a refusal, or an invalid reply.
 """
@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from unit.source.origin import Origin, stream
+from unit.source.origin import SourceModel, stream
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.source.errors import DumpError
@@ -32,7 +32,7 @@ class FakeSource:
     `hold`: keep the dump open at its end. `acks`, `logins`, `commands`: received from replicas.
     """
 
-    def __init__(self, origin: Origin) -> None:
+    def __init__(self, origin: SourceModel) -> None:
         self.origin = origin
         self.variables: dict[str, str | None] = {}
         self.heartbeat: float | None = 0.05
@@ -69,7 +69,7 @@ class FakeSource:
         for thread in self._threads:
             thread.join(10)
 
-    def cut(self) -> None:
+    def disconnect(self) -> None:
         """Close the current connections, but not one that a replica opens right afterwards."""
         for sock in tuple(self._connections):
             with contextlib.suppress(OSError):
@@ -129,8 +129,8 @@ class FakeSource:
             return
         name = lower.removeprefix("select ").removeprefix("show variables like ").replace("@@global.", "").strip("@'")
         values = self._values() | self.variables
-        if place := _GTID_POS.fullmatch(name):
-            found = self.origin.gtid_position(place[1], int(place[2]))
+        if lookup := _GTID_POS.fullmatch(name):
+            found = self.origin.gtid_position(lookup[1], int(lookup[2]))
             values[name] = None if found is None else str(found)
         if name not in values:
             _write(sock, 1, b"\xff\xa9\x04#HY000Unknown system variable '" + name.encode() + b"'")

@@ -1,4 +1,4 @@
-"""Runs the real reader without threads, sockets or disks, from an `Origin` into an in-memory log.
+"""Runs the real reader without threads, sockets or disks, from an `SourceModel` into an in-memory log.
 
 `resume`, `framing`, `batch` and `reader` are real; only the socket and Raft are fakes. `MemoryLog` applies each entry
 to a real `LogState`, which rejects invalid sequences.
@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
-from unit.source.origin import Origin, stream
+from unit.source.origin import SourceModel, stream
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import CommitListener
@@ -131,12 +131,12 @@ def events_of(entry: Entry) -> bytes:
     return bytes(out)
 
 
-class Script:
+class FakeSocket:
     """A fake socket that delivers the given bytes in portions, and then disconnects."""
 
-    def __init__(self, data: bytes, portions: Iterator[int], end: SourceError | None = None) -> None:
+    def __init__(self, data: bytes, chunks: Iterator[int], end: SourceError | None = None) -> None:
         self.data = memoryview(data)
-        self.portions = portions
+        self.chunks = chunks
         self.end = end
         self.sent: list[bytes] = []
         self.pause = False
@@ -148,7 +148,7 @@ class Script:
             return 0
         if not self.data:
             raise self.end or Disconnected("the script is over")
-        count = min(len(buffer), len(self.data), next(self.portions))
+        count = min(len(buffer), len(self.data), next(self.chunks))
         buffer[:count] = self.data[:count]
         self.data = self.data[count:]
         self.pause = True
@@ -175,7 +175,7 @@ class Script:
         pass
 
 
-def everything() -> Iterator[int]:
+def max_chunks() -> Iterator[int]:
     """Deliver portions of the maximum size."""
     while True:
         yield 1 << 30
@@ -212,10 +212,10 @@ class Harness:
 
     def session(
         self,
-        origin: Origin,
+        origin: SourceModel,
         *,
         cut: int | None = None,
-        portions: Iterator[int] | None = None,
+        chunks: Iterator[int] | None = None,
         semi_sync: bool = False,
         wanted: Sequence[bytes] = (),
         corrupt: Callable[[bytes], bytes] | None = None,
@@ -225,17 +225,17 @@ class Harness:
         `corrupt` modifies the dump in transit. Like the reader, this retries if the source no longer has the file.
         """
         corrupt = corrupt or (lambda data: data if cut is None else data[:cut])
-        error = self._session(origin, corrupt, portions or everything(), semi_sync, wanted)
+        error = self._session(origin, corrupt, chunks or max_chunks(), semi_sync, wanted)
         if isinstance(error, PositionGone):
             self.gone = (origin.info().identity, self.log.state.file_id)
-            error = self._session(origin, corrupt, portions or everything(), semi_sync, wanted)
+            error = self._session(origin, corrupt, chunks or max_chunks(), semi_sync, wanted)
         return error
 
     def _session(
         self,
-        origin: Origin,
+        origin: SourceModel,
         corrupt: Callable[[bytes], bytes],
-        portions: Iterator[int],
+        chunks: Iterator[int],
         semi_sync: bool,
         wanted: Sequence[bytes],
     ) -> SourceError:
@@ -252,7 +252,7 @@ class Harness:
                 end = error
             data = stream(events, semi_sync=semi_sync, wanted=wanted)
             corrupted = corrupt(data)
-            link = Script(corrupted, portions, end if len(corrupted) == len(data) else None)
+            link = FakeSocket(corrupted, chunks, end if len(corrupted) == len(data) else None)
             try:
                 self.reader._info = info
                 self.reader._dump(link, info, plan)  # type: ignore[arg-type]
@@ -262,7 +262,7 @@ class Harness:
             return error
         raise AssertionError("a session ends with an error")
 
-    def _plan(self, origin: Origin, info: SourceInfo) -> Plan:
+    def _plan(self, origin: SourceModel, info: SourceInfo) -> Plan:
         gone = self.gone == (info.identity, self.log.state.file_id)
         return make_plan(
             self.log,
@@ -274,13 +274,13 @@ class Harness:
             switch=self.reader._pending_switch(),
         )
 
-    def length(self, origin: Origin) -> int:
+    def length(self, origin: SourceModel) -> int:
         """Return the size in bytes of the next session's dump."""
         plan = self._plan(origin, origin.info())
         return len(stream(list(origin.dump(plan.command, plan.connect_state))))
 
 
-def assert_holds(harness: Harness, origin: Origin) -> None:
+def assert_holds(harness: Harness, origin: SourceModel) -> None:
     """Assert that the log holds the origin's files, byte for byte, and its GTIDs."""
     assert harness.log.files() == {file.name: file.bytes for file in origin.files}
     assert str(harness.log.state.executed) == str(origin.executed)

@@ -35,7 +35,7 @@ Executed = GtidSet | MariadbState
 
 
 @dataclass(frozen=True)
-class Stored:
+class StoredEvent:
     """An event in a file. `group`: a number that the events of one transaction share, None outside of transactions."""
 
     start: int
@@ -54,7 +54,7 @@ class File:
 
     name: str
     before: Executed
-    events: list[Stored] = field(default_factory=list)
+    events: list[StoredEvent] = field(default_factory=list)
 
     @property
     def end(self) -> int:
@@ -65,7 +65,7 @@ class File:
         return b"".join(event.data for event in self.events)
 
 
-class Origin:
+class SourceModel:
     """The model source. `clock`: the next event's timestamp; each event advances it by one second.
 
     `legacy_positions`: False for MariaDB 11.4 and later, which write log_pos 0 inside transactions and start a dump by
@@ -117,7 +117,7 @@ class Origin:
             log_pos=(file.end + size) % self.wrap if edge or self.legacy_positions else 0,
             flags=flags,
         )
-        file.events.append(Stored(file.end, data, group, gtid))
+        file.events.append(StoredEvent(file.end, data, group, gtid))
 
     def new_file(self) -> None:
         """Start the next file without closing the last one, as after a crash."""
@@ -136,7 +136,7 @@ class Origin:
             timestamp=self.clock,
             log_pos=4 + 19 + len(body) + 4,
         )
-        file.events.append(Stored(4, data, None))
+        file.events.append(StoredEvent(4, data, None))
         if self.flavor is Flavor.MYSQL:
             self._event(EventType.PREVIOUS_GTIDS, self.executed.encode(), flags=0x80)
         else:
@@ -408,8 +408,8 @@ def frame_with_prefix(event: bytes, wants_ack: bool) -> bytes:
             return bytes(out)
 
 
-def small(flavor: Flavor, *, checksum: bool = True, legacy_positions: bool = True) -> Origin:
-    origin = Origin(flavor, checksum=checksum, legacy_positions=legacy_positions)
+def small_source(flavor: Flavor, *, checksum: bool = True, legacy_positions: bool = True) -> SourceModel:
+    origin = SourceModel(flavor, checksum=checksum, legacy_positions=legacy_positions)
     origin.write(b"one")
     origin.write(b"two", b"three")
     origin.rotate()
@@ -417,6 +417,6 @@ def small(flavor: Flavor, *, checksum: bool = True, legacy_positions: bool = Tru
     return origin
 
 
-def by(portion: int) -> Iterator[int]:
+def chunks_of(size: int) -> Iterator[int]:
     while True:
-        yield portion
+        yield size

@@ -8,14 +8,14 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
-from unit.source.origin import Origin, by, small
+from unit.source.origin import SourceModel, chunks_of, small_source
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.source import framing
 from kingbus_node.source.errors import Disconnected, SourceError
 
 
-def is_beginning(harness: Harness, origin: Origin) -> bool:
+def is_beginning(harness: Harness, origin: SourceModel) -> bool:
     """Return whether everything in the log matches the source at the same position."""
     files = {file.name: file.bytes for file in origin.files}
     return all(files.get(name, b"").startswith(data) for name, data in harness.log.files().items())
@@ -25,9 +25,9 @@ def is_beginning(harness: Harness, origin: Origin) -> bool:
 @SEMI_SYNC
 @given(garbage=st.binary(max_size=600), after=st.integers(0, 2000), portion=st.integers(1, 400))
 def test_garbage_after_any_byte_is_a_clear_error(semi_sync: bool, garbage: bytes, after: int, portion: int) -> None:
-    origin, harness = small(Flavor.MYSQL), Harness(entry_bytes=400)
+    origin, harness = small_source(Flavor.MYSQL), Harness(entry_bytes=400)
     error = harness.session(
-        origin, semi_sync=semi_sync, portions=by(portion), corrupt=lambda data: data[:after] + garbage
+        origin, semi_sync=semi_sync, chunks=chunks_of(portion), corrupt=lambda data: data[:after] + garbage
     )
     assert isinstance(error, SourceError)
     assert str(error)
@@ -56,14 +56,14 @@ def test_changed_bytes_never_reach_the_log(
             changed[at % len(changed)] ^= bits
         return bytes(changed)
 
-    origin, harness = small(flavor), Harness(entry_bytes=400)
+    origin, harness = small_source(flavor), Harness(entry_bytes=400)
     # Large events are checksummed on arrival, small ones after each read.
     with mock.patch.object(framing, "EARLY_CRC_FROM", 1 if big else framing.EARLY_CRC_FROM):
         assert isinstance(
-            harness.session(origin, semi_sync=semi_sync, corrupt=damage, portions=by(portion)), SourceError
+            harness.session(origin, semi_sync=semi_sync, corrupt=damage, chunks=chunks_of(portion)), SourceError
         )
         assert is_beginning(harness, origin)
-        assert isinstance(harness.session(origin, portions=by(portion)), Disconnected)
+        assert isinstance(harness.session(origin, chunks=chunks_of(portion)), Disconnected)
     assert_holds(harness, origin)
 
 
@@ -82,7 +82,7 @@ def test_changed_bytes_without_checksums_are_at_worst_a_clear_error(
             changed[at % len(changed)] ^= bits
         return bytes(changed)
 
-    origin = small(flavor, checksum=False)
+    origin = small_source(flavor, checksum=False)
     assert isinstance(Harness().session(origin, semi_sync=semi_sync, corrupt=damage), SourceError)
 
 
@@ -97,7 +97,7 @@ def test_bytes_left_out_or_repeated_never_reach_the_log(flavor: Flavor, low: int
     def damage(data: bytes) -> bytes:
         return data[: low + count] + data[low:] if again else data[:low] + data[low + count :]
 
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     assert isinstance(harness.session(origin, corrupt=damage), SourceError)
     assert is_beginning(harness, origin)
     assert isinstance(harness.session(origin), Disconnected)

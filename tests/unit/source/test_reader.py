@@ -14,7 +14,7 @@ from typing import cast
 import pytest
 from unit.source.fake_source import FakeSource
 from unit.source.harness import FLAVORS, MemoryLog
-from unit.source.origin import Origin
+from unit.source.origin import SourceModel
 from unit.source.sockets import without_ipv6
 
 from kingbus_node.binlog.constants import Flavor
@@ -83,7 +83,7 @@ def setup(tmp_path: Path) -> Iterator[Setup]:
 def _setup(tmp_path: Path, flavor: Flavor) -> Iterator[Setup]:
     password = tmp_path / "password"
     password.write_text("open sesame\n")
-    origin = Origin(flavor)
+    origin = SourceModel(flavor)
     origin.write(b"one")
     with FakeSource(origin) as source:
         setup = Setup(source, password)
@@ -300,7 +300,7 @@ def test_a_source_that_goes_away_is_read_again_when_it_is_back(setup: Setup) -> 
     reader = setup.started()
     eventually(is_connected(reader), "a connection")
     setup.source.origin.write(b"two")
-    setup.source.cut()
+    setup.source.disconnect()
     eventually(holds_all(setup), "the log to hold the files")
     eventually(lambda: reader.status().reconnects == 1, "one more connection")
 
@@ -319,7 +319,7 @@ def test_a_source_that_is_silent_counts_as_gone(setup: Setup) -> None:
     eventually(noticed, "silence to be noticed")
     setup.source.heartbeat = 0.05
     setup.source.origin.write(b"two")
-    setup.source.cut()  # if it has connected again, it was sent what there was then
+    setup.source.disconnect()  # if it has connected again, it was sent what there was then
     eventually(holds_all(setup), "the log to hold the files")
 
 
@@ -333,7 +333,7 @@ def test_a_source_that_has_not_said_where_it_is_may_be_far_ahead(setup: Setup) -
     eventually(is_connected(reader), "a connection")
     assert reader.status().lag_seconds != 0
     setup.source.heartbeat = 0.05
-    setup.source.cut()
+    setup.source.disconnect()
     eventually(lambda: reader.status().lag_seconds == 0, "a heartbeat to tell that all is here")
 
 
@@ -372,7 +372,7 @@ def test_an_endpoint_that_lacks_what_the_log_holds_is_refused_for_the_next(setup
     reader = setup.started()
     eventually(holds_all(setup), "the log to hold the files")
     assert reader.stop()
-    stale = Origin(Flavor.MYSQL, server_id=7)
+    stale = SourceModel(Flavor.MYSQL, server_id=7)
     with FakeSource(stale) as other:
         reader = setup.started(other.endpoint, setup.source.endpoint)
         eventually(is_connected(reader), "a connection")

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
-from unit.source.origin import OTHER_UUID, Origin, by, small
+from unit.source.origin import OTHER_UUID, SourceModel, chunks_of, small_source
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
@@ -35,7 +35,7 @@ KINDS = pytest.mark.parametrize(
 @FLAVORS
 @pytest.mark.parametrize("checksum", [True, False], ids=["CRC32", "NONE"])
 def test_a_whole_dump_is_the_source_files(flavor: Flavor, checksum: bool) -> None:
-    origin, harness = small(flavor, checksum=checksum), Harness()
+    origin, harness = small_source(flavor, checksum=checksum), Harness()
     assert isinstance(harness.session(origin), Disconnected)
     assert_holds(harness, origin)
 
@@ -44,7 +44,7 @@ def test_a_whole_dump_is_the_source_files(flavor: Flavor, checksum: bool) -> Non
 @SEMI_SYNC
 @pytest.mark.long(but="plain-mariadb")
 def test_a_dump_cut_at_any_byte_goes_on_exactly(flavor: Flavor, semi_sync: bool) -> None:
-    origin = small(flavor)
+    origin = small_source(flavor)
     for cut in range(0, Harness().length(origin) + 1, 3 if semi_sync else 1):
         harness = Harness(entry_bytes=300)
         harness.session(origin, cut=cut, semi_sync=semi_sync)
@@ -53,7 +53,7 @@ def test_a_dump_cut_at_any_byte_goes_on_exactly(flavor: Flavor, semi_sync: bool)
 
 
 def test_events_without_positions_within_transactions_go_on_exactly() -> None:
-    origin = small(Flavor.MARIADB, legacy_positions=False)
+    origin = small_source(Flavor.MARIADB, legacy_positions=False)
     for cut in range(0, Harness().length(origin) + 1, 3):
         harness = Harness(entry_bytes=300)
         harness.session(origin, cut=cut)
@@ -74,7 +74,7 @@ def small_positions(monkeypatch: pytest.MonkeyPatch) -> int:
 def test_files_whose_positions_no_longer_fit_their_events_go_on_exactly_wherever_they_are_cut(
     small_positions: int, flavor: Flavor, legacy_positions: bool
 ) -> None:
-    origin = Origin(flavor, wrap=small_positions, legacy_positions=legacy_positions)
+    origin = SourceModel(flavor, wrap=small_positions, legacy_positions=legacy_positions)
     for size in (300, 700, 1, 900, 10, 400, 800, 2, 3):
         origin.write(bytes(size), b"row")
         if flavor is Flavor.MARIADB and size == 10:
@@ -94,7 +94,7 @@ def test_files_whose_positions_no_longer_fit_their_events_go_on_exactly_wherever
 @FLAVORS
 def test_a_start_far_into_a_file_is_at_the_right_place(small_positions: int, flavor: Flavor) -> None:
     """The gap exceeds half the position range. Only MySQL can report a gap beyond the whole range."""
-    origin = Origin(flavor, wrap=small_positions)
+    origin = SourceModel(flavor, wrap=small_positions)
     for size in (500, 600) if flavor is Flavor.MARIADB else (500, 600, 700, 800):
         origin.write(bytes(size))
     start, place = str(origin.executed), origin.files[0].end
@@ -111,13 +111,13 @@ def test_a_start_far_into_a_file_is_at_the_right_place(small_positions: int, fla
 
 @FLAVORS
 def test_fragments_of_a_cut_transaction_are_cancelled_and_fetched_again(flavor: Flavor) -> None:
-    origin = Origin(flavor)
+    origin = SourceModel(flavor)
     origin.write(b"before")
     origin.write(*[bytes(100) for _ in range(20)])
     harness = Harness(entry_bytes=500)
-    harness.session(origin, cut=harness.length(origin) - 700, portions=by(97))
+    harness.session(origin, cut=harness.length(origin) - 700, chunks=chunks_of(97))
     assert harness.log.state.open_index is not None
-    harness.session(origin, portions=by(97))
+    harness.session(origin, chunks=chunks_of(97))
     assert_holds(harness, origin)
     assert [entry.kind for entry in harness.log.entries].count(Kind.CANCEL) == 1
     fragments = [
@@ -130,9 +130,9 @@ def test_fragments_of_a_cut_transaction_are_cancelled_and_fetched_again(flavor: 
 
 @FLAVORS
 def test_fragments_are_small_however_much_of_a_transaction_comes_at_once(flavor: Flavor) -> None:
-    origin, harness = Origin(flavor), Harness(entry_bytes=500)
+    origin, harness = SourceModel(flavor), Harness(entry_bytes=500)
     origin.write(*[bytes(100) for _ in range(300)])
-    harness.session(origin, portions=by(25_000))
+    harness.session(origin, chunks=chunks_of(25_000))
     assert_holds(harness, origin)
     sizes = [len(entry.payload) for entry in harness.log.live()]
     assert sum(sizes[:-1]) > 20_000
@@ -141,7 +141,7 @@ def test_fragments_are_small_however_much_of_a_transaction_comes_at_once(flavor:
 
 @FLAVORS
 def test_a_source_that_was_restarted_goes_on_in_its_next_file(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     origin.restart()
     origin.write(b"five")
@@ -151,7 +151,7 @@ def test_a_source_that_was_restarted_goes_on_in_its_next_file(flavor: Flavor) ->
 
 @FLAVORS
 def test_a_source_that_was_killed_leaves_a_file_without_rotate(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     origin.new_file()
     origin.new_file()
@@ -162,7 +162,7 @@ def test_a_source_that_was_killed_leaves_a_file_without_rotate(flavor: Flavor) -
 
 @FLAVORS
 def test_files_without_transactions_are_not_lost(flavor: Flavor) -> None:
-    origin, harness = Origin(flavor), Harness()
+    origin, harness = SourceModel(flavor), Harness()
     origin.rotate()
     harness.session(origin)
     origin.rotate()
@@ -173,7 +173,7 @@ def test_files_without_transactions_are_not_lost(flavor: Flavor) -> None:
 
 @FLAVORS
 def test_a_log_that_ends_with_a_file_goes_on_with_the_next(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     rotated = harness.length(origin)
     origin.rotate()
     harness.session(origin, cut=rotated + 50)
@@ -187,7 +187,7 @@ def test_a_log_that_ends_with_a_file_goes_on_with_the_next(flavor: Flavor) -> No
 
 @FLAVORS
 def test_only_the_end_of_the_log_is_repeated(flavor: Flavor) -> None:
-    origin, harness = Origin(flavor), Harness(entry_bytes=300)
+    origin, harness = SourceModel(flavor), Harness(entry_bytes=300)
     for _ in range(50):
         origin.write(b"row")
     whole = harness.length(origin)
@@ -199,7 +199,7 @@ def test_only_the_end_of_the_log_is_repeated(flavor: Flavor) -> None:
 
 
 def test_positions_beyond_32_bits_go_on_exactly() -> None:
-    origin, harness = Origin(Flavor.MYSQL), Harness()
+    origin, harness = SourceModel(Flavor.MYSQL), Harness()
     harness.session(origin)
     origin.write(b"row")
     harness.session(origin)
@@ -223,7 +223,7 @@ def test_positions_beyond_32_bits_go_on_exactly() -> None:
 
 @FLAVORS
 def test_earliest_counts_what_the_source_has_purged_as_executed_and_purged(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     origin.purge(1)
     harness.session(origin)
     assert_holds(harness, origin)
@@ -232,7 +232,7 @@ def test_earliest_counts_what_the_source_has_purged_as_executed_and_purged(flavo
 
 @KINDS
 def test_current_begins_with_what_comes_now(flavor: Flavor, legacy_positions: bool) -> None:
-    origin, harness = small(flavor, legacy_positions=legacy_positions), Harness(start="current")
+    origin, harness = small_source(flavor, legacy_positions=legacy_positions), Harness(start="current")
     harness.session(origin)
     state = harness.log.state
     assert str(state.executed) == str(state.purged) == str(origin.executed)
@@ -249,7 +249,7 @@ def test_current_begins_with_what_comes_now(flavor: Flavor, legacy_positions: bo
 
 @FLAVORS
 def test_a_gtid_set_as_start_leaves_out_what_is_in_it(flavor: Flavor) -> None:
-    origin = Origin(flavor)
+    origin = SourceModel(flavor)
     gtids = [origin.write(b"row") for _ in range(5)]
     start = gtids[2] if flavor is Flavor.MARIADB else f"{origin.server_uuid}:1-3"
     harness = Harness(start=start)
@@ -262,7 +262,7 @@ def test_a_gtid_set_as_start_leaves_out_what_is_in_it(flavor: Flavor) -> None:
 
 
 def test_a_gtid_set_with_holes_as_start_is_filled_up() -> None:
-    origin = Origin(Flavor.MYSQL)
+    origin = SourceModel(Flavor.MYSQL)
     for _ in range(9):
         origin.write(b"row")
     harness = Harness(start=f"{origin.server_uuid}:1-2:5-6:9")
@@ -273,13 +273,13 @@ def test_a_gtid_set_with_holes_as_start_is_filled_up() -> None:
 
 
 def test_a_start_of_the_wrong_flavor_is_refused() -> None:
-    origin, harness = small(Flavor.MYSQL), Harness(start="0-1-5")
+    origin, harness = small_source(Flavor.MYSQL), Harness(start="0-1-5")
     assert isinstance(harness.session(origin), Refused)
 
 
 @FLAVORS
 def test_a_start_that_the_source_has_purged_is_refused_with_what_is_missing(flavor: Flavor) -> None:
-    origin = small(flavor)
+    origin = small_source(flavor)
     start = "0-1-1" if flavor is Flavor.MARIADB else f"{origin.server_uuid}:1"
     origin.purge(1)
     error = Harness(start=start).session(origin)
@@ -294,7 +294,7 @@ def test_a_start_that_the_source_has_purged_is_refused_with_what_is_missing(flav
 
 @KINDS
 def test_a_file_purged_at_the_source_is_left_for_the_next(flavor: Flavor, legacy_positions: bool) -> None:
-    origin, harness = small(flavor, legacy_positions=legacy_positions), Harness()
+    origin, harness = small_source(flavor, legacy_positions=legacy_positions), Harness()
     harness.session(origin)
     held = harness.log.files()
     origin.rotate()
@@ -323,7 +323,7 @@ def damaged(number: int) -> Callable[[bytes], bytes]:
 @SEMI_SYNC
 def test_no_event_where_the_log_has_one_is_another_file(semi_sync: bool) -> None:
     """A reset source may have any bytes at that position, so the event that MySQL sends has a wrong checksum."""
-    origin, harness = small(Flavor.MYSQL), Harness(entry_bytes=300)
+    origin, harness = small_source(Flavor.MYSQL), Harness(entry_bytes=300)
     for number in range(10):
         origin.write(b"%d" % number)
     harness.session(origin)
@@ -339,7 +339,7 @@ def test_no_event_where_the_log_has_one_is_another_file(semi_sync: bool) -> None
 
 @SEMI_SYNC
 def test_a_damaged_event_behind_good_ones_is_told_with_its_place(semi_sync: bool) -> None:
-    origin, harness = small(Flavor.MYSQL), Harness()
+    origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
     end = origin.files[-1].end
     origin.write(b"five")
@@ -353,7 +353,7 @@ def test_a_damaged_event_behind_good_ones_is_told_with_its_place(semi_sync: bool
 
 @FLAVORS
 def test_transactions_purged_at_the_source_are_named_in_the_refusal(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     origin.write(b"lost to us")
     origin.rotate()
@@ -402,7 +402,7 @@ def test_what_a_mariadb_source_has_purged_is_told_by_domain(ours: str, purged: s
     ],
 )
 def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applied: str, missing: str) -> None:
-    origin = Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
+    origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     facts = replace(origin.info(), applied=MariadbState.parse(applied))
     assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts) == missing
 
@@ -412,13 +412,13 @@ def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applie
     [("0-1-12", "", ""), ("0-1-12", "7-2-3", "7-2-4"), ("", "", "0-1-10,7-2-4")],
 )
 def test_a_domain_that_the_source_has_deleted_need_not_be_known(state: str, applied: str, missing: str) -> None:
-    origin = Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
+    origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     facts = replace(origin.info(), applied=MariadbState.parse(applied))
     assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts, deleted={7}) == missing
 
 
 def test_a_source_tells_at_the_head_of_a_file_which_domains_it_has_deleted() -> None:
-    origin, harness = Origin(Flavor.MARIADB), Harness(entry_bytes=200)
+    origin, harness = SourceModel(Flavor.MARIADB), Harness(entry_bytes=200)
     for domain in (0, 7):
         origin.write(b"row", domain=domain)
     harness.session(origin)
@@ -429,7 +429,7 @@ def test_a_source_tells_at_the_head_of_a_file_which_domains_it_has_deleted() -> 
     origin.write(b"in a new one", domain=8)
     harness.session(origin)
     assert deleted_domains(harness.log) == {7}
-    second = Origin(Flavor.MARIADB, server_id=2, base="second", executed=MariadbState.parse("0-1-1,8-1-1"))
+    second = SourceModel(Flavor.MARIADB, server_id=2, base="second", executed=MariadbState.parse("0-1-1,8-1-1"))
     harness.session(second)
     assert harness.log.state.file is not None
     assert harness.log.state.file.source_name == "second.000001"
@@ -451,17 +451,17 @@ def test_a_source_tells_at_the_head_of_a_file_which_domains_it_has_deleted() -> 
 def test_a_mariadb_server_that_went_back_is_told_where_to_go_on(
     ours: str, state: str, applied: str, gtids: str, position: str
 ) -> None:
-    origin = Origin(Flavor.MARIADB, server_id=1, executed=MariadbState.parse(state))
+    origin = SourceModel(Flavor.MARIADB, server_id=1, executed=MariadbState.parse(state))
     again = find_reuse_risk(MariadbState.parse(ours), replace(origin.info(), applied=MariadbState.parse(applied)))
     found = None if again is None else (again.gtids, again.remedy)
     assert found == ((gtids, f"SET GLOBAL gtid_slave_pos = '{position}'") if gtids else None)
 
 
 def test_numbers_that_a_restored_server_gives_again_are_not_taken_from_its_replica_either() -> None:
-    origin, harness = small(Flavor.MARIADB), Harness()  # 0-1-1 to 0-1-3
+    origin, harness = small_source(Flavor.MARIADB), Harness()  # 0-1-1 to 0-1-3
     harness.session(origin)
     harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-1-3"}}))])
-    relay = Origin(Flavor.MARIADB, server_id=2, base="second")
+    relay = SourceModel(Flavor.MARIADB, server_id=2, base="second")
     relay.write(b"one", server_id=1)
     relay.write(b"its own")
     assert isinstance(harness.session(relay), Disconnected)
@@ -476,13 +476,13 @@ def test_numbers_that_a_restored_server_gives_again_are_not_taken_from_its_repli
 
 @pytest.mark.parametrize("connected", [False, True])
 def test_numbers_that_a_restored_mysql_gives_again_are_not_taken_from_its_replica_either(connected: bool) -> None:
-    origin, harness = small(Flavor.MYSQL), Harness()
+    origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
     lost = f"{origin.server_uuid}:2-3"
     harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": lost}}))])
-    relay = Origin(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, base="second")
+    relay = SourceModel(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, base="second")
 
-    def write(row: bytes, server: Origin) -> None:
+    def write(row: bytes, server: SourceModel) -> None:
         relay.server_uuid = server.server_uuid
         relay.write(row)
         relay.server_uuid = OTHER_UUID
@@ -508,7 +508,11 @@ def test_numbers_that_a_restored_mysql_gives_again_are_not_taken_from_its_replic
 
 
 def test_what_both_have_does_not_come_again_from_a_source_that_never_knew_the_last_server() -> None:
-    first, second, harness = Origin(Flavor.MARIADB), Origin(Flavor.MARIADB, server_id=2, base="second"), Harness()
+    first, second, harness = (
+        SourceModel(Flavor.MARIADB),
+        SourceModel(Flavor.MARIADB, server_id=2, base="second"),
+        Harness(),
+    )
     for origin in (first, second):
         origin.write(b"shared", server_id=1)
     harness.session(first)
@@ -532,23 +536,23 @@ def test_what_both_have_does_not_come_again_from_a_source_that_never_knew_the_la
     ],
 )
 def test_what_a_mariadb_source_has_forgotten_to_have_purged(purged: str, first: str | None, missing: str) -> None:
-    ours, origin = MariadbState.parse("0-1-17"), Origin(Flavor.MARIADB, executed=MariadbState.parse(purged))
+    ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(purged))
     facts = replace(origin.info(), first=None if first is None else MariadbGtid.parse(first))
     assert describe_purged(ours, purged_position(ours, facts)) == missing
 
 
 @pytest.mark.parametrize("state", ["", "0-2-22"])
 def test_what_a_mariadb_server_has_replicated_and_not_logged_is_in_no_binlog_either(state: str) -> None:
-    ours, origin = MariadbState.parse("0-1-17"), Origin(Flavor.MARIADB, executed=MariadbState.parse(state))
+    ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     for applied, missing in (("0-1-21", "domain 0: after 0-1-17, up to 0-1-21"), ("0-1-17", ""), ("9-1-4", "")):
         facts = replace(origin.info(), applied=MariadbState.parse(applied), purged=MariadbState())
         assert describe_purged(ours, purged_position(ours, facts)) == missing
 
 
 def test_a_mariadb_source_that_lacks_our_newest_by_force_is_asked_for_what_follows_its_own_newest() -> None:
-    origin, harness = small(Flavor.MARIADB), Harness()
+    origin, harness = small_source(Flavor.MARIADB), Harness()
     harness.session(origin)
-    second = Origin(Flavor.MARIADB, server_id=2, base="second")
+    second = SourceModel(Flavor.MARIADB, server_id=2, base="second")
     second.write(b"one", server_id=1)
     second.write(b"two", b"three", server_id=1)
     second.write(b"instead of four")
@@ -564,7 +568,7 @@ def test_a_mariadb_source_that_lacks_our_newest_by_force_is_asked_for_what_follo
 
 @FLAVORS
 def test_a_reset_source_is_refused(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     before = list(harness.log.entries)
     origin.reset()
@@ -576,7 +580,7 @@ def test_a_reset_source_is_refused(flavor: Flavor) -> None:
 
 @FLAVORS
 def test_a_reset_source_is_refused_even_when_it_has_as_many_transactions_again(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     before = list(harness.log.entries)
     origin.reset()
@@ -589,7 +593,7 @@ def test_a_reset_source_is_refused_even_when_it_has_as_many_transactions_again(f
 
 @FLAVORS
 def test_the_same_file_name_and_creation_with_other_bytes_is_refused(flavor: Flavor) -> None:
-    origin, other = Origin(flavor), Origin(flavor)
+    origin, other = SourceModel(flavor), SourceModel(flavor)
     origin.write(b"one")
     other.write(b"two")
     harness = Harness()
@@ -602,7 +606,7 @@ def test_the_same_file_name_and_creation_with_other_bytes_is_refused(flavor: Fla
 
 
 def test_a_source_that_lost_its_newest_transactions_is_refused_with_what_it_lacks() -> None:
-    origin, harness = small(Flavor.MYSQL), Harness()
+    origin, harness = small_source(Flavor.MYSQL), Harness()
     origin.write(b"lost")
     harness.session(origin)
     origin.lose(5)
@@ -615,7 +619,7 @@ def test_a_source_that_lost_its_newest_transactions_is_refused_with_what_it_lack
 
 def test_a_transaction_that_waits_for_our_acknowledgement_is_no_reason_to_refuse() -> None:
     # With semi-sync AFTER_SYNC the source has sent a transaction that it has not executed yet.
-    origin, harness = small(Flavor.MYSQL), Harness()
+    origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
     assert isinstance(origin.executed, GtidSet)
     origin.committing = GtidSet.parse(f"{origin.server_uuid}:3")
@@ -624,11 +628,11 @@ def test_a_transaction_that_waits_for_our_acknowledgement_is_no_reason_to_refuse
 
 
 def test_a_server_with_another_uuid_that_holds_everything_is_followed() -> None:
-    origin, harness = small(Flavor.MYSQL), Harness()
+    origin, harness = small_source(Flavor.MYSQL), Harness()
     origin.write(b"shared")
     harness.session(origin)
     held = harness.log.files()
-    promoted = Origin(
+    promoted = SourceModel(
         Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, base="mysql-bin", executed=origin.executed.copy()
     )
     promoted.write(b"from the new one")
@@ -646,12 +650,12 @@ def test_a_server_with_another_uuid_that_holds_everything_is_followed() -> None:
 
 @FLAVORS
 def test_a_crash_right_behind_the_note_of_a_new_source_does_not_take_its_files_for_the_old_ones(flavor: Flavor) -> None:
-    origin, harness = small(flavor), Harness()
+    origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     if flavor is Flavor.MYSQL:
-        promoted = Origin(flavor, server_uuid=OTHER_UUID, server_id=2, executed=origin.executed.copy())
+        promoted = SourceModel(flavor, server_uuid=OTHER_UUID, server_id=2, executed=origin.executed.copy())
     else:
-        promoted = Origin(flavor, server_id=2)
+        promoted = SourceModel(flavor, server_id=2)
         for _ in range(3):
             promoted.write(b"", server_id=1)
     promoted.rotate()
@@ -673,10 +677,10 @@ def test_a_crash_right_behind_the_note_of_a_new_source_does_not_take_its_files_f
 
 def test_a_crash_right_behind_the_note_of_a_gap_leaves_no_way_over_it() -> None:
     """A replica that uses file positions already has the next file's name, and would silently continue there."""
-    origin, harness = small(Flavor.MYSQL), Harness()
+    origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
     (announced,) = following(origin.files[-1].name, 1)
-    second = Origin(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, executed=origin.executed.copy())
+    second = SourceModel(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, executed=origin.executed.copy())
     second.write(b"purged")
     while second.files[-1].name < announced:
         second.rotate()
@@ -694,12 +698,12 @@ def test_a_crash_right_behind_the_note_of_a_gap_leaves_no_way_over_it() -> None:
 
 
 def test_a_server_with_another_uuid_that_lacks_something_is_refused() -> None:
-    origin, harness = small(Flavor.MYSQL), Harness()
+    origin, harness = small_source(Flavor.MYSQL), Harness()
     executed = origin.executed.copy()
     origin.write(b"only there")
     harness.session(origin)
     before = list(harness.log.entries)
-    stale = Origin(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, executed=executed)
+    stale = SourceModel(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, executed=executed)
     error = harness.session(stale)
     assert isinstance(error, Diverged)
     assert error.missing == f"{origin.server_uuid}:4"
@@ -707,10 +711,10 @@ def test_a_server_with_another_uuid_that_lacks_something_is_refused() -> None:
 
 
 def test_a_mariadb_server_with_another_id_that_holds_everything_is_followed() -> None:
-    origin, harness = small(Flavor.MARIADB), Harness()
+    origin, harness = small_source(Flavor.MARIADB), Harness()
     harness.session(origin)
     held = harness.log.files()
-    promoted = Origin(Flavor.MARIADB, server_id=2)
+    promoted = SourceModel(Flavor.MARIADB, server_id=2)
     for event_size in range(3):
         promoted.write(bytes(event_size), server_id=1)
     promoted.write(b"from the new one")
@@ -720,7 +724,7 @@ def test_a_mariadb_server_with_another_id_that_holds_everything_is_followed() ->
 
 
 def test_a_mariadb_source_with_several_domains_goes_on_exactly() -> None:
-    origin, harness = Origin(Flavor.MARIADB), Harness(entry_bytes=200)
+    origin, harness = SourceModel(Flavor.MARIADB), Harness(entry_bytes=200)
     for i in range(12):
         origin.write(b"row %d" % i, domain=i % 3, server_id=1 + i % 2)
         if i == 6:
@@ -732,7 +736,7 @@ def test_a_mariadb_source_with_several_domains_goes_on_exactly() -> None:
 
 
 def test_a_mariadb_source_with_several_domains_is_followed_by_gtid_when_the_file_is_gone() -> None:
-    origin, harness = Origin(Flavor.MARIADB), Harness()
+    origin, harness = SourceModel(Flavor.MARIADB), Harness()
     for i in range(6):
         origin.write(b"row %d" % i, domain=i % 3)
     harness.session(origin)
@@ -765,7 +769,7 @@ STEPS = st.lists(
 def test_any_story_of_writes_rotations_crashes_and_cuts_ends_well(
     flavor: Flavor, steps: list[tuple[str, object]], entry_bytes: int
 ) -> None:
-    origin, harness = Origin(flavor), Harness(entry_bytes=entry_bytes)
+    origin, harness = SourceModel(flavor), Harness(entry_bytes=entry_bytes)
     for step, value in steps:
         if step == "write":
             assert isinstance(value, list)
@@ -773,7 +777,9 @@ def test_any_story_of_writes_rotations_crashes_and_cuts_ends_well(
         elif step == "session":
             assert isinstance(value, tuple)
             cut, portion, semi_sync = value
-            assert isinstance(harness.session(origin, cut=cut, portions=by(portion), semi_sync=semi_sync), Disconnected)
+            assert isinstance(
+                harness.session(origin, cut=cut, chunks=chunks_of(portion), semi_sync=semi_sync), Disconnected
+            )
         else:
             {"rotate": origin.rotate, "restart": origin.restart, "crash": origin.new_file}[step]()
     assert isinstance(harness.session(origin), Disconnected)

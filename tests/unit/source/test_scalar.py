@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from support.binlogs import captured
 from support.binlogs.make import block
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
-from unit.source.origin import Origin, stream
+from unit.source.origin import SourceModel, stream
 from unit.store.samples import examples
 
 from kingbus_node.binlog.checksum import with_checksum
@@ -31,11 +31,11 @@ def stored(harness: Harness) -> list[bytes]:
     return [encode(entry, 1, 1, 0)[1] + bytes(entry.payload) for entry in harness.log.entries]
 
 
-def ends_of_transactions(origin: Origin) -> list[bytes]:
+def ends_of_transactions(origin: SourceModel) -> list[bytes]:
     return [event.data for file in origin.files for event in file.events if event.data[4] == EventType.XID]
 
 
-def one_transaction_at_a_time(origin: Origin, *, semi_sync: bool) -> list[int]:
+def one_transaction_at_a_time(origin: SourceModel, *, semi_sync: bool) -> list[int]:
     """Return the sizes of the pieces of a dump that is cut behind every XID event."""
     events = list(origin.dump(Harness()._plan(origin, origin.info()).command))
     ends = accumulate(len(stream([event], semi_sync=semi_sync)) for event in events)
@@ -46,11 +46,11 @@ def one_transaction_at_a_time(origin: Origin, *, semi_sync: bool) -> list[int]:
 @FLAVORS
 @SEMI_SYNC
 def test_small_transactions_take_the_live_path(flavor: Flavor, semi_sync: bool) -> None:
-    origin, harness = Origin(flavor), Harness(live=True)
+    origin, harness = SourceModel(flavor), Harness(live=True)
     for number in range(20):
         origin.write(b"row %d" % number)
     pieces = iter(one_transaction_at_a_time(origin, semi_sync=semi_sync))
-    harness.session(origin, portions=pieces, semi_sync=semi_sync, wanted=ends_of_transactions(origin))
+    harness.session(origin, chunks=pieces, semi_sync=semi_sync, wanted=ends_of_transactions(origin))
     assert_holds(harness, origin)
     assert harness.live_entries == 19, "all but the first, which comes with the head of the file"
     assert len(harness.acks) == (20 if semi_sync else 0)
@@ -63,7 +63,7 @@ def test_small_transactions_take_the_live_path(flavor: Flavor, semi_sync: bool) 
 @given(data=st.data())
 def test_both_parsers_make_the_same_entries(flavor: Flavor, semi_sync: bool, data: st.DataObject) -> None:
     legacy = flavor is Flavor.MYSQL or data.draw(st.booleans())
-    origin = Origin(flavor, checksum=data.draw(st.booleans()), legacy_positions=legacy)
+    origin = SourceModel(flavor, checksum=data.draw(st.booleans()), legacy_positions=legacy)
     origin.write(b"first")
     for rows in data.draw(st.lists(st.none() | st.lists(st.binary(max_size=200), max_size=3), min_size=3, max_size=15)):
         if rows is None:
@@ -75,7 +75,7 @@ def test_both_parsers_make_the_same_entries(flavor: Flavor, semi_sync: bool, dat
     wanted = [event for event in ends_of_transactions(origin) if data.draw(st.booleans())]
     live, bulk = Harness(live=True), Harness()
     for harness in (live, bulk):
-        harness.session(origin, portions=chain([head], cycle(pieces)), semi_sync=semi_sync, wanted=wanted)
+        harness.session(origin, chunks=chain([head], cycle(pieces)), semi_sync=semi_sync, wanted=wanted)
     assert_holds(live, origin)
     assert stored(live) == stored(bulk)
     assert live.acks == bulk.acks
@@ -85,7 +85,7 @@ def test_both_parsers_make_the_same_entries(flavor: Flavor, semi_sync: bool, dat
 @FLAVORS
 @SEMI_SYNC
 def test_a_changed_byte_has_the_same_effect_on_both_paths(flavor: Flavor, semi_sync: bool) -> None:
-    origin = Origin(flavor)
+    origin = SourceModel(flavor)
     for row in (b"first", b"second", b"third"):
         origin.write(row)
     pieces = one_transaction_at_a_time(origin, semi_sync=semi_sync)
@@ -97,7 +97,7 @@ def test_a_changed_byte_has_the_same_effect_on_both_paths(flavor: Flavor, semi_s
 
         live, bulk = Harness(live=True), Harness()
         errors = [
-            harness.session(origin, portions=cycle(pieces), semi_sync=semi_sync, corrupt=damage)
+            harness.session(origin, chunks=cycle(pieces), semi_sync=semi_sync, corrupt=damage)
             for harness in (live, bulk)
         ]
         assert stored(live) == stored(bulk), at
@@ -145,7 +145,7 @@ def test_real_events_in_any_order_are_judged_as_by_the_tracker(flavor: Flavor, d
 
 @FLAVORS
 def test_a_gtid_that_the_log_holds_is_left_to_the_vectorised_parser(flavor: Flavor) -> None:
-    origin = Origin(flavor)
+    origin = SourceModel(flavor)
     gtid, start = origin.write(b"row"), next(event.start for event in origin.files[0].events if event.gtid)
     data = stream([event.data for event in origin.files[0].events if event.start >= start])
     taken = GtidSet.parse(gtid) if flavor is Flavor.MYSQL else (MariadbGtid.parse(gtid),)

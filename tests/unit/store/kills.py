@@ -17,7 +17,7 @@ class _KilledError(BaseException):
     """A simulated SIGKILL at one system call: the effects of earlier calls remain."""
 
 
-def ends_before_kill(
+def finishes_before_kill(
     run: Callable[[], object], calls: int, monkeypatch: pytest.MonkeyPatch, also: tuple[str, ...] = ()
 ) -> bool:
     """Run the scenario and kill it after `calls` system calls. Return whether it finished first.

@@ -136,7 +136,7 @@ def write(log: Log, *entries: Entry, term: int = 1) -> int:
     return last
 
 
-def started(directory: Path, *, segment_bytes: int = 1 << 20, transactions: int = 0) -> tuple[Log, Source]:
+def new_log(directory: Path, *, segment_bytes: int = 1 << 20, transactions: int = 0) -> tuple[Log, Source]:
     """Create a log with one source file that holds `transactions` transactions, one per entry."""
     log, source = Log.open(directory, segment_bytes=segment_bytes), Source()
     write(log, source.flavor(), source.file(), *(source.transaction() for _ in range(transactions)))
@@ -160,7 +160,7 @@ def scratch() -> Iterator[Path]:
         yield Path(name)
 
 
-def served(directory: Path) -> bytes:
+def read_all(directory: Path) -> bytes:
     cursor, data = LogReader(directory).cursor(LogReader(directory)._watermark.first_index), bytearray()
     while (block := cursor.read(1 << 20)) is not None:
         data += block.data

@@ -20,7 +20,7 @@ from kingbus_node.store.log import Log
 
 
 @dataclass
-class Story:
+class History:
     """A generated log, with a naive model of what a reader must get from it."""
 
     log: Log
@@ -32,17 +32,17 @@ class Story:
     def generate(self, plan: list[tuple[str, int]]) -> None:
         self.put(self.source.flavor(), events=False)
         self.begin_file()
-        for what, size in plan:
-            if what == "file":
+        for step, size in plan:
+            if step == "file":
                 if size % 2:
                     self.put(self.source.end_of_file())
                 self.begin_file()
-            elif what == "noop":
+            elif step == "noop":
                 self.put(NOOP, events=False)
-            elif what == "transaction":
+            elif step == "transaction":
                 self.put(self.source.transaction((30, 19 + size, 31)))
             else:
-                self.long(what == "cancelled", size)
+                self.long(step == "cancelled", size)
 
     def long(self, cancelled: bool, size: int) -> None:
         position, number = self.source.position, self.source.number
@@ -80,14 +80,14 @@ plans = st.lists(
 
 
 @contextmanager
-def generated_log(plan: list[tuple[str, int]], segment_bytes: int) -> Iterator[tuple[Path, Story]]:
+def generated_log(plan: list[tuple[str, int]], segment_bytes: int) -> Iterator[tuple[Path, History]]:
     directory = Path(tempfile.mkdtemp())
-    story = Story(Log.open(directory, segment_bytes=segment_bytes))
-    story.generate(plan)
+    history = History(Log.open(directory, segment_bytes=segment_bytes))
+    history.generate(plan)
     try:
-        yield directory, story
+        yield directory, history
     finally:
-        story.log.close()
+        history.log.close()
         shutil.rmtree(directory)
 
 

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from unit.store.samples import CANCEL, NOOP, append, append_bytes, executed, started, write
+from unit.store.samples import CANCEL, NOOP, append, append_bytes, executed, new_log, write
 
 from kingbus_node.store import log as log_module
 from kingbus_node.store.durable import HardState
@@ -35,7 +35,7 @@ def content(log: Log) -> list[tuple[int, int, int, bytes]]:
 
 
 def test_what_is_appended_reads_back_before_and_after_reopening(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096)
+    log, source = new_log(tmp_path, segment_bytes=4096)
     entries = [source.transaction((79, 60 + n, 31)) for n in range(100)]
     assert append(log, entries[:50], 1) == 52
     assert append(log, entries[50:], 4) == 102
@@ -56,7 +56,7 @@ def test_what_is_appended_reads_back_before_and_after_reopening(tmp_path: Path) 
 
 
 def test_an_append_is_taken_as_a_whole_or_not_at_all(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=3)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     before, tail = content(log), log.tail_state
     good = [source.transaction() for _ in range(40)]
     with pytest.raises(InvalidEntryError):
@@ -73,7 +73,7 @@ def test_an_append_is_taken_as_a_whole_or_not_at_all(tmp_path: Path) -> None:
 
 def test_a_log_of_many_segments_is_one_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 10)
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     write(log, *(source.transaction() for _ in range(95)))
     assert list_segments(tmp_path) == list(range(1, 98, 10))
     assert log.stats().segments == 10
@@ -82,7 +82,7 @@ def test_a_log_of_many_segments_is_one_log(tmp_path: Path, monkeypatch: pytest.M
 
 
 def test_commit_never_goes_back_and_never_beyond_the_log(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     append(log, [source.transaction(), source.transaction()], 1)
     assert log.commit(3) == 3
     assert log.commit(2) == 3
@@ -93,7 +93,7 @@ def test_commit_never_goes_back_and_never_beyond_the_log(tmp_path: Path) -> None
 
 
 def test_only_whole_transactions_become_visible(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=1)
+    log, source = new_log(tmp_path, transactions=1)
     reader = LogReader(tmp_path)
     assert write(log, source.fragment(first=True), source.fragment()) == 5
     assert (log.commit_index, log.visible_index, reader.visible_index) == (5, 3, 3)
@@ -103,7 +103,7 @@ def test_only_whole_transactions_become_visible(tmp_path: Path) -> None:
 
 
 def test_a_cancel_marks_fragments_in_all_segments_that_they_are_in(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=2)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=2)
     start = source.position
     write(log, source.fragment(first=True), *(source.fragment((900,)) for _ in range(12)), NOOP, term=1)
     assert len(list_segments(tmp_path)) >= 3
@@ -132,7 +132,7 @@ def test_a_cancel_marks_fragments_in_all_segments_that_they_are_in(tmp_path: Pat
 
 
 def test_a_conflicting_tail_is_cut_across_segments(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=5)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=5)
     keep, position, number = content(log), source.position, source.number
     append(log, [source.transaction((500, 500)) for _ in range(30)], 1)
     log.sync()
@@ -153,7 +153,7 @@ def test_a_conflicting_tail_is_cut_across_segments(tmp_path: Path) -> None:
 
 
 def test_cutting_to_a_segments_first_entry_keeps_the_segment(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096)
+    log, source = new_log(tmp_path, segment_bytes=4096)
     append(log, [source.transaction((500, 500)) for _ in range(10)], 1)
     first = list_segments(tmp_path)[-1]
     position = log.read(first).start_pos
@@ -170,7 +170,7 @@ def test_cutting_to_a_segments_first_entry_keeps_the_segment(tmp_path: Path) -> 
 
 
 def test_a_cut_that_crashed_half_way_leaves_a_log_that_opens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log, source = started(tmp_path, transactions=5)
+    log, source = new_log(tmp_path, transactions=5)
     keep = content(log)
     append(log, [source.transaction() for _ in range(5)], 1)
     log.sync()
@@ -189,7 +189,7 @@ def test_a_cut_that_crashed_half_way_leaves_a_log_that_opens(tmp_path: Path, mon
 
 
 def test_committed_entries_cannot_be_cut(tmp_path: Path) -> None:
-    log, _ = started(tmp_path, transactions=5)
+    log, _ = new_log(tmp_path, transactions=5)
     with pytest.raises(StoreError, match="up to 7 is committed"):
         log.truncate_from(7)
     assert log.last_index == 7
@@ -197,7 +197,7 @@ def test_committed_entries_cannot_be_cut(tmp_path: Path) -> None:
 
 
 def test_entries_travel_as_they_are_stored(tmp_path: Path) -> None:
-    leader, source = started(tmp_path / "leader", segment_bytes=8192)
+    leader, source = new_log(tmp_path / "leader", segment_bytes=8192)
     write(leader, *(source.transaction((79, 500, 31)) for _ in range(60)), NOOP, source.transaction((60_000,)))
     follower = Log.open(tmp_path / "follower", segment_bytes=4096)
     while follower.last_index < leader.last_index:
@@ -214,7 +214,7 @@ def test_entries_travel_as_they_are_stored(tmp_path: Path) -> None:
 
 
 def test_a_damaged_or_misplaced_entry_from_another_node_is_refused(tmp_path: Path) -> None:
-    leader, _ = started(tmp_path / "leader", transactions=10)
+    leader, _ = new_log(tmp_path / "leader", transactions=10)
     follower = Log.open(tmp_path / "follower")
     data = bytearray(leader.entry_bytes(1, 12, 1 << 20))
     data[-10] ^= 1
@@ -228,7 +228,7 @@ def test_a_damaged_or_misplaced_entry_from_another_node_is_refused(tmp_path: Pat
 
 
 def test_a_purge_drops_whole_segments_up_to_the_oldest_retained_file(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=30)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=30)
     for _ in range(3):
         write(log, source.end_of_file(), source.file(), *(source.transaction() for _ in range(30)))
     reader = LogReader(tmp_path)
@@ -260,7 +260,7 @@ def test_a_purge_drops_whole_segments_up_to_the_oldest_retained_file(tmp_path: P
 def test_a_purge_that_crashed_half_way_is_finished_at_the_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=60)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=60)
     write(log, source.end_of_file(), source.file(), source.transaction())
     real = Path.unlink
     count = 0
@@ -285,7 +285,7 @@ def test_a_purge_that_crashed_half_way_is_finished_at_the_next_start(
 
 
 def test_one_writer_at_a_time(tmp_path: Path) -> None:
-    log, _ = started(tmp_path)
+    log, _ = new_log(tmp_path)
     with pytest.raises(LogLockedError):
         Log.open(tmp_path)
     log.close()
@@ -306,7 +306,7 @@ def test_term_and_vote_are_kept(tmp_path: Path) -> None:
 
 
 def test_an_entry_notes_how_many_before_it_were_not_durable_yet(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     append(log, [source.transaction(), source.transaction()], 1)
     append(log, [source.transaction()], 1)
     log.sync()
@@ -319,7 +319,7 @@ def test_an_entry_notes_how_many_before_it_were_not_durable_yet(tmp_path: Path) 
 def test_memory_does_not_grow_with_entries_and_files(tmp_path: Path) -> None:
     import tracemalloc
 
-    log, source = started(tmp_path, segment_bytes=1 << 20)
+    log, source = new_log(tmp_path, segment_bytes=1 << 20)
 
     def build() -> None:
         for _ in range(30):
@@ -345,7 +345,7 @@ def test_memory_does_not_grow_with_entries_and_files(tmp_path: Path) -> None:
 
 
 def test_an_entry_too_big_is_refused(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     entry = Entry(Kind.STATE, meta=Meta(json={"x": "y" * (64 << 20)}))
     with pytest.raises(InvalidEntryError, match="at most"):
         encode(entry, 1, 1, 0)
@@ -355,7 +355,7 @@ def test_an_entry_too_big_is_refused(tmp_path: Path) -> None:
 
 
 def test_the_newest_entries_are_found_without_reading_where_the_index_has_them(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=20_000)
+    log, source = new_log(tmp_path, segment_bytes=20_000)
     for size in (30, 3_000, 30, 9_000, 50, 5_000, 5_000, 30, 100):
         append(log, [source.transaction((size,))], 1)
     append(log, [Entry(Kind.NOOP)], 2)
@@ -378,7 +378,7 @@ def test_the_newest_entries_are_found_without_reading_where_the_index_has_them(t
 
 
 def test_what_was_cut_off_is_not_remembered(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     append(log, [source.transaction((100,)), source.transaction((200,))], 1)
     last = log.last_index
     log.truncate_from(last)
@@ -395,7 +395,7 @@ def test_what_was_cut_off_is_not_remembered(tmp_path: Path) -> None:
 def test_a_log_whose_oldest_events_are_damaged_still_tells_its_size(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, unreadable: bool
 ) -> None:
-    log, _ = started(tmp_path, transactions=3)
+    log, _ = new_log(tmp_path, transactions=3)
     path = log_path(tmp_path, 1)
     before = log.stats()
     assert before.oldest_timestamp == 1_700_000_000

@@ -20,7 +20,7 @@ from kingbus_node.store.segment import log_path
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.store.verify import verify
 
-from .samples import CANCEL, started, write
+from .samples import CANCEL, new_log, write
 
 SEGMENT = 64 << 10
 
@@ -43,7 +43,7 @@ class Other:
 @pytest.fixture
 def logs(tmp_path: Path) -> Iterator[tuple[Log, Other]]:
     """Yield two logs with the same entries: small ones, large ones, and a cancelled transaction in fragments."""
-    log, source = started(tmp_path / "ours", segment_bytes=SEGMENT, transactions=100)
+    log, source = new_log(tmp_path / "ours", segment_bytes=SEGMENT, transactions=100)
     write(log, *(source.transaction([20_000]) for _ in range(6)))
     position = source.position
     write(log, source.fragment([30_000], first=True), source.fragment([30_000]), CANCEL)
@@ -205,7 +205,7 @@ def test_what_was_checked_is_checked_again_for_the_next_reader(logs: tuple[Log, 
 
 def test_what_changes_while_a_big_entry_is_handed_out_is_noticed(tmp_path: Path) -> None:
     """A slow replica can take hours to read one entry."""
-    log, source = started(tmp_path, segment_bytes=1 << 20)
+    log, source = new_log(tmp_path, segment_bytes=1 << 20)
     write(log, source.transaction([1_000_000]))
     path, offset, _ = entry_at(log, log.last_index)
     cursor = LogReader(tmp_path).cursor(log.last_index)

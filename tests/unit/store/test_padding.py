@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from unit.store.kills import abandon
-from unit.store.samples import Source, append, executed, started, write
+from unit.store.samples import Source, append, executed, new_log, write
 
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.log import Log
@@ -21,7 +21,7 @@ COMMITS = 140
 
 
 def padded(directory: Path) -> tuple[Log, Source, Path]:
-    log, source = started(directory)
+    log, source = new_log(directory)
     for _ in range(COMMITS):
         write(log, source.transaction())
     path = log_path(directory, 1)
@@ -46,7 +46,7 @@ def test_small_commits_do_not_grow_the_file(tmp_path: Path) -> None:
 
 
 def test_bulk_writes_are_not_padded(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=64 << 20)
+    log, source = new_log(tmp_path, segment_bytes=64 << 20)
     for _ in range(COMMITS):
         write(log, source.transaction([40_000]))
     assert log_path(tmp_path, 1).stat().st_size == log._active.end
@@ -121,7 +121,7 @@ def test_recovery_refuses_zeros_before_an_entry_that_was_written_after_their_syn
 
 
 def test_a_disk_without_space_for_padding_still_takes_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     real, limit, refusals = os.pwritev, 100_000, []
 
     def pwritev(fd: int, buffers: list[bytes], offset: int) -> int:
@@ -141,7 +141,7 @@ def test_a_disk_without_space_for_padding_still_takes_entries(tmp_path: Path, mo
 
 
 def test_a_deferred_mark_is_written_by_flush_mark(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     before = MarkFile(tmp_path).mark
     last = append(log, [source.transaction()])
     log.sync(defer_mark=True)

@@ -8,7 +8,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 
 import numpy as np
-from unit.store.samples import CANCEL, Source, append, event, executed, started, write
+from unit.store.samples import CANCEL, Source, append, event, executed, new_log, write
 
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.log import Log
@@ -48,7 +48,7 @@ def _follow(directory: Path, pipe: Connection) -> None:
 def test_processes_read_whole_transactions_while_another_writes(tmp_path: Path) -> None:
     """Readers get the exact bytes, and never a transaction that is later cancelled."""
     context = multiprocessing.get_context("spawn")
-    log, source = started(tmp_path, segment_bytes=32 << 10)
+    log, source = new_log(tmp_path, segment_bytes=32 << 10)
     followers = []
     for _ in range(2):
         here, there = context.Pipe()
@@ -103,7 +103,7 @@ def _read_until_purged(directory: Path, pipe: Connection) -> None:
 
 
 def test_a_purge_in_another_process_gives_a_clear_error(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=100)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=100)
     write(log, source.end_of_file(), source.file(), source.transaction())
     context = multiprocessing.get_context("spawn")
     here, there = context.Pipe()
@@ -122,7 +122,7 @@ def test_a_purge_in_another_process_gives_a_clear_error(tmp_path: Path) -> None:
 
 
 def test_a_new_writer_after_a_restart_serves_the_same_readers_directory(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=5)
+    log, source = new_log(tmp_path, transactions=5)
     log.close()
     log = Log.open(tmp_path)
     reader = LogReader(tmp_path)

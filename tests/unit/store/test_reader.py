@@ -11,7 +11,7 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.store.samples import MAX_PACKET, NOOP, UUID, append, examples, executed, started, write
+from unit.store.samples import MAX_PACKET, NOOP, UUID, append, examples, executed, new_log, write
 from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.binlog.gtid import GtidSet
@@ -140,7 +140,7 @@ def test_files_and_their_executed_sets(plan: list[tuple[str, int]], segment_byte
 
 
 def test_packets_of_a_big_event_come_in_pieces_that_split_no_header(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=1 << 20)
+    log, source = new_log(tmp_path, segment_bytes=1 << 20)
     sizes = (40, 0xFFFFFF - 1, 50)
     entry = source.transaction(sizes)
     write(log, entry, source.transaction())
@@ -171,7 +171,7 @@ def test_packets_of_a_big_event_come_in_pieces_that_split_no_header(tmp_path: Pa
 
 def test_events_that_do_not_say_where_they_end_are_found(tmp_path: Path) -> None:
     """MariaDB 11.8 and newer leave log_pos at 0 inside transactions, and one entry holds many of those."""
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     sizes = (42, 60, 50, 31) * 6
     start, entry = source.position, source.transaction(sizes)
     payload = bytearray(entry.payload)
@@ -190,7 +190,7 @@ def test_events_that_do_not_say_where_they_end_are_found(tmp_path: Path) -> None
 
 
 def test_positions_beyond_4_gib_are_found(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     source.position = (1 << 32) - 150
     entries = [source.transaction((79, 60, 31)), source.transaction((79, 60, 31))]
     write(log, *entries)
@@ -206,7 +206,7 @@ def test_positions_beyond_4_gib_are_found(tmp_path: Path) -> None:
 
 
 def test_a_position_before_left_out_bytes_means_the_event_behind_them(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=1)
+    log, source = new_log(tmp_path, transactions=1)
     edge = source.position
     reader = LogReader(tmp_path)
     assert reader.locate(1, edge) == (4, 0)
@@ -229,7 +229,7 @@ def test_a_position_before_left_out_bytes_means_the_event_behind_them(tmp_path: 
 
 
 def test_a_position_in_a_later_entry_of_an_event_tells_where_the_event_begins(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     size = 2 * MAX_PACKET + 1000
     whole = source.transaction((79, size, 31))
     event_start = whole.start_pos + 79
@@ -286,7 +286,7 @@ def test_a_new_log_has_nothing_to_read(tmp_path: Path) -> None:
 
 
 def test_files_are_found_by_name_after_a_change_of_names(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     names = ["binlog.000009", "mysql-bin.000010", "mysql-bin.000011", "plain", "mysql-bin.000012"]
     for name in names:
         write(log, source.end_of_file(), source.file(name))
@@ -309,7 +309,7 @@ def test_files_are_found_by_name_after_a_change_of_names(tmp_path: Path) -> None
 
 
 def test_a_reader_follows_the_writer_into_new_segments(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096)
+    log, source = new_log(tmp_path, segment_bytes=4096)
     reader = LogReader(tmp_path)
     cursor = reader.cursor(1)
     seen = 0
@@ -324,7 +324,7 @@ def test_a_reader_follows_the_writer_into_new_segments(tmp_path: Path) -> None:
 
 
 def test_uncommitted_entries_and_open_transactions_are_not_read(tmp_path: Path) -> None:
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     cursor = LogReader(tmp_path).cursor(3)
     append(log, [source.transaction()], 1)
     log.sync()
@@ -341,7 +341,7 @@ def test_uncommitted_entries_and_open_transactions_are_not_read(tmp_path: Path) 
 
 
 def test_a_cursor_survives_a_purge_to_the_end_of_its_segment(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=3)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
     cursor, late = reader.cursor(1), reader.cursor(1)
     block = cursor.read(65536)
@@ -362,7 +362,7 @@ def test_a_cursor_survives_a_purge_to_the_end_of_its_segment(tmp_path: Path) -> 
 
 
 def test_what_was_purged_is_not_kept_open_by_an_idle_reader(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=3)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
     assert reader.state().executed
     log.on_drop = reader.close_purged
@@ -375,7 +375,7 @@ def test_what_was_purged_is_not_kept_open_by_an_idle_reader(tmp_path: Path) -> N
 
 
 def test_nor_are_the_files_of_a_log_that_another_one_has_replaced(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=3)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
     log.on_drop = reader.close_purged
     write(log, *(source.transaction((200, 300)) for _ in range(40)))
@@ -395,7 +395,7 @@ def held_although_removed(directory: Path) -> list[str]:
 
 
 def test_a_truncated_or_foreign_log_under_a_cursor_is_noticed(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=5)
+    log, source = new_log(tmp_path, transactions=5)
     content = log_path(tmp_path, 1).read_bytes()
     reader = LogReader(tmp_path)
     log_path(tmp_path, 1).write_bytes(content[:-100])
@@ -409,7 +409,7 @@ def test_a_truncated_or_foreign_log_under_a_cursor_is_noticed(tmp_path: Path) ->
 
 
 def test_wrong_use_is_refused(tmp_path: Path) -> None:
-    log, _ = started(tmp_path, transactions=1)
+    log, _ = new_log(tmp_path, transactions=1)
     reader = LogReader(tmp_path)
     cursor = reader.cursor(1)
     with pytest.raises(ValueError, match="at least 65536"):
@@ -428,7 +428,7 @@ def test_wrong_use_is_refused(tmp_path: Path) -> None:
 
 
 def test_the_state_that_was_handed_out_does_not_change(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=1)
+    log, source = new_log(tmp_path, transactions=1)
     reader = LogReader(tmp_path)
     state, again = reader.state(), reader.state()
     assert state is again
@@ -440,7 +440,7 @@ def test_the_state_that_was_handed_out_does_not_change(tmp_path: Path) -> None:
 
 
 def test_executed_sets_are_exact_after_a_gap_and_a_second_uuid(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     source.number = 9
     write(log, source.transaction(), source.end_of_file(), source.file(), source.transaction())
     reader = LogReader(tmp_path)
@@ -451,7 +451,7 @@ def test_executed_sets_are_exact_after_a_gap_and_a_second_uuid(tmp_path: Path) -
 
 
 def test_a_state_is_folded_on_from_an_earlier_one(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096)
+    log, source = new_log(tmp_path, segment_bytes=4096)
     write(log, *(source.transaction() for _ in range(40)), source.end_of_file(), source.file(), source.transaction())
     assert len(list_segments(tmp_path)) > 2
     reader = LogReader(tmp_path)
@@ -470,7 +470,7 @@ def test_a_state_is_folded_on_from_an_earlier_one(tmp_path: Path) -> None:
 
 def test_many_threads_read_one_reader_while_it_grows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 50)
-    log, source = started(tmp_path)
+    log, source = new_log(tmp_path)
     reader = LogReader(tmp_path)
     total = 600
     grown = threading.Event()

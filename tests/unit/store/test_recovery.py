@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.store.kills import abandon, ends_before_kill, no_space
-from unit.store.samples import CANCEL, NOOP, Source, append, examples, executed, scratch, served, started, write
+from unit.store.kills import abandon, finishes_before_kill, no_space
+from unit.store.samples import CANCEL, NOOP, Source, append, examples, executed, new_log, read_all, scratch, write
 
 from kingbus_node.retention.planner import PurgePlanner
 from kingbus_node.store import active as active_module
@@ -49,7 +49,7 @@ def boundaries(log: Log) -> list[int]:
 def test_a_torn_tail_is_cut_to_the_longest_durable_prefix(data: st.DataObject) -> None:
     """After a machine crash, any part of the unsynced region may be missing or hold arbitrary bytes."""
     with scratch() as directory:
-        log, source = started(directory, transactions=data.draw(st.integers(0, 3)))
+        log, source = new_log(directory, transactions=data.draw(st.integers(0, 3)))
         synced = log.last_index
         append(log, [source.transaction((30, 30 + n)) for n in range(data.draw(st.integers(1, 6)))], 1)
         ends = boundaries(log)
@@ -94,7 +94,7 @@ def test_a_torn_tail_is_cut_to_the_longest_durable_prefix(data: st.DataObject) -
 def test_damage_below_the_mark_is_never_cut(data: st.DataObject) -> None:
     """If a durable byte changes, opening the log or reading that entry reports it. Nothing is lost silently."""
     with scratch() as directory:
-        log, _ = started(directory, transactions=5)
+        log, _ = new_log(directory, transactions=5)
         ends = boundaries(log)
         before = [bytes(log.read(index).payload) for index in range(1, 8)]
         log.close()
@@ -125,7 +125,7 @@ def test_damage_below_the_mark_is_never_cut(data: st.DataObject) -> None:
 
 
 def test_a_file_shorter_than_its_durable_part_is_refused(tmp_path: Path) -> None:
-    log, _ = started(tmp_path, transactions=5)
+    log, _ = new_log(tmp_path, transactions=5)
     log.close()
     path = log_path(tmp_path, 1)
     os.truncate(path, path.stat().st_size - 1)
@@ -135,7 +135,7 @@ def test_a_file_shorter_than_its_durable_part_is_refused(tmp_path: Path) -> None
 
 def test_damage_that_a_later_entry_proves_to_have_been_durable_is_refused(tmp_path: Path) -> None:
     """The mark was lost with the page cache, but each entry records what had been synced before it."""
-    log, source = started(tmp_path, transactions=3)
+    log, source = new_log(tmp_path, transactions=3)
     write(log, source.transaction())
     ends = boundaries(log)
     append(log, [source.transaction(), source.transaction()], 1)
@@ -159,7 +159,7 @@ def test_damage_that_a_later_entry_proves_to_have_been_durable_is_refused(tmp_pa
 
 
 def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=60)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=60)
     log.close()
     firsts = list_segments(tmp_path)
     assert len(firsts) > 3
@@ -182,12 +182,12 @@ def every_index(directory: Path) -> dict[str, bytes]:
 
 @pytest.mark.parametrize("damage", ["missing", "short", "long", "odd", "behind"])
 def test_the_index_is_made_again_from_the_log(tmp_path: Path, damage: str) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=10)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=10)
     position = source.position
     write(log, source.fragment(first=True), *(source.fragment((700,)) for _ in range(8)), CANCEL, NOOP)
     source.position = position
     write(log, *(source.transaction() for _ in range(10)))
-    data, executed_before = served(tmp_path), str(log.state.executed)
+    data, executed_before = read_all(tmp_path), str(log.state.executed)
     log.close()
     before = every_index(tmp_path)
     for first in list_segments(tmp_path):
@@ -201,7 +201,7 @@ def test_the_index_is_made_again_from_the_log(tmp_path: Path, damage: str) -> No
             os.truncate(path, {"short": 0, "odd": size - 1, "behind": size - 64}[damage])
     log = Log.open(tmp_path)
     assert every_index(tmp_path) == before
-    assert served(tmp_path) == data
+    assert read_all(tmp_path) == data
     assert str(log.state.executed) == executed_before
     log.close()
 
@@ -209,26 +209,26 @@ def test_the_index_is_made_again_from_the_log(tmp_path: Path, damage: str) -> No
 def test_a_damaged_record_is_noticed_by_readers_and_mended_from_the_log(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=30)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=30)
     write(log, source.fragment(first=True), source.fragment((3000,)), source.fragment((3000,)), CANCEL)
-    data = served(tmp_path)
+    data = read_all(tmp_path)
     for first in list_segments(tmp_path):
         path = index_path(tmp_path, first)
         content = bytearray(path.read_bytes())
         content[20::64] = b"\x77" * len(content[20::64])
         path.write_bytes(content)
-    assert served(tmp_path) == data
+    assert read_all(tmp_path) == data
     assert "is corrupt; using an index in memory" in caplog.text
     assert LogReader(tmp_path).locate(1, 4) == (2, 0)
     log.close()
     log = Log.open(tmp_path)
-    assert served(tmp_path) == data
+    assert read_all(tmp_path) == data
     log.close()
 
 
 @pytest.mark.parametrize("damage", ["missing", "short", "garbled", "header", "stale"])
 def test_the_catalogue_is_made_again_from_the_log(tmp_path: Path, damage: str) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=3)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     path = tmp_path / "files.cat"
     stale = path.read_bytes()
     for number in range(20):
@@ -256,7 +256,7 @@ def test_the_catalogue_is_made_again_from_the_log(tmp_path: Path, damage: str) -
 
 def test_a_catalogue_that_loses_its_end_is_made_again_by_whoever_reads_it(tmp_path: Path) -> None:
     """While the log is open, a source file that is missing from the catalogue is not treated as nonexistent."""
-    log, source = started(tmp_path, segment_bytes=4096, transactions=3)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     for _ in range(20):
         write(log, source.file(), source.transaction(), source.transaction())
     path, purger = tmp_path / "files.cat", PurgePlanner(log)
@@ -278,7 +278,7 @@ def test_a_catalogue_that_loses_its_end_is_made_again_by_whoever_reads_it(tmp_pa
 
 
 def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
-    log, _ = started(tmp_path)
+    log, _ = new_log(tmp_path)
     log.close()
     (tmp_path / "00000000000000000003.log.tmp").write_bytes(b"half")
     (tmp_path / "00000000000000000003.idx").write_bytes(b"")
@@ -308,7 +308,7 @@ def short_write(fd: int, buffers: list[bytes], offset: int) -> int:
 def test_a_full_disk_refuses_entries_and_loses_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: Callable[..., int]
 ) -> None:
-    log, source = started(tmp_path, transactions=5)
+    log, source = new_log(tmp_path, transactions=5)
     log.set_hard_state(HardState(2, "a"))
     size = log_path(tmp_path, 1).stat().st_size
     position = source.position
@@ -338,7 +338,7 @@ def test_a_segment_that_finds_no_room_is_begun_later(
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 6)
     for what in (durable, active_module):
         directory = tmp_path / what.__name__
-        log, source = started(directory, transactions=4)
+        log, source = new_log(directory, transactions=4)
         position = source.position
         with monkeypatch.context() as patched:
             patched.setattr(what, "fsync_directory" if what is durable else "write_atomically", failing)
@@ -357,7 +357,7 @@ def test_a_sync_that_finds_no_room_writes_again_what_was_not_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After the failure the pages count as clean, so another fsync alone would do nothing."""
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     synced = log_path(tmp_path, 1).stat().st_size
     append(log, [source.transaction((300,))], 1)
     with monkeypatch.context() as patched:
@@ -392,7 +392,7 @@ def test_a_segment_is_not_ended_beside_a_sync_that_fails(
 ) -> None:
     """The kernel reports a failed write to only one of two concurrent fsyncs; the other one succeeds."""
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 6)
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     path = log_path(tmp_path, 1)
     synced = path.stat().st_size
     append(log, [source.transaction(), source.transaction()], 1)
@@ -443,7 +443,7 @@ def test_a_segment_is_not_ended_beside_a_sync_that_fails(
 def test_what_the_cache_lost_after_a_sync_without_room_is_not_taken_for_durable(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     synced = log_path(tmp_path, 1).stat().st_size
     append(log, [source.transaction((300,))], 1)
     with monkeypatch.context() as patched:
@@ -463,7 +463,7 @@ def test_what_the_cache_lost_after_a_sync_without_room_is_not_taken_for_durable(
 def test_a_commit_that_finds_no_room_is_shown_once_there_is_some(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     position = source.position
     if what == "file":
         append(log, [source.end_of_file(), source.file(), source.transaction()], 1)
@@ -481,15 +481,15 @@ def test_a_commit_that_finds_no_room_is_shown_once_there_is_some(
     reader = LogReader(tmp_path)
     assert (log.commit_index, reader.visible_index, str(reader.state().executed)) == (last, last, executed(3))
     assert [file.id for file in reader.files()] == ([1, 2] if what == "file" else [1])
-    data = served(tmp_path)
+    data = read_all(tmp_path)
     log.close()
     log = Log.open(tmp_path)
-    assert served(tmp_path) == data
+    assert read_all(tmp_path) == data
     log.close()
 
 
 def test_a_mark_that_finds_no_room_is_done_without(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     append(log, [source.transaction()], 1)
     with monkeypatch.context() as patched:
         patched.setattr(marks_module, "write_at", no_space)
@@ -502,7 +502,7 @@ def test_a_mark_that_finds_no_room_is_done_without(tmp_path: Path, monkeypatch: 
 
 
 def test_an_fsync_that_failed_is_never_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     append(log, [source.transaction()], 1)
     calls = []
 
@@ -525,7 +525,7 @@ def test_what_a_failed_fsync_left_is_written_again_when_opening(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After a failed fsync the cache may hold bytes that the disk lacks, and that another fsync would skip."""
-    log, source = started(tmp_path, transactions=2)
+    log, source = new_log(tmp_path, transactions=2)
     synced = log_path(tmp_path, 1).stat().st_size
     append(log, [source.transaction((300,))], 1)
     end = log_path(tmp_path, 1).stat().st_size
@@ -551,7 +551,7 @@ def test_what_a_failed_fsync_left_is_written_again_when_opening(
 def test_opening_reads_payloads_only_behind_the_last_known_good_point(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    log, source = started(tmp_path, segment_bytes=32 << 20, transactions=2)
+    log, source = new_log(tmp_path, segment_bytes=32 << 20, transactions=2)
     write(log, *(source.transaction((1 << 20,)) for _ in range(50)))
     append(log, [source.transaction((1 << 20,))], 1)
     abandon(log)
@@ -594,9 +594,9 @@ def test_a_kill_at_any_system_call_leaves_what_was_synced(
     killed_at = 0
     while True:
         directory = tmp_path / str(killed_at)
-        log, source = started(directory, transactions=5)
+        log, source = new_log(directory, transactions=5)
         durable_before = [bytes(log.read(index).payload) for index in range(1, 8)]
-        finished = ends_before_kill(partial(run, log, source), killed_at, monkeypatch)
+        finished = finishes_before_kill(partial(run, log, source), killed_at, monkeypatch)
         abandon(log)
         log = Log.open(directory)
         assert log.last_index >= 7

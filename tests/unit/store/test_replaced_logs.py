@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from unit.store.samples import Source, append, executed, started, write
+from unit.store.samples import Source, append, executed, new_log, write
 
 from kingbus_node.store.catalogue import CatalogueReader
 from kingbus_node.store.errors import PurgedError, UnknownFileError
@@ -16,7 +16,7 @@ from kingbus_node.store.state import LogState
 
 def state_behind(directory: Path) -> LogState:
     """Return the state of a longer log of the same source, just before its third file."""
-    log, source = started(directory, transactions=20)
+    log, source = new_log(directory, transactions=20)
     for _ in range(2):
         write(log, source.end_of_file(), source.file(), *(source.transaction() for _ in range(20)))
     file = LogReader(directory).file(3)
@@ -28,7 +28,7 @@ def state_behind(directory: Path) -> LogState:
 
 
 def test_a_cursor_never_gives_what_the_replaced_log_held_uncommitted(tmp_path: Path) -> None:
-    log, source = started(tmp_path / "here", transactions=3)
+    log, source = new_log(tmp_path / "here", transactions=3)
     reader = LogReader(tmp_path / "here")
     cursor = reader.cursor(1)
     block = cursor.read(1 << 20)
@@ -68,7 +68,7 @@ def test_a_log_that_begins_behind_a_purged_file_has_no_current_file_until_one_be
 
 
 def test_the_catalogue_forgets_purged_files(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=64 << 10)
+    log, source = new_log(tmp_path, segment_bytes=64 << 10)
     for _ in range(2599):
         append(log, [source.end_of_file(), source.file()], 1)
     write(log, source.transaction())

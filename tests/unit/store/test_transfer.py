@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.store.kills import abandon, ends_before_kill, no_space
+from unit.store.kills import abandon, finishes_before_kill, no_space
 from unit.store.samples import (
     CANCEL,
     NOOP,
@@ -18,9 +18,9 @@ from unit.store.samples import (
     append_bytes,
     examples,
     executed,
+    new_log,
+    read_all,
     scratch,
-    served,
-    started,
     write,
 )
 
@@ -37,7 +37,7 @@ from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReader, 
 
 def peer(directory: Path, *, purge: int = 0) -> tuple[Log, Source]:
     """Create a log with several segments and files, and a cancelled transaction that spans two segments."""
-    log, source = started(directory, segment_bytes=4096, transactions=20)
+    log, source = new_log(directory, segment_bytes=4096, transactions=20)
     for _ in range(3):
         position, number = source.position, source.number
         write(log, source.fragment(first=True), *(source.fragment((700,)) for _ in range(8)), CANCEL, NOOP)
@@ -94,7 +94,7 @@ def test_an_adopted_copy_is_the_log(tmp_path: Path, purge: int) -> None:
     log.commit(log.last_index)
     assert log.state == origin.state
     assert list_segments(log.directory) == list_segments(origin.directory)
-    assert served(log.directory) == served(origin.directory)
+    assert read_all(log.directory) == read_all(origin.directory)
     assert str(reader.state().executed) == str(origin.state.executed)
     assert [file.name for file in reader.files()] == [file.name for file in LogReader(origin.directory).files()]
     assert str(reader.purged()) == str(origin.state.purged)
@@ -185,7 +185,7 @@ def test_segments_of_different_logs_make_no_log(tmp_path: Path) -> None:
 
 
 def test_only_what_is_sealed_and_committed_is_offered(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=4096, transactions=5)
+    log, source = new_log(tmp_path, segment_bytes=4096, transactions=5)
     assert offers(log) == []
     append(log, [source.transaction() for _ in range(60)], 1)
     assert offers(log) == []
@@ -201,7 +201,7 @@ def test_only_what_is_sealed_and_committed_is_offered(tmp_path: Path) -> None:
 
 def test_a_log_that_is_as_long_is_not_replaced(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
-    log, source = started(tmp_path / "new")
+    log, source = new_log(tmp_path / "new")
     write(log, *[NOOP] * origin.last_index)
     staged = copy(origin, tmp_path / "new")
     with pytest.raises(StoreError, match="cannot replace"):
@@ -237,12 +237,12 @@ def test_a_kill_at_any_system_call_of_an_adoption_leaves_one_log_or_the_other(
     number = 0
     while not finished:
         directory = tmp_path / str(number)
-        log, source = started(directory, segment_bytes=4096, transactions=30)
+        log, source = new_log(directory, segment_bytes=4096, transactions=30)
         before = log.state.copy()
         staged = copy(origin, directory)
         adopted = staged.state
         adopt = partial(log.install, staged.first_indexes, staged.state)
-        finished += ends_before_kill(adopt, number, monkeypatch, also=("replace",))
+        finished += finishes_before_kill(adopt, number, monkeypatch, also=("replace",))
         abandon(log)
         log = Log.open(directory, segment_bytes=4096)
         log.commit(log.last_index)
@@ -261,7 +261,7 @@ def test_a_kill_at_any_system_call_of_an_adoption_leaves_one_log_or_the_other(
 
 
 def test_a_copy_may_begin_with_the_end_of_a_cancelled_transaction(tmp_path: Path) -> None:
-    origin, source = started(tmp_path / "origin", segment_bytes=4096)
+    origin, source = new_log(tmp_path / "origin", segment_bytes=4096)
     position, number = source.position, source.number
     parts = 1
     write(origin, source.fragment(first=True))
@@ -290,7 +290,7 @@ def test_a_copy_may_begin_with_the_end_of_a_cancelled_transaction(tmp_path: Path
 @given(st.data())
 def test_any_log_can_be_copied_from_any_peer_in_any_pieces(data: st.DataObject) -> None:
     with scratch() as directory:
-        origin, source = started(directory / "origin", segment_bytes=4096)
+        origin, source = new_log(directory / "origin", segment_bytes=4096)
         for what in data.draw(st.lists(st.sampled_from("ttttttcfnbp"), min_size=20, max_size=60)):
             position, number = source.position, source.number
             match what:
@@ -322,7 +322,7 @@ def test_any_log_can_be_copied_from_any_peer_in_any_pieces(data: st.DataObject) 
             log.sync()
             log.commit(log.last_index)
             assert log.state == origin.state
-            assert served(log.directory) == served(origin.directory)
+            assert read_all(log.directory) == read_all(origin.directory)
             log.close()
         origin.close()
         assert executed(source.number) == str(origin.state.executed)

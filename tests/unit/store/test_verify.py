@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.store.samples import UUID, Source, append, started, write
+from unit.store.samples import UUID, Source, append, new_log, write
 
 from kingbus_node.store.durable import FileHandle
 from kingbus_node.store.entry import Entry, Kind
@@ -24,7 +24,7 @@ from kingbus_node.store.verify import Report, verify
 
 def filled(directory: Path, *, transactions: int = 200) -> Source:
     """Write a log of several segments, and close it."""
-    log, source = started(directory, segment_bytes=64 * 1024, transactions=transactions)
+    log, source = new_log(directory, segment_bytes=64 * 1024, transactions=transactions)
     for _ in range(20):
         write(log, source.transaction([20_000]))
     log.close()
@@ -47,7 +47,7 @@ def test_a_whole_log_has_nothing_to_complain_about(tmp_path: Path) -> None:
 
 
 def test_fragments_and_cancelled_ones_are_no_damage(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=3)
+    log, source = new_log(tmp_path, transactions=3)
     write(log, source.fragment(first=True), source.fragment(), Entry(Kind.CANCEL))
     log.close()
     assert verify(tmp_path).damages == []
@@ -130,7 +130,7 @@ def test_another_error_of_the_disk_is_no_damage(whole: Path, monkeypatch: pytest
 
 
 def test_gtids_that_are_there_twice_and_missing_ones_are_told(tmp_path: Path) -> None:
-    log, source = started(tmp_path, transactions=3)
+    log, source = new_log(tmp_path, transactions=3)
     source.number += 4
     write(log, source.transaction())
     source.number = 1
@@ -143,7 +143,7 @@ def test_gtids_that_are_there_twice_and_missing_ones_are_told(tmp_path: Path) ->
 
 
 def test_a_log_may_be_written_meanwhile(tmp_path: Path) -> None:
-    log, source = started(tmp_path, segment_bytes=64 * 1024, transactions=10)
+    log, source = new_log(tmp_path, segment_bytes=64 * 1024, transactions=10)
     try:
         before = verify(tmp_path)
         write(log, *(source.transaction([30_000]) for _ in range(10)))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from kingbus_node.wire.errors import MySQLError
 
 
-def refusal(call: Callable[[], object]) -> int | None:
+def error_code(call: Callable[[], object]) -> int | None:
     """Return the MySQL error code that `call` raises, or None. Any other exception fails the test."""
     try:
         call()

@@ -7,7 +7,7 @@ import functools
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.wire.outcome import refusal
+from unit.wire.outcome import error_code
 
 from kingbus_node.wire.commands import (
     DumpKind,
@@ -122,4 +122,4 @@ def test_arbitrary_arguments_are_understood_or_malformed(data: bytes) -> None:
         parse_set_option,
         lambda arguments: parse_query(arguments, attributes=True),
     ):
-        assert refusal(functools.partial(parse, data)) in (None, ErrorCode.MALFORMED_PACKET)
+        assert error_code(functools.partial(parse, data)) in (None, ErrorCode.MALFORMED_PACKET)

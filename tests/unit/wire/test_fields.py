@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.wire.outcome import refusal
+from unit.wire.outcome import error_code
 
 from kingbus_node.wire.errors import ErrorCode, MalformedError
 from kingbus_node.wire.fields import FieldReader, lenenc_bytes, lenenc_int
@@ -56,4 +56,4 @@ def test_fields_come_off_in_order() -> None:
 def test_reading_arbitrary_bytes_gives_a_field_or_a_clear_error(data: bytes, what: str) -> None:
     reader = FieldReader(data, "the test's packet")
     arguments = [8] if what in ("fixed", "integer") else []
-    assert refusal(lambda: getattr(reader, what)(*arguments)) in (None, ErrorCode.MALFORMED_PACKET)
+    assert error_code(lambda: getattr(reader, what)(*arguments)) in (None, ErrorCode.MALFORMED_PACKET)

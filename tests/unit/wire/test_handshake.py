@@ -8,7 +8,7 @@ import struct
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.wire.outcome import refusal
+from unit.wire.outcome import error_code
 
 from kingbus_node.wire.capabilities import Capability, offered
 from kingbus_node.wire.errors import ErrorCode, MalformedError
@@ -167,7 +167,7 @@ def test_a_change_of_user_is_understood() -> None:
 @given(st.binary(max_size=300))
 def test_arbitrary_bytes_are_a_handshake_or_a_bad_one(data: bytes) -> None:
     for flags in (MYSQL, MARIADB, MYSQL & ~Capability.SSL):
-        assert refusal(functools.partial(parse_handshake, data, flags)) in (None, ErrorCode.HANDSHAKE)
+        assert error_code(functools.partial(parse_handshake, data, flags)) in (None, ErrorCode.HANDSHAKE)
 
 
 @pytest.mark.fuzz
@@ -177,10 +177,10 @@ def test_a_damaged_handshake_is_a_handshake_or_a_bad_one(data: st.DataObject) ->
     for _ in range(data.draw(st.integers(1, 4))):
         whole[data.draw(st.integers(0, len(whole) - 1))] = data.draw(st.integers(0, 255))
     cut = bytes(whole[: data.draw(st.integers(0, len(whole)))])
-    assert refusal(lambda: parse_handshake(cut, MYSQL)) in (None, ErrorCode.HANDSHAKE)
+    assert error_code(lambda: parse_handshake(cut, MYSQL)) in (None, ErrorCode.HANDSHAKE)
 
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=200))
 def test_arbitrary_bytes_are_a_change_of_user_or_malformed(data: bytes) -> None:
-    assert refusal(lambda: parse_change_user(data, MYSQL)) in (None, ErrorCode.MALFORMED_PACKET)
+    assert error_code(lambda: parse_change_user(data, MYSQL)) in (None, ErrorCode.MALFORMED_PACKET)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.wire.outcome import refusal
+from unit.wire.outcome import error_code
 
 from kingbus_node.wire.errors import ErrorCode, MalformedError
 from kingbus_node.wire.packet import MAX_PACKET, PacketAssembler, frame
@@ -113,4 +113,4 @@ def test_arbitrary_bytes_give_a_payload_or_a_clear_error(data: bytes) -> None:
                 assert len(payload) <= 64
                 return
 
-    assert refusal(feed) in (None, ErrorCode.NET_PACKET_TOO_LARGE, ErrorCode.NET_PACKETS_OUT_OF_ORDER)
+    assert error_code(feed) in (None, ErrorCode.NET_PACKET_TOO_LARGE, ErrorCode.NET_PACKETS_OUT_OF_ORDER)

@@ -9,11 +9,11 @@ import time
 from pathlib import Path
 
 _FILE = Path(os.environ["CLOCK_IS_WRONG_BY"])
-_right = time.time
+_real_time = time.time
 
 
-def _wrong() -> float:
-    return _right() + float(_FILE.read_text() or 0)  # empty while it is being written
+def _offset_time() -> float:
+    return _real_time() + float(_FILE.read_text() or 0)  # empty while it is being written
 
 
-time.time = _wrong
+time.time = _offset_time
