@@ -62,8 +62,8 @@ from kingbus_node.store.scrub import Scrub
 from kingbus_node.store.state import KEY_ARCHIVE
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.limits import allow_all_descriptors
-from kingbus_node.util.signals import Ending, catch_shutdown_signals
+from kingbus_node.util.limits import raise_open_file_limit
+from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 from kingbus_node.util.systemd import sd_notify
 
 if TYPE_CHECKING:  # only a node with an archive imports these
@@ -102,7 +102,7 @@ def run(path: Path) -> int:
         return 1
     logging_setup.configure(config.log.level, config.log.format)
     sys.setswitchinterval(_SWITCH_INTERVAL)
-    allow_all_descriptors()
+    raise_open_file_limit()
     logger.info("starting", extra={"node": config.node.name, "version": __version__, "pid": os.getpid()})
     for warning in warnings:
         logger.warning("%s", warning)
@@ -419,7 +419,7 @@ class Node:
             return True
         return self._cluster.repairer.wait_repaired(entry, seconds)
 
-    def wait(self, stop_signal: Ending, crashes: Sequence[str] = ()) -> None:
+    def wait(self, stop_signal: ShutdownSignal, crashes: Sequence[str] = ()) -> None:
         """Wait for a stop signal. Raises ``FatalError`` if the node cannot continue or a thread has crashed."""
         while not stop_signal.wait(_POLL_INTERVAL):
             self._clear_old_log()

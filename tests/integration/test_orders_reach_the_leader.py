@@ -95,12 +95,12 @@ def test_nobody_is_told_to_do_it_again_when_it_may_have_been_done(kitchens: list
         leader.refusal = NotLeaderError(None)
         with pytest.raises(LeaderlessError) as leaderless:
             kitchen.order(kitchen.bake, ["bread"])
-        assert leaderless.value.later
+        assert leaderless.value.retryable
         leader.refusal = OutcomeUnknownError(None)
         with pytest.raises(CommandRejected, match="may have taken effect") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert not isinstance(declined.value, LeaderlessError)
-        assert not declined.value.later
+        assert not declined.value.retryable
         assert leader.told == ["bread"] * 2
 
 
@@ -190,7 +190,7 @@ def test_a_leader_of_an_older_release_is_to_be_asked_directly(kitchens: list[Kit
     stranger = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
     with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as declined:
         stranger(follower.bake, ["bread"])
-    assert not declined.value.later
+    assert not declined.value.retryable
 
 
 def test_who_cannot_answer_in_a_way_that_is_understood_is_told_of(kitchens: list[Kitchen]) -> None:

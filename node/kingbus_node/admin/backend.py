@@ -50,7 +50,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
-from kingbus_node.util.certificates import first_end
+from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.errors import CommandRejected
 
 if TYPE_CHECKING:  # only a node with an archive imports these
@@ -148,7 +148,7 @@ class NodeBackend:
             last_term=log.last_term,
             overruled=ignored(config, state.metadata),
             copying=admin_status.copying(cluster),
-            certificate_ends=first_end(filter(None, certificates)),
+            certificate_ends=earliest_expiry(filter(None, certificates)),
             protected=self.failover.protection() if cluster.is_leader else None,
             archive=self._archive_status() if cluster.is_leader else None,
             losing=list(self.retention.at_risk),

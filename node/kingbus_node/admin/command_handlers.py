@@ -177,7 +177,7 @@ class CommandHandlers:
         def start() -> _T:
             if request.transport is None or time.monotonic() > deadline:
                 raise leaderless or CommandRejected(
-                    HTTPStatus.SERVICE_UNAVAILABLE, "too many commands are running: nothing was done", later=True
+                    HTTPStatus.SERVICE_UNAVAILABLE, "too many commands are running: nothing was done", retryable=True
                 )
             return work()
 

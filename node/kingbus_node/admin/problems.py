@@ -60,7 +60,7 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
     except CommandRejected as error:
         fields: Mapping[str, object] = error.extra
         rejection = problem(error.status, str(error), title=None, **fields)
-        if error.later:
+        if error.retryable:
             rejection.headers["Retry-After"] = "1"
         return rejection
     except Exception:  # the outermost handler: the client must still get a response

@@ -35,7 +35,7 @@ from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util import pem
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.reloading import Followed
+from kingbus_node.util.reloading import ReloadingFile
 from kingbus_node.util.tokens import TokenError, TokenFile
 
 logger = logging.getLogger(__name__)
@@ -119,7 +119,7 @@ class AdminServer:
         tls = None if files.cert is None else ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
         peer_tls = None if files.ca is None else pem.client_context(files.ca)  # None: the system's CAs
         paths = [path for path in (files.cert, files.key, files.ca) if path is not None]
-        certificates = Followed(paths, lambda: self._load_tls(tls, peer_tls), OSError, "admin.tls", logger)
+        certificates = ReloadingFile(paths, lambda: self._load_tls(tls, peer_tls), OSError, "admin.tls", logger)
         self._peers = Peers(self._name, peer_tls)
         try:
             await runner.setup()
@@ -190,7 +190,7 @@ class AdminServer:
         return routes.table(self._queries, self._commands, self._verifier, secured=self._token is not None)
 
 
-async def _poll(certificates: Followed[None]) -> None:
+async def _poll(certificates: ReloadingFile[None]) -> None:
     while True:
         await asyncio.sleep(_TLS_POLL_INTERVAL)
         certificates.get()  # reloads the files if they have changed

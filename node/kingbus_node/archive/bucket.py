@@ -24,7 +24,7 @@ from kingbus_node.archive.s3_errors import describe, error_code
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
-from kingbus_node.util.reloading import Followed
+from kingbus_node.util.reloading import ReloadingFile
 from kingbus_node.util.text_files import read_text
 
 if TYPE_CHECKING:
@@ -77,7 +77,7 @@ class Bucket:
         self._directory = Path(url.path) if url.scheme == "file" else None
         self._endpoint = _endpoint(settings, os.environ) or "Amazon S3"
         ca = [] if settings.tls.ca is None else [settings.tls.ca]
-        self._client = Followed(ca, lambda: _create_store(settings), BucketError, "archive.tls.ca", logger)
+        self._client = ReloadingFile(ca, lambda: _create_store(settings), BucketError, "archive.tls.ca", logger)
 
     @property
     def _store(self) -> S3Store | LocalStore:

@@ -80,7 +80,7 @@ class ArchiveClient:
         self._stopping.set()
         with self._lock:
             if self._control is not None:
-                self._control.end()
+                self._control.shutdown()
         if self._thread.is_alive():
             self._thread.join(2 * _EXIT_TIMEOUT)
 
@@ -191,4 +191,4 @@ class ArchiveClient:
                 fields = {name: message[name] for name in ArchiveState.__dataclass_fields__}
                 self.state = ArchiveState(**fields)  # type: ignore[arg-type]
             case "answer":
-                self._requests.take(message)
+                self._requests.deliver(message)

@@ -22,7 +22,7 @@ from click.core import ParameterSource
 from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import ADMIN_PORT, with_port
 from kingbus_node.util.pem import client_context
-from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.tokens import authorization, clean_token, read_token
 
 DEFAULT_URL = "http://127.0.0.1:8080"
@@ -205,7 +205,7 @@ class AdminClient:
         scheme, _, rest = self.url.partition("://")
         address, slash, base = rest.partition("/")
         if scheme == "https":
-            forget_tls_errors()  # left over from the previous connection
+            clear_tls_errors()  # left over from the previous connection
             return http.client.HTTPSConnection(address, timeout=seconds, context=self._tls), slash + base
         return http.client.HTTPConnection(address, timeout=seconds), slash + base
 

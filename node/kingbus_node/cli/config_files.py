@@ -22,7 +22,7 @@ from kingbus_node.source.connection import read_password, read_user
 from kingbus_node.source.errors import Refused
 from kingbus_node.source.login import pinned_keys
 from kingbus_node.util import pem
-from kingbus_node.util.certificates import first_end
+from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.text_files import password_hint
 from kingbus_node.util.tokens import TokenError, TokenFile
 
@@ -125,7 +125,7 @@ def _check_tls(config: Config, findings: Findings) -> None:
             with findings.checking(f"{name}.tls.ca: expected CA certificates in {ca}, in PEM", OSError):
                 pem.client_context(ca)
     for name, cert in ({"raft": raft.cert} | {name: tls.cert for name, tls in others.items()}).items():
-        if cert is not None and (expiry := first_end([cert])) is not None and expiry < time.time():
+        if cert is not None and (expiry := earliest_expiry([cert])) is not None and expiry < time.time():
             when = datetime.fromtimestamp(expiry, UTC)
             findings.warnings.append(f"{name}.tls.cert: {cert} expired on {when:%Y-%m-%d}. Replace it")
 

@@ -40,7 +40,7 @@ class LeaderlessError(CommandRejected):
     """The command was not started because no leader is available. It can be retried shortly."""
 
     def __init__(self, detail: str, leader: str | None) -> None:
-        super().__init__(HTTPStatus.SERVICE_UNAVAILABLE, detail, later=True, leader=leader)
+        super().__init__(HTTPStatus.SERVICE_UNAVAILABLE, detail, retryable=True, leader=leader)
 
 
 class LeaderForwarder:

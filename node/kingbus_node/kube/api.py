@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Literal, Self
 from urllib.parse import quote, urlsplit
 
-from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tls_errors import clear_tls_errors
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _TIMEOUT = 3.0
@@ -79,7 +79,7 @@ class ServiceApi:
                 # Python 3.13 sets this flag. It refuses a CA without a key identifier, as old EKS clusters have,
                 # which Kubernetes' own clients accept. The chain and the host name are still verified.
                 context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-                forget_tls_errors()  # left by the previous connection
+                clear_tls_errors()  # left by the previous connection
                 connection = http.client.HTTPSConnection(url.hostname, url.port, timeout=_TIMEOUT, context=context)
             else:
                 connection = http.client.HTTPConnection(url.hostname, url.port, timeout=_TIMEOUT)

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Final, TypeVar
 
 from kingbus_node.serve.nowait_send import send_holding_gil
-from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.wire.compression import Buffer, Compression
 from kingbus_node.wire.packet import PacketAssembler, frame
 
@@ -184,7 +184,7 @@ class Channel:
             while sent < len(data):  # one record at a time
                 sent += self._socket.send(data[sent : sent + _TLS_RECORD])
         except (OSError, ValueError):
-            forget_tls_errors()  # this thread writes to other connections too
+            clear_tls_errors()  # this thread writes to other connections too
         return sent
 
     def flush(self) -> None:
@@ -327,7 +327,7 @@ class Channel:
         """Perform the server side of the TLS handshake, after an SSLRequest."""
         self._apply_deadline()
         self._partial_write = True  # nothing can be sent until the handshake completes
-        forget_tls_errors()  # of an earlier connection of this thread
+        clear_tls_errors()  # of an earlier connection of this thread
         try:
             # Store the wrapped socket before the handshake, which may be slow: `abort` needs the current socket.
             self._socket = self._tls = context.wrap_socket(

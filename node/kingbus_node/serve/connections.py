@@ -14,7 +14,7 @@ from typing import Final
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.sql.view import ConnectedReplica, Process
 from kingbus_node.util.control import Json, Message, number_of, text_of
-from kingbus_node.util.eviction import oldest_of_the_crowd
+from kingbus_node.util.eviction import choose_eviction
 from kingbus_node.wire import limits
 
 
@@ -138,7 +138,7 @@ class ConnectionTable:
         )
         if not self._unauthenticated or free <= 0 or floods:
             return None
-        conn_id = oldest_of_the_crowd(self._unauthenticated)
+        conn_id = choose_eviction(self._unauthenticated)
         self._evicted[conn_id] = self._unauthenticated.pop(conn_id)
         return conn_id
 
@@ -231,7 +231,7 @@ class ConnectionTable:
         self._disconnected[report.identity] = replace(report, gtid_sent=report.gtid_sent[:_MAX_GTID_TEXT])
         if len(self._disconnected) > _MAX_DISCONNECTED:
             del self._disconnected[
-                oldest_of_the_crowd({identity: old.host for identity, old in self._disconnected.items()})
+                choose_eviction({identity: old.host for identity, old in self._disconnected.items()})
             ]
 
     def merge_disconnected(self, replicas: Iterable[ReplicaReport]) -> None:

@@ -13,7 +13,7 @@ from typing import Final
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.util import pem
-from kingbus_node.util.reloading import Followed
+from kingbus_node.util.reloading import ReloadingFile
 
 logger = logging.getLogger(__name__)
 _CHECK_SECONDS: Final = 1.0
@@ -39,7 +39,9 @@ class TlsContext:
     def __init__(self, certificate: Path, key: Path, ca: Path | None) -> None:
         """Load the files. Raises `TlsError`."""
         self._files = (certificate, key) if ca is None else (certificate, key, ca)
-        self._context = Followed(self._files, self._load, TlsError, "the certificate", logger, interval=_CHECK_SECONDS)
+        self._context = ReloadingFile(
+            self._files, self._load, TlsError, "the certificate", logger, interval=_CHECK_SECONDS
+        )
 
     def get(self) -> ServerContext:
         """Return the current context. If changed files are unusable, log that and keep the previous context."""

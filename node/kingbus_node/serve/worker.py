@@ -58,7 +58,7 @@ from kingbus_node.util.control import (
     owner_in,
     text_of,
 )
-from kingbus_node.util.limits import allow_all_descriptors
+from kingbus_node.util.limits import raise_open_file_limit
 from kingbus_node.wire.commands import DumpRequest
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error, shutting_down
 
@@ -194,7 +194,7 @@ class Worker:
             case "serving":
                 self._not_serving = None
             case "answer":
-                self._requests.take(message)
+                self._requests.deliver(message)
             case "stop":
                 self._stop()
             case other:
@@ -549,7 +549,7 @@ class _NodeServices:
 def main() -> None:
     settings = WorkerSettings.decode(sys.stdin.buffer.read())
     logging_setup.configure(settings.options.log_level, settings.options.log_format)
-    allow_all_descriptors()
+    raise_open_file_limit()
     threading.stack_size(_STACK_BYTES)
     code = Worker(settings).run()
     logging.shutdown()

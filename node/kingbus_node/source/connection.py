@@ -35,7 +35,7 @@ from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.login import CachingSha2, NotCachedError, Parsec, Sha256
 from kingbus_node.util import pem, text_files
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.compression import Algorithm
@@ -198,7 +198,7 @@ class _Client(Connection):
 
     def connect(self, sock: socket.socket | None = None) -> None:
         self._reset_reply_limits()
-        forget_tls_errors()  # left by an earlier connection in this thread
+        clear_tls_errors()  # left by an earlier connection in this thread
         super().connect(sock)
 
     def set_character_set(self, charset: str, collation: str | None = None) -> None:

@@ -11,7 +11,7 @@ from typing import Final
 
 from kingbus_node.source.compression import CompressedStream
 from kingbus_node.source.errors import Disconnected
-from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tls_errors import clear_tls_errors
 from kingbus_node.util.wakeup import Wakeup
 
 SEND_TIMEOUT: Final = 30.0
@@ -46,10 +46,10 @@ class DumpSocket:
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError, InterruptedError):
             return 0
         except OSError as error:
-            forget_tls_errors()  # or a stale OpenSSL error fails the Raft thread's other connections
+            clear_tls_errors()  # or a stale OpenSSL error fails the Raft thread's other connections
             raise Disconnected(f"lost the connection to the source: {error}") from error
         if not count:
-            forget_tls_errors()
+            clear_tls_errors()
             raise Disconnected("the source closed the connection")
         return count
 
@@ -92,7 +92,7 @@ class DumpSocket:
         except (BlockingIOError, ssl.SSLWantWriteError, InterruptedError):
             return select.POLLOUT
         except OSError as error:
-            forget_tls_errors()  # or a stale OpenSSL error fails the Raft thread's other connections
+            clear_tls_errors()  # or a stale OpenSSL error fails the Raft thread's other connections
             raise Disconnected(f"lost the connection to the source: {error}") from error
         return 0
 

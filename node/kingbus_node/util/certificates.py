@@ -14,13 +14,13 @@ _SHORT = 56 * 86400.0
 """Lifetime in seconds up to which a certificate is assumed to be renewed automatically."""
 
 
-def first_end(files: Iterable[Path]) -> int | None:
+def earliest_expiry(files: Iterable[Path]) -> int | None:
     """Return the earliest expiry of these certificates in Unix seconds, or None if none is readable and counts.
 
     A short-lived certificate counts only in the last quarter of its life; otherwise it would always expire soon.
     """
-    lives = [_life(file, stamp([file])) for file in files]
-    return min((end for start, end in filter(None, lives) if _counts(start, end)), default=None)
+    periods = [_validity(file, stamp([file])) for file in files]
+    return min((end for start, end in filter(None, periods) if _counts(start, end)), default=None)
 
 
 def _counts(start: int, end: int) -> bool:
@@ -28,7 +28,7 @@ def _counts(start: int, end: int) -> bool:
 
 
 @lru_cache(maxsize=16)
-def _life(file: Path, _: Stamp) -> tuple[int, int] | None:
+def _validity(file: Path, _: Stamp) -> tuple[int, int] | None:
     """Return the validity period in Unix seconds. The stamp is part of the cache key, so a changed file is reread."""
     try:
         from cryptography import x509  # slow to import, and a node may have no certificate to watch

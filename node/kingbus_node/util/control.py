@@ -103,7 +103,7 @@ class ControlSocket:
         self._parts.clear()
         return json.loads(whole), passed
 
-    def end(self) -> None:
+    def shutdown(self) -> None:
         """Shut the socket down, so that receivers at both ends see EOF. Thread-safe."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
@@ -137,7 +137,7 @@ class PendingRequests:
             del self._waiting[number]
         return responses[0] if responses else None
 
-    def take(self, response: Message) -> None:
+    def deliver(self, response: Message) -> None:
         """Deliver a response to the thread that is waiting for it."""
         waiting = self._waiting.get(number_of(response, "n"))
         if waiting is not None:

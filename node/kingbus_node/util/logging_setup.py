@@ -29,8 +29,8 @@ def configure(
     root.addHandler(handler)
     root.setLevel(level.upper())
     logging.captureWarnings(capture=True)
-    for chatty in ("asyncio", "aiohttp"):
-        logging.getLogger(chatty).setLevel(max(logging.WARNING, root.level))
+    for name in ("asyncio", "aiohttp"):
+        logging.getLogger(name).setLevel(max(logging.WARNING, root.level))
 
 
 def _extra_fields(record: logging.LogRecord) -> dict[str, object]:
@@ -57,14 +57,14 @@ class TextFormatter(logging.Formatter):
     """``2026-11-22T19:03:22.123Z INFO    source.reader  connected to the source endpoint=127.0.0.1:3306``."""
 
     def format(self, record: logging.LogRecord) -> str:
-        fields = "".join(f" {name}={self._shown(value)}" for name, value in _extra_fields(record).items())
+        fields = "".join(f" {name}={self._quote(value)}" for name, value in _extra_fields(record).items())
         name = record.name.removeprefix(_PACKAGE)
         line = f"{_time(record)} {record.levelname:<7} {name}  {_escape(record.getMessage())}{fields}"
         trace = _trace(self, record)
         return f"{line}\n{trace}" if trace else line
 
     @staticmethod
-    def _shown(value: object) -> str:
+    def _quote(value: object) -> str:
         text = str(value)
         return text if text and text.isprintable() and not any(c in text for c in " \"'=") else json.dumps(text)
 

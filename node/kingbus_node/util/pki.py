@@ -15,10 +15,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 NODE: Final = x509.ObjectIdentifier("2.25.292987182971989500949162907517231884886")
 """The extended key usage "Kingbus node": an OID derived from a UUID (ITU-T X.667)."""
-BOTH_SIDES: Final = frozenset({ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH})
-_LIFE: Final = datetime.timedelta(days=3650)
+SERVER_AND_CLIENT: Final = frozenset({ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH})
+_VALIDITY: Final = datetime.timedelta(days=3650)
 """Long, because nothing renews these certificates, and an unexpected expiry would stop the cluster."""
-_EARLY: Final = datetime.timedelta(days=1)  # allows for clock skew
+_BACKDATE: Final = datetime.timedelta(days=1)  # allows for clock skew
 
 _Key = ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey
 _NOT_A_CA: Final = x509.BasicConstraints(ca=False, path_length=None)
@@ -37,7 +37,7 @@ def issue_node_certificate(
     host: str, name: x509.GeneralName, key: _Key, ca: x509.Certificate, ca_key: _Key
 ) -> x509.Certificate:
     """Return a node's certificate for ``raft.tls``, which is valid for as long as `ca` is."""
-    usages = _key_usage(sign_certificates=False), x509.ExtendedKeyUsage([*BOTH_SIDES, NODE])
+    usages = _key_usage(sign_certificates=False), x509.ExtendedKeyUsage([*SERVER_AND_CLIENT, NODE])
     extensions = [*_key_ids(key, ca_key), x509.SubjectAlternativeName([name]), _NOT_A_CA, *usages]
     validity = ca.not_valid_before_utc, ca.not_valid_after_utc
     return _sign(_common_name(host[-64:]), key, ca.subject, ca_key, extensions, validity=validity)
@@ -69,7 +69,7 @@ def _sign(
     validity: tuple[datetime.datetime, datetime.datetime] | None = None,
 ) -> x509.Certificate:
     now = datetime.datetime.now(datetime.UTC)
-    start, end = validity or (now - _EARLY, now + _LIFE)
+    start, end = validity or (now - _BACKDATE, now + _VALIDITY)
     builder = x509.CertificateBuilder().subject_name(subject).issuer_name(issuer).public_key(key.public_key())
     builder = builder.serial_number(serial or x509.random_serial_number()).not_valid_before(start).not_valid_after(end)
     for extension in extensions:

@@ -31,7 +31,7 @@ def _stamp(file: Path) -> tuple[int, int, int] | int:
     return found.st_ino, found.st_size, found.st_mtime_ns
 
 
-class Followed(Generic[_T]):
+class ReloadingFile(Generic[_T]):
     """The result of `load`, reloaded when `files` change. Thread-safe.
 
     If a reload fails, the old value is kept, the error is logged, and the reload is retried even without another
@@ -62,7 +62,7 @@ class Followed(Generic[_T]):
         self._stamp = stamp(files)
         self._checked = time.monotonic()
         self._last_error = ""
-        self._made = load()
+        self._value = load()
 
     def get(self) -> _T:
         """Return the value, reloading it first if the files have changed."""
@@ -71,14 +71,14 @@ class Followed(Generic[_T]):
             if now - self._checked >= self._interval:
                 self._checked = now
                 self._reload_if_changed()
-            return self._made
+            return self._value
 
     def _reload_if_changed(self) -> None:
         found = stamp(self._files)
         if found == self._stamp:
             return
         try:
-            self._made = self._load()
+            self._value = self._load()
         except self._failure as error:
             if str(error) != self._last_error:
                 self._log.error("cannot reload %s, keeping the previous one: %s", self._what, error)

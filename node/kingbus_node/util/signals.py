@@ -19,7 +19,7 @@ from typing import Final
 _POLL_INTERVAL: Final = 0.05
 
 
-class Ending:
+class ShutdownSignal:
     """A flag that a shutdown signal sets. Main thread only."""
 
     def __init__(self) -> None:
@@ -40,12 +40,12 @@ class Ending:
 
 
 @contextlib.contextmanager
-def catch_shutdown_signals() -> Iterator[Ending]:
+def catch_shutdown_signals() -> Iterator[ShutdownSignal]:
     """Catch SIGTERM and SIGINT inside the context. Main thread only."""
-    ending = Ending()
-    before = {number: signal.signal(number, ending.receive) for number in (signal.SIGTERM, signal.SIGINT)}
+    shutdown = ShutdownSignal()
+    before = {number: signal.signal(number, shutdown.receive) for number in (signal.SIGTERM, signal.SIGINT)}
     try:
-        yield ending
+        yield shutdown
     finally:
         for number, handler in before.items():
             signal.signal(number, handler)

@@ -9,7 +9,7 @@ from typing import Final
 _CONTEXT: Final = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
-def forget_tls_errors() -> None:
+def clear_tls_errors() -> None:
     """Clear this thread's OpenSSL error queue. Call it after an OSError on a TLS connection, before using another.
 
     CPython (3.13.16 and 3.14.8, with OpenSSL 3.6) raises a broken pipe but leaves the error in the queue. From then on,

@@ -33,7 +33,7 @@ LEAF_LIFE = timedelta(days=365)
 """Renewal starts when a third is left, so the operator may be down or the cluster paused for that long."""
 OVERLAP = timedelta(days=1)
 """How long a new CA is trusted before it signs. This exceeds any kubelet's delay in updating mounted files."""
-_EARLY = timedelta(minutes=5)  # certificates are backdated by this much, to allow for clock skew
+_BACKDATE = timedelta(minutes=5)  # certificates are backdated by this much, to allow for clock skew
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +95,7 @@ def _trusted(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
 
 
 def _has_propagated(certificate: x509.Certificate, now: datetime) -> bool:
-    return now >= certificate.not_valid_before_utc + _EARLY + OVERLAP
+    return now >= certificate.not_valid_before_utc + _BACKDATE + OVERLAP
 
 
 def _is_issued_by(leaf: _Leaf, issuer: x509.Certificate) -> bool:
@@ -152,7 +152,7 @@ def _make_authority(common_name: str, now: datetime) -> _Authority:
         .issuer_name(name)
         .public_key(key.public_key())
         .serial_number(serial)
-        .not_valid_before(now - _EARLY)
+        .not_valid_before(now - _BACKDATE)
         .not_valid_after(now + CA_LIFE)
         .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
         .add_extension(_key_usage(sign_certificates=True), critical=True)
@@ -171,7 +171,7 @@ def _with_leaf(state: _CertState, names: Sequence[str], now: datetime) -> _CertS
         .issuer_name(authority.certificate.subject)
         .public_key(key.public_key())
         .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _EARLY)
+        .not_valid_before(now - _BACKDATE)
         .not_valid_after(min(now + LEAF_LIFE, authority.expiry))
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(name) for name in names]), critical=False)
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)

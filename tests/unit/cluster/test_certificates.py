@@ -12,7 +12,7 @@ from cryptography import x509
 
 from kingbus_node.cli import main
 from kingbus_node.cluster.transport.certificates import key_usages
-from kingbus_node.util.pki import BOTH_SIDES, NODE
+from kingbus_node.util.pki import NODE, SERVER_AND_CLIENT
 
 
 def certs(directory: Path, *hosts: str) -> Result:
@@ -35,7 +35,7 @@ def test_each_node_gets_a_folder_with_all_that_it_needs(tmp_path: Path) -> None:
         certificate = x509.load_pem_x509_certificate((files / "tls.crt").read_bytes())
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
         assert [str(name.value) for name in names] == [host]
-        assert key_usages(certificate) == {*BOTH_SIDES, NODE}
+        assert key_usages(certificate) == {*SERVER_AND_CLIENT, NODE}
         for purpose in ("sslclient", "sslserver"):
             command = ["openssl", "verify", "-x509_strict", "-purpose", purpose, "-CAfile"]
             subprocess.run([*command, files / "ca.crt", files / "tls.crt"], check=True, capture_output=True)

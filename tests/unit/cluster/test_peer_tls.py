@@ -16,7 +16,7 @@ from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport.tls import PeerTls, check_key_usages, check_names
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.serve.keys import CA_CERTIFICATE, SERVER_CERTIFICATE, SERVER_KEY, ensure_keys
-from kingbus_node.util.pki import BOTH_SIDES, NODE
+from kingbus_node.util.pki import NODE, SERVER_AND_CLIENT
 
 
 @pytest.mark.parametrize(
@@ -60,7 +60,12 @@ SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUT
 
 @pytest.mark.parametrize(
     ("theirs", "own"),
-    [(NOTHING, NOTHING), (BOTH_SIDES, NOTHING), (BOTH_SIDES, BOTH_SIDES), (BOTH_SIDES | {NODE}, BOTH_SIDES | {NODE})],
+    [
+        (NOTHING, NOTHING),
+        (SERVER_AND_CLIENT, NOTHING),
+        (SERVER_AND_CLIENT, SERVER_AND_CLIENT),
+        (SERVER_AND_CLIENT | {NODE}, SERVER_AND_CLIENT | {NODE}),
+    ],
 )
 def test_a_certificate_is_that_of_a_node(
     theirs: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]
@@ -71,11 +76,11 @@ def test_a_certificate_is_that_of_a_node(
 @pytest.mark.parametrize(
     ("theirs", "own"),
     [
-        (NOTHING, BOTH_SIDES),
+        (NOTHING, SERVER_AND_CLIENT),
         (frozenset({CLIENT}), NOTHING),
         (frozenset({SERVER}), NOTHING),
-        (BOTH_SIDES, BOTH_SIDES | {NODE}),
-        (frozenset({CLIENT, NODE}), BOTH_SIDES | {NODE}),
+        (SERVER_AND_CLIENT, SERVER_AND_CLIENT | {NODE}),
+        (frozenset({CLIENT, NODE}), SERVER_AND_CLIENT | {NODE}),
     ],
 )
 def test_a_certificate_is_for_something_else(

@@ -16,14 +16,14 @@ def test_one_that_lives_for_days_is_renewed_by_a_program_unless_that_is_late(
 ) -> None:
     now = time.time()
     files = [Authority(tmp_path).issue("node", ["a"]).cert, tmp_path / "none"]  # a day old, and a day to go
-    assert certificates.first_end(files) is None
+    assert certificates.earliest_expiry(files) is None
     monkeypatch.setattr(time, "time", lambda: now + 15 * 3600)
-    assert certificates.first_end(files) == pytest.approx(now + 86400, abs=60)
+    assert certificates.earliest_expiry(files) == pytest.approx(now + 86400, abs=60)
 
 
 def test_of_others_the_first_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(certificates, "_SHORT", 0)
     authority = Authority(tmp_path)
     files = [authority.issue(name, ["a"]).cert for name in ("one", "two")]
-    assert certificates.first_end(files) == pytest.approx(time.time() + 86400, abs=60)
-    assert certificates.first_end([]) is None
+    assert certificates.earliest_expiry(files) == pytest.approx(time.time() + 86400, abs=60)
+    assert certificates.earliest_expiry([]) is None

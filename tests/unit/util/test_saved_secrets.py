@@ -19,7 +19,7 @@ from kingbus_node.serve.tls import TlsContext
 from kingbus_node.source.connection import read_password, read_user, tls_context
 from kingbus_node.source.errors import Refused
 from kingbus_node.util import text_files
-from kingbus_node.util.certificates import first_end
+from kingbus_node.util.certificates import earliest_expiry
 from kingbus_node.util.tokens import TokenError, TokenFile
 
 
@@ -75,7 +75,7 @@ def test_certificates_and_keys_are_read_in_every_encoding(host, encode):
     source = tls_context(SourceTls(mode="verify-ca", ca=ca, cert=cert, key=key))
     for context in (served, source, PeerTls(TlsFiles(ca, cert, key)).client()):
         assert context.get_ca_certs(binary_form=True) == [authority]
-    assert first_end([cert]) == end
+    assert earliest_expiry([cert]) == end
     certificates.create_certificates(host.parent, ["other"])
     assert ssl.PEM_cert_to_DER_cert((host.parent / "other" / "ca.crt").read_text()) == authority
 

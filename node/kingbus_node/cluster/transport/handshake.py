@@ -18,7 +18,7 @@ from kingbus_node.cluster.transport import hello
 from kingbus_node.cluster.transport.hello import Hello, Refusal
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tls_errors import clear_tls_errors
 
 if TYPE_CHECKING:
     from kingbus_node.cluster.transport.tls import PeerTls
@@ -100,7 +100,7 @@ def start_tls(
     connection: socket.socket, tls: PeerTls, deadline: float, opened: Callable[[socket.socket], None], *, server: bool
 ) -> ssl.SSLSocket:
     """Run the TLS handshake and return the socket that replaces `connection`. `opened`: see ``connect``."""
-    forget_tls_errors()  # left by an earlier connection in this thread
+    clear_tls_errors()  # left by an earlier connection in this thread
     context = tls.server() if server else tls.client()
     connection.settimeout(_time_left(deadline))
     secured = context.wrap_socket(connection, server_side=server, do_handshake_on_connect=False)

@@ -19,7 +19,7 @@ from kingbus_node.cluster.transport.transport import NewLink
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.raft.messages import Append, Install, Part
 from kingbus_node.store.durable import FileSlice
-from kingbus_node.util.tls_errors import forget_tls_errors
+from kingbus_node.util.tls_errors import clear_tls_errors
 
 CONTROL_BUFFER: Final = 64 << 10
 BULK_BUFFER: Final = 2 << 20
@@ -68,7 +68,7 @@ class Lane:
             with self._lock:
                 count = self.connection.send(data)
         except OSError:
-            forget_tls_errors()
+            clear_tls_errors()
             return frame
         self.sent_bytes += count
         return [] if count == len(data) else [data[count:]]
@@ -99,7 +99,7 @@ class Lane:
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 self.blocked = True
             except OSError:
-                forget_tls_errors()
+                clear_tls_errors()
                 raise
             else:
                 self._sent(count)
@@ -149,10 +149,10 @@ class Lane:
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 return
             except OSError:
-                forget_tls_errors()
+                clear_tls_errors()
                 raise
             if count == 0:
-                forget_tls_errors()  # OpenSSL answers an unexpected end with an alert, which can hit a broken pipe
+                clear_tls_errors()  # OpenSSL answers an unexpected end with an alert, which can hit a broken pipe
                 raise LinkError("the peer closed the connection")
             total += count
             self.received_bytes += count

@@ -24,8 +24,8 @@ from kingbus_node.cluster.transport.certificates import key_usages
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.util import pem
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.pki import BOTH_SIDES
-from kingbus_node.util.reloading import Followed
+from kingbus_node.util.pki import SERVER_AND_CLIENT
+from kingbus_node.util.reloading import ReloadingFile
 
 logger = logging.getLogger(__name__)
 
@@ -41,7 +41,7 @@ class PeerTls:
 
     def __init__(self, files: TlsFiles) -> None:
         self._files = files
-        self._contexts = Followed(
+        self._contexts = ReloadingFile(
             (files.cert, files.key, files.ca), self._load, PeerTlsError, "the certificate for peers", logger
         )
 
@@ -101,7 +101,7 @@ def _names(connection: ssl.SSLSocket) -> list[str]:
 
 def check_key_usages(remote: frozenset[x509.ObjectIdentifier], local: frozenset[x509.ObjectIdentifier]) -> None:
     """Raise ProtocolError unless the extended key usages `remote` are acceptable to a node that has `local`."""
-    if (remote or local) and not remote >= local | BOTH_SIDES:
+    if (remote or local) and not remote >= local | SERVER_AND_CLIENT:
         raise ProtocolError("the peer's certificate is not a node certificate: create one with `kingbus certs`")
 
 

@@ -30,7 +30,7 @@ from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.eviction import oldest_of_the_crowd
+from kingbus_node.util.eviction import choose_eviction
 
 if TYPE_CHECKING:
     from kingbus_node.cluster.transport.tls import PeerTls
@@ -435,7 +435,7 @@ class Transport:
         """
         if len(self._handshakes) < MAX_HANDSHAKES:
             return
-        oldest = oldest_of_the_crowd(self._handshakes)
+        oldest = choose_eviction(self._handshakes)
         del self._handshakes[oldest]
         oldest.interrupt()
 
