@@ -302,10 +302,10 @@ class Channel:
                 if self._compression is None:
                     yield data
                     continue
-                chunk = self._compression.inflate_aside(data)
+                chunk = self._compression.inflate_during_dump(data)
                 while chunk:
                     yield chunk
-                    chunk = self._compression.inflate_aside()
+                    chunk = self._compression.inflate_during_dump()
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
             return
         except (OSError, ValueError) as exc:
@@ -348,7 +348,7 @@ class Channel:
 
     def reset_compressed_sequence(self) -> None:
         if self._compression is not None:
-            self._compression.number = 0
+            self._compression.sequence = 0
 
     def abort(self) -> None:
         """Abort the connection from any thread. The thread that uses the channel gets `DisconnectedError`."""

@@ -13,7 +13,7 @@ from contextlib import AbstractContextManager, nullcontext
 from typing import Final
 
 from kingbus_node.wire import limits
-from kingbus_node.wire.errors import ErrorCode, fatal
+from kingbus_node.wire.errors import ErrorCode, fatal_error
 
 _PARSE_LOCK: Final = threading.Lock()
 
@@ -23,13 +23,13 @@ def parse_lock(size: int) -> AbstractContextManager[object]:
 
     The lock costs no throughput, since the GIL serializes parsing anyway. Never block while holding it.
     """
-    return _PARSE_LOCK if size > limits.SHORT else nullcontext()
+    return _PARSE_LOCK if size > limits.UNLOCKED_PARSE else nullcontext()
 
 
 class MemoryBudget:
     """The memory used by all connections of a process, limited to `limit` bytes. Thread-safe."""
 
-    def __init__(self, limit: int = limits.HELD_TOGETHER) -> None:
+    def __init__(self, limit: int = limits.PROCESS_MEMORY) -> None:
         self._limit = limit
         self._used = 0
         self._lock = threading.Lock()
@@ -44,7 +44,7 @@ class MemoryBudget:
             used = self._used - before + after
             if after > before and used > self._limit:
                 text = f"Too many connections: the {self._limit >> 20} MiB memory limit of a serve process is reached"
-                raise fatal(ErrorCode.CON_COUNT, text)
+                raise fatal_error(ErrorCode.CON_COUNT, text)
             self._used = used
 
 
@@ -58,7 +58,7 @@ class ConnectionMemory:
 
     def set_usage(self, transient: int = 0) -> None:
         """Set the usage to `retained` plus `transient` bytes. At the limit, raise MalformedError and change nothing."""
-        counted = max(0, self.retained + transient - limits.HELD_FREELY)
+        counted = max(0, self.retained + transient - limits.CONNECTION_ALLOWANCE)
         if counted != self._counted:
             self._budget.change(self._counted, counted)
             self._counted = counted

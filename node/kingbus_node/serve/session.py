@@ -272,7 +272,11 @@ class Session:
             self._sql.use(response.database)
         self._server.on_login(self.info, self._sql.database)
         self._open_pass_through(account)
-        proof = login.vouch(context.fingerprint) if view.mariadb and self.info.tls and context is not None else b""
+        proof = (
+            login.certificate_proof(context.fingerprint)
+            if view.mariadb and self.info.tls and context is not None
+            else b""
+        )
         self._channel.send_packet(ok_packet(status=self._status, info=proof))
         if compression is not None:
             self._channel.start_compression(compression)
@@ -294,7 +298,7 @@ class Session:
             pass_through.close()
 
     def _record_client_version(self, attributes: dict[str, str]) -> None:
-        self.info.client_version = attributes.get("_client_version", "")[: limits.KEPT_TEXT]
+        self.info.client_version = attributes.get("_client_version", "")[: limits.CLIENT_TEXT]
 
     def _choose_compression(self, response: HandshakeResponse) -> Compression | None:
         """Choose the compression that both sides support, or None. Like MySQL, prefer zlib to zstd."""
@@ -333,12 +337,12 @@ class Session:
     def _authenticate(self, login: Login, step: Step, user: str, account: User | None) -> None:
         """Run the authentication exchange. Return only if the client is authenticated and allowed to connect."""
         # Limit the name in logs and errors: before login it is untrusted and may be long.
-        short_name = user[: limits.KEPT_TEXT]
+        short_name = user[: limits.CLIENT_TEXT]
         hint = "" if account is None else account.hint
         waited: float | None = None
         try:
             while True:
-                if login.doubted and waited is None:
+                if login.full_auth_requested and waited is None:
                     waited = self._server.throttle.next_delay(self.info.host)
                     self._channel.pause(waited)  # this response also reveals a wrong password: see below
                 self._channel.send_packets(step.packets)
@@ -346,7 +350,9 @@ class Session:
                     break
                 step = login.proceed(self._channel.recv_packet(limits.LOGIN_PACKET))
         except (DisconnectedError, PeerTimeoutError, MalformedError):
-            if login.doubted:  # the client can already tell that the password was wrong, so count the failure
+            if (
+                login.full_auth_requested
+            ):  # the client can already tell that the password was wrong, so count the failure
                 reason = "; ".join(filter(None, ("the client did not finish the login", hint)))
                 self._record_failure(access_denied(short_name, self.info.host, using_password=True), reason)
             raise

@@ -60,6 +60,6 @@ class ConnectionInfo:
 
     @property
     def replica_uuid(self) -> str | None:
-        """The server_uuid that a MySQL replica SETs before it registers: lower case, cut to `limits.KEPT_TEXT`."""
+        """The server_uuid that a MySQL replica SETs before it registers: lower case, cut to `limits.CLIENT_TEXT`."""
         uuid = self.text("replica_uuid", "slave_uuid")
-        return uuid.lower()[: limits.KEPT_TEXT] if uuid else None
+        return uuid.lower()[: limits.CLIENT_TEXT] if uuid else None

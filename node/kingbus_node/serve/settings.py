@@ -7,7 +7,7 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
-from kingbus_node.wire.compression import ALLOWED
+from kingbus_node.wire.compression import ALL_ALGORITHMS
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class ServeOptions:
     tls_key: Path | None = None
     tls_ca: Path | None = None
     tls_require: bool = False
-    compression_algorithms: tuple[str, ...] = ALLOWED
+    compression_algorithms: tuple[str, ...] = ALL_ALGORITHMS
     max_connections: int = 1000
     max_query_connections: int = 100
     connect_timeout: float = 10.0

@@ -70,7 +70,7 @@ class CompressedStream:
 
     def command(self, data: bytes) -> bytes:
         """Compress packets for sending. The sequence number restarts, as it does for every client command."""
-        self._compression.number = 0
+        self._compression.sequence = 0
         return b"".join(self._compression.deflate((data,)))
 
     def _inflate(self, data: bytes = b"") -> bytes:

@@ -255,16 +255,16 @@ class Login:
         self._public_key = public_key
         self._decrypt = decrypt
         self._plugin = greeting_plugin
-        self._full = False
+        self._full_auth = False
         self._key_sent = False
         self.using_password = False
 
     @property
-    def doubted(self) -> bool:
+    def full_auth_requested(self) -> bool:
         """Whether AuthMoreData 04 was sent. It can reveal a wrong password, so an attacker need not continue."""
-        return self._full
+        return self._full_auth
 
-    def vouch(self, fingerprint: bytes) -> bytes:
+    def certificate_proof(self, fingerprint: bytes) -> bytes:
         """Return the OK packet's text that makes a MariaDB client trust the certificate with this fingerprint."""
         native = self._account.native
         if self._plugin is not Plugin.NATIVE or native is None or not self.using_password or not fingerprint:
@@ -291,7 +291,7 @@ class Login:
         return self._check_response(data)
 
     def proceed(self, data: bytes) -> Step:
-        if self._full:
+        if self._full_auth:
             return self._check_full_auth(data)
         return self._check_response(data)
 
@@ -304,7 +304,7 @@ class Login:
             return self._finish(account.native is not None and check_native(account.native, self._scramble, data))
         if account.sha2 is not None and check_sha2(account.sha2, self._scramble, data):
             return Step(Outcome.ACCEPTED, (more_data(bytes((FAST_AUTH_OK,))),))
-        self._full = True
+        self._full_auth = True
         return Step(Outcome.CONTINUE, (more_data(bytes((FULL_AUTH,))),))
 
     def _check_full_auth(self, data: bytes) -> Step:
@@ -331,5 +331,5 @@ class Login:
             return True
         return account.sha2 is not None and hmac.compare_digest(sha2_digest(password), account.sha2)
 
-    def _finish(self, proven: bool) -> Step:
-        return Step(Outcome.ACCEPTED if proven else Outcome.DENIED)
+    def _finish(self, accepted: bool) -> Step:
+        return Step(Outcome.ACCEPTED if accepted else Outcome.DENIED)

@@ -4,7 +4,7 @@ The packet stream is split into frames, regardless of packet boundaries. A frame
 sequence byte, the 3-byte uncompressed length (0 if the data is not compressed), and the data. Compression starts in
 both directions after the OK packet of the login.
 
-Clients and servers both use `Compression`. Sequence bytes count frames: a client resets `number` to 0 before each
+Clients and servers both use `Compression`. Sequence bytes count frames: a client resets `sequence` to 0 before each
 command, and a server continues from the number it received. Only MySQL supports zstd, with one zstd frame per frame.
 """
 
@@ -25,10 +25,10 @@ else:
     from backports import zstd
 
 _HEADER: Final = 7
-_LONGEST: Final = 0xFFFFFF
-_SHORT: Final = 50
+_MAX_FRAME: Final = 0xFFFFFF
+_MIN_COMPRESS_LENGTH: Final = 50
 """Data shorter than this is not compressed (the servers' MIN_COMPRESS_LENGTH)."""
-_PIECE: Final = 256 * 1024
+_FRAME_BYTES: Final = 256 * 1024
 _ZLIB_LEVEL: Final = 1  # about twice as fast as the servers' level 6, for 10% more bytes
 ZSTD_LEVEL: Final = 3
 """The servers' default, used if the client requests no level."""
@@ -48,26 +48,26 @@ class Algorithm(StrEnum):
 
 UNCOMPRESSED: Final = "uncompressed"
 """The entry in a list of algorithms that allows connections without compression."""
-ALLOWED: Final = (Algorithm.ZLIB, Algorithm.ZSTD, UNCOMPRESSED)
+ALL_ALGORITHMS: Final = (Algorithm.ZLIB, Algorithm.ZSTD, UNCOMPRESSED)
 """All algorithms, in the order in which the servers list them."""
 
 
 class Compression:
     """The compression state of one connection, for both directions.
 
-    number: the sequence number of the next outgoing frame.
+    sequence: the sequence number of the next outgoing frame.
     level: the zstd level, 1 to 22; zlib's is fixed.
     limit: the largest frame accepted, in bytes, both compressed and uncompressed.
     """
 
-    __slots__ = ("_data", "algorithm", "level", "limit", "number")
+    __slots__ = ("_data", "algorithm", "level", "limit", "sequence")
 
     def __init__(
-        self, algorithm: Algorithm = Algorithm.ZLIB, level: int = ZSTD_LEVEL, *, limit: int = _LONGEST
+        self, algorithm: Algorithm = Algorithm.ZLIB, level: int = ZSTD_LEVEL, *, limit: int = _MAX_FRAME
     ) -> None:
         if level not in ZSTD_LEVELS:
             raise ValueError(f"expected a level of {ZSTD_LEVELS[0]} to {ZSTD_LEVELS[-1]}, found {level}")
-        self.number = 0
+        self.sequence = 0
         self.algorithm = algorithm
         self.level = level if algorithm is Algorithm.ZSTD else _ZLIB_LEVEL
         self.limit = limit
@@ -85,24 +85,24 @@ class Compression:
         for buffer in buffers:
             view = memoryview(buffer).cast("B")
             while len(view):
-                part = view[: _PIECE - len(chunk)]
+                part = view[: _FRAME_BYTES - len(chunk)]
                 chunk += part
                 view = view[len(part) :]
-                if len(chunk) == _PIECE:
-                    out.append(self._piece(chunk))
+                if len(chunk) == _FRAME_BYTES:
+                    out.append(self._frame(chunk))
                     chunk = bytearray()
         if chunk:
-            out.append(self._piece(chunk))
+            out.append(self._frame(chunk))
         return out
 
-    def _piece(self, data: bytearray) -> bytes:
-        number, self.number = self.number, (self.number + 1) & 0xFF
-        smaller = self._deflated(data) if len(data) >= _SHORT else b""
-        if smaller and len(smaller) < len(data):
-            return len(smaller).to_bytes(3, "little") + bytes((number,)) + len(data).to_bytes(3, "little") + smaller
-        return len(data).to_bytes(3, "little") + bytes((number, 0, 0, 0)) + data
+    def _frame(self, data: bytearray) -> bytes:
+        sequence, self.sequence = self.sequence, (self.sequence + 1) & 0xFF
+        packed = self._compress(data) if len(data) >= _MIN_COMPRESS_LENGTH else b""
+        if packed and len(packed) < len(data):
+            return len(packed).to_bytes(3, "little") + bytes((sequence,)) + len(data).to_bytes(3, "little") + packed
+        return len(data).to_bytes(3, "little") + bytes((sequence, 0, 0, 0)) + data
 
-    def _deflated(self, data: bytearray) -> bytes:
+    def _compress(self, data: bytearray) -> bytes:
         if self.algorithm is Algorithm.ZSTD:
             return zstd.compress(data, self.level)
         return zlib.compress(data, self.level)
@@ -120,8 +120,8 @@ class Compression:
                 raise too_large()
             if len(self._data) < _HEADER + length:
                 break
-            number = self._data[3]
-            self.number = (number + 1) & 0xFF
+            sequence = self._data[3]
+            self.sequence = (sequence + 1) & 0xFF
             body = bytes(self._data[_HEADER : _HEADER + length])
             del self._data[: _HEADER + length]
             if size:
@@ -130,23 +130,23 @@ class Compression:
                 return body
         return b""
 
-    def inflate_aside(self, data: bytes = b"") -> bytes:
+    def inflate_during_dump(self, data: bytes = b"") -> bytes:
         """Like `inflate`, for a replica's input during a dump, which does not affect the outgoing sequence numbers."""
         self.limit = limits.DUMP_INPUT
-        number = self.number
+        sequence = self.sequence
         try:
             return self.inflate(data)
         finally:
-            self.number = number
+            self.sequence = sequence
 
 
 def _decompress(body: bytes, size: int, algorithm: Algorithm) -> bytes:
     """Decompress `body`, which must yield exactly `size` bytes. Never allocate more than that."""
-    machine = zstd.ZstdDecompressor(None, _ZSTD_OPTIONS) if algorithm is Algorithm.ZSTD else zlib.decompressobj()
+    decompressor = zstd.ZstdDecompressor(None, _ZSTD_OPTIONS) if algorithm is Algorithm.ZSTD else zlib.decompressobj()
     try:
-        data = machine.decompress(body, size)
+        data = decompressor.decompress(body, size)
     except (zlib.error, zstd.ZstdError) as exc:
         raise malformed(f"a compressed packet cannot be decompressed: {exc}") from exc
-    if len(data) != size or not machine.eof or machine.unused_data:
+    if len(data) != size or not decompressor.eof or decompressor.unused_data:
         raise malformed(f"a compressed packet does not decompress to its declared size of {size} bytes")
     return data

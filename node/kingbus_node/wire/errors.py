@@ -151,27 +151,27 @@ def error(code: int, message: str) -> MySQLError:
     return MySQLError(code, sqlstate_of(code), message)
 
 
-def fatal(code: int, message: str) -> MalformedError:
+def fatal_error(code: int, message: str) -> MalformedError:
     """Like `error`, but the connection is closed afterwards."""
     return MalformedError(code, sqlstate_of(code), message)
 
 
 def malformed(what: str) -> MalformedError:
     """Return ER_MALFORMED_PACKET. Unlike the servers' message, `what` names the packet and the field."""
-    return fatal(ErrorCode.MALFORMED_PACKET, f"Malformed communication packet: {what}")
+    return fatal_error(ErrorCode.MALFORMED_PACKET, f"Malformed communication packet: {what}")
 
 
 def out_of_order() -> MalformedError:
-    return fatal(ErrorCode.NET_PACKETS_OUT_OF_ORDER, "Got packets out of order")
+    return fatal_error(ErrorCode.NET_PACKETS_OUT_OF_ORDER, "Got packets out of order")
 
 
 def too_large() -> MalformedError:
     """Return the error for a packet above the limit of the connection's current phase."""
-    return fatal(ErrorCode.NET_PACKET_TOO_LARGE, "Got a packet bigger than 'max_allowed_packet' bytes")
+    return fatal_error(ErrorCode.NET_PACKET_TOO_LARGE, "Got a packet bigger than 'max_allowed_packet' bytes")
 
 
 def bad_handshake() -> MalformedError:
-    return fatal(ErrorCode.HANDSHAKE, "Bad handshake")
+    return fatal_error(ErrorCode.HANDSHAKE, "Bad handshake")
 
 
 def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:

@@ -25,7 +25,7 @@ DUMP_INPUT: Final = 64 << 10  # for a compressed frame during a dump, when a rep
 CONNECT_ATTRIBUTES: Final = 128  # further attributes are dropped
 QUERY_ATTRIBUTES: Final = 256
 FILE_NAME: Final = 512  # of a binlog (FN_REFLEN); COM_BINLOG_DUMP reports a longer name as unknown: error 1236
-KEPT_TEXT: Final = 255  # characters kept of each text that a client reports about itself
+CLIENT_TEXT: Final = 255  # characters kept of each text that a client reports about itself
 ERROR_TEXT: Final = 512  # error messages may quote client input, so they are truncated, as on the servers
 
 # -- statements
@@ -35,7 +35,7 @@ DEPTH: Final = 32  # nesting of expressions and conditions; error 1064, as in Ma
 COLUMNS: Final = 4096  # of a SELECT, the same as MySQL's limit for a table; error 1117
 COLUMN_NAME: Final = 255  # characters; longer names are truncated
 DATABASE_NAME: Final = 64  # characters; error 1102, or for MySQL 1059 in a statement or at login
-READ: Final = 16 << 20
+STATEMENT_READ: Final = 16 << 20
 """The total size of the variables and constants that a statement reads, counting every reference. Error 1153."""
 EDITED_RESULT: Final = 4 << 20
 """A result from the source that the node edits, such as SHOW VARIABLES. Error 1053, and the connection is closed.
@@ -52,10 +52,10 @@ SYSTEM_VARIABLE: Final = 4096  # characters, more than any valid value on a serv
 
 # -- memory of a serve process
 
-SHORT: Final = 4 << 10
+UNLOCKED_PARSE: Final = 4 << 10
 """Longer texts are parsed by one thread at a time, because parsing briefly needs up to 50 times their size."""
 
-HELD_FREELY: Final = 64 << 10
+CONNECTION_ALLOWANCE: Final = 64 << 10
 """The uncounted allowance of each connection, so that a small one is never rejected because of others."""
-HELD_TOGETHER: Final = 128 << 20
+PROCESS_MEMORY: Final = 128 << 20
 """The total for a process. A connection that would exceed it is closed with error 1040, after which replicas retry."""

@@ -28,7 +28,7 @@ _Grammar = Generator[None, bytes, None]
 """Receives the leading bytes of each packet other than a row, and returns at the end of the response."""
 
 
-class Response:
+class ResponseScanner:
     """The progress of the response to one command."""
 
     def __init__(self, command: bytes, *, deprecate_eof: bool) -> None:
@@ -128,7 +128,7 @@ class Response:
         self.status = _ok_status(head) if self._deprecate_eof else _eof_status(head)
 
 
-class Renumbering:
+class Renumberer:
     """Consecutive sequence numbers for one response. Inside the compressed protocol, servers do not keep them so."""
 
     def __init__(self) -> None:
@@ -136,7 +136,7 @@ class Renumbering:
         self._next_header = 0
 
     def apply(self, data: bytearray, end: int) -> None:
-        """Renumber the packets that start in ``data[:end]``, which `Response.scan` has just consumed."""
+        """Renumber the packets that start in ``data[:end]``, which `ResponseScanner.scan` has just consumed."""
         at = self._next_header
         while at < end:
             data[at + 3], self._sequence = self._sequence, (self._sequence + 1) & 0xFF

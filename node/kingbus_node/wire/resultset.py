@@ -136,15 +136,15 @@ def result_set_packets(
     result: ResultSet, agreed: Capability, *, charset: int, status: int = ServerStatus.AUTOCOMMIT, warnings: int = 0
 ) -> Iterator[bytes]:
     """Yield the payloads of a result set. `charset` is the connection's collation id, for text columns."""
-    short = bool(agreed & Capability.DEPRECATE_EOF)
+    deprecate_eof = bool(agreed & Capability.DEPRECATE_EOF)
     yield lenenc_int(len(result.columns))
     for column in result.columns:
         yield column.encode(charset)
-    if not short:
+    if not deprecate_eof:
         yield eof_packet(status=status, warnings=warnings)
     for row in result.rows:
         yield row_packet(row)
-    if short:
+    if deprecate_eof:
         yield ok_packet(status=status, warnings=warnings, eof=True)
     else:
         yield eof_packet(status=status, warnings=warnings)

@@ -56,7 +56,7 @@ class CompressedClient:
 
     def send(self, payload: bytes) -> None:
         """Send a command."""
-        self._compression.number = 0
+        self._compression.sequence = 0
         for piece in self._compression.deflate([len(payload).to_bytes(3, "little") + b"\0" + payload]):
             self.sock.sendall(piece)
 

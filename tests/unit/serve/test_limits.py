@@ -74,15 +74,15 @@ def test_kill_query_ends_a_statement_wherever_it_is(session: Connection, stateme
 def test_who_holds_little_is_never_refused_for_what_others_hold() -> None:
     memory = MemoryBudget(1 << 20)
     greedy, modest = ConnectionMemory(memory), ConnectionMemory(memory)
-    greedy.retained = (1 << 20) + limits.HELD_FREELY
+    greedy.retained = (1 << 20) + limits.CONNECTION_ALLOWANCE
     greedy.set_usage()
     assert memory.used == 1 << 20
-    modest.set_usage(limits.HELD_FREELY)
+    modest.set_usage(limits.CONNECTION_ALLOWANCE)
     with pytest.raises(MalformedError, match="Too many connections: the 1 MiB memory limit") as refused:
-        modest.set_usage(limits.HELD_FREELY + 1)
+        modest.set_usage(limits.CONNECTION_ALLOWANCE + 1)
     assert refused.value.code == 1040
     assert memory.used == 1 << 20
     greedy.close()
-    modest.set_usage(limits.HELD_FREELY + 1)
+    modest.set_usage(limits.CONNECTION_ALLOWANCE + 1)
     modest.close()
     assert memory.used == 0

@@ -67,7 +67,7 @@ def test_a_serve_process_holds_no_more_than_it_may(node: Node, greed: Callable[[
     assert rows(modest, "SELECT 1") == [(1,)]
     node.grow()
     assert replica.receive()[0] == 0
-    assert most(pid) - before < limits.HELD_TOGETHER + MARGIN
+    assert most(pid) - before < limits.PROCESS_MEMORY + MARGIN
     assert workers() == [pid]
     for client in greedy:
         if client.open:

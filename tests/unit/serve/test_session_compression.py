@@ -52,7 +52,7 @@ class Compressed:
         self._data = bytearray()
 
     def send(self, payload: bytes) -> None:
-        self._compression.number = 0
+        self._compression.sequence = 0
         packet = len(payload).to_bytes(3, "little") + b"\0" + payload
         for piece in self._compression.deflate([packet]):
             self._client.sock.sendall(piece)

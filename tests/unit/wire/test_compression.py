@@ -43,17 +43,17 @@ def piece_of(body: bytes, size: int) -> bytes:
 )
 def test_what_goes_in_comes_out(buffers: list[bytes], cut: int, algorithm: Algorithm, level: int) -> None:
     ours, theirs = Compression(algorithm, level), Compression(algorithm)
-    ours.number = 1
+    ours.sequence = 1
     wire = b"".join(ours.deflate(buffers))
     found = b"".join(all_of(theirs, wire[at : at + cut]) for at in range(0, len(wire), cut))
     assert found == b"".join(buffers)
-    assert theirs.number == (ours.number if wire else 0)
+    assert theirs.sequence == (ours.sequence if wire else 0)
 
 
 @both
 def test_pieces_are_numbered_and_short_ones_are_not_compressed(algorithm: Algorithm) -> None:
     ours = Compression(algorithm)
-    ours.number = 255
+    ours.sequence = 255
     first, second = ours.deflate([b"x" * (256 * 1024), b"y" * 10])
     assert (first[3], second[3]) == (255, 0)
     assert int.from_bytes(first[4:7], "little") == 256 * 1024
@@ -81,10 +81,10 @@ def test_a_level_that_does_not_exist_is_refused(level: int) -> None:
 def test_an_answer_is_numbered_after_the_question_but_acknowledgements_change_nothing() -> None:
     ours = Compression()
     assert ours.inflate(b"\x02\0\0\0\0\0\0ab") == b"ab"
-    assert ours.number == 1
-    ours.number = 77
-    assert ours.inflate_aside(b"\x02\0\0\0\0\0\0ab") == b"ab"
-    assert ours.number == 77
+    assert ours.sequence == 1
+    ours.sequence = 77
+    assert ours.inflate_during_dump(b"\x02\0\0\0\0\0\0ab") == b"ab"
+    assert ours.sequence == 77
 
 
 def test_a_piece_of_nothing_does_not_hide_the_next_one() -> None:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.errors import error
 from kingbus_node.wire.packet import MAX_PACKET, frame
-from kingbus_node.wire.response import Response, parse_error, parse_row
+from kingbus_node.wire.response import ResponseScanner, parse_error, parse_row
 from kingbus_node.wire.resultset import ResultSet, err_packet, ok_packet, result_set_packets, row_packet, text_column
 
 VALUES = st.none() | st.binary(max_size=300) | st.sampled_from([b"\xfe\0\0\2\0", b"\5\0\0\1\xfe\0\0\2\0", b"\xff"])
@@ -35,14 +35,16 @@ def feed(response, pieces):
 @given(st.lists(VALUES, max_size=8), st.booleans(), st.integers(1, 400))
 def test_response_ends_at_its_last_byte(rows, deprecate_eof, size):
     data = stream(rows, deprecate_eof)
-    feed(Response(b"\3", deprecate_eof=deprecate_eof), (data[at : at + size] for at in range(0, len(data), size)))
+    feed(
+        ResponseScanner(b"\3", deprecate_eof=deprecate_eof), (data[at : at + size] for at in range(0, len(data), size))
+    )
 
 
 @pytest.mark.parametrize("size", [MAX_PACKET - 5, MAX_PACKET - 4, MAX_PACKET - 3, MAX_PACKET + 1])
 @pytest.mark.parametrize("filler", [b"\xfe", b"\xff"])
 def test_continuation_of_a_long_row_is_not_taken_for_the_end(size, filler):
     data = stream([filler * size, b"next"], deprecate_eof=True)
-    feed(Response(b"\3", deprecate_eof=True), (data[at : at + 65536] for at in range(0, len(data), 65536)))
+    feed(ResponseScanner(b"\3", deprecate_eof=True), (data[at : at + 65536] for at in range(0, len(data), 65536)))
 
 
 @given(st.lists(VALUES))

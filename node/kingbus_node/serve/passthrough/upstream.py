@@ -24,8 +24,8 @@ from kingbus_node.wire.packet import frame
 from kingbus_node.wire.response import (
     ERR,
     OK,
-    Renumbering,
-    Response,
+    Renumberer,
+    ResponseScanner,
     binary_row,
     parse_binary_row,
     parse_error,
@@ -114,11 +114,11 @@ class Upstream:
 
         `on_wait` is called between chunks and while the source is silent; it may raise to give up.
         """
-        response = Response(command, deprecate_eof=bool(self._login.flags & Capability.DEPRECATE_EOF))
+        response = ResponseScanner(command, deprecate_eof=bool(self._login.flags & Capability.DEPRECATE_EOF))
         self.busy = True
         self._link.send(b"".join(frame(command, 0)[0]))
         view, buffered = memoryview(self._buffer), 0
-        renumberer = Renumbering() if self._compressed else None
+        renumberer = Renumberer() if self._compressed else None
         while not response.done:
             on_wait()
             received = self._receive(view[buffered:])

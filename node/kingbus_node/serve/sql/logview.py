@@ -17,7 +17,7 @@ from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreE
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SOURCE
-from kingbus_node.wire.compression import ALLOWED
+from kingbus_node.wire.compression import ALL_ALGORITHMS
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 CLUSTERS = "kingbus_clusters"
@@ -43,7 +43,7 @@ class LogView:
         port: int,
         version: str,
         tls_required: bool,
-        compression_algorithms: Sequence[str] = ALLOWED,
+        compression_algorithms: Sequence[str] = ALL_ALGORITHMS,
         max_connections: int = 1000,
         started: float,
     ) -> None:

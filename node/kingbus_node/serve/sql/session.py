@@ -101,7 +101,7 @@ class SessionState:
         if self.info.interrupted:
             raise interrupted()
         self._bytes_read += size
-        if self._bytes_read > limits.READ:
+        if self._bytes_read > limits.STATEMENT_READ:
             raise error(ErrorCode.NET_PACKET_TOO_LARGE, "Got a packet bigger than 'max_allowed_packet' bytes")
 
     def apply_limit(self, rows: Sequence[_T]) -> Sequence[_T]:
