@@ -16,7 +16,8 @@ _PAGE: Final = 4096
 def figure(name: str, value: str, measured: float, target: float, unit: str, *, at_least: bool) -> None:
     """Print a result and its target: ``figure: name: value, ratio, wanted, holds or misses``.
 
-    `measured` and `target` are in `unit`. With `at_least` the target is a minimum; otherwise the result must be below it.
+    `measured` and `target` are in `unit`. With `at_least` the target is a minimum; otherwise the result must be below
+    it.
     """
     good = measured >= target if at_least else measured < target
     sign = ">=" if at_least else "<"

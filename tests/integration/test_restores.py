@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from stress.restores import Restores, last_gtid, wait_applied, wait_archived
+from stress.restores import Restores, last_gtid, wait_applied, wait_gtids_archived
 from support.servers.archives import TINY_STORAGE, kingbus, restoring, wait_archived
 from support.servers.chain import SOURCE, Chain
 from support.servers.documents import ROOT, blocks
@@ -98,7 +98,7 @@ class Accident:
 
     def _write(self, table: str) -> None:
         self.source.sql("FLUSH BINARY LOGS", *[f"INSERT INTO shop.{table} VALUES ()"] * 5)
-        wait_archived(self.source, self.node)
+        wait_gtids_archived(self.source, self.node)
 
     def type(self, text: str, server: Server, backup: str = "") -> str:
         return typed(self.folder, text.replace("/backup/mysql", str(self.folder / backup)), server)
@@ -153,7 +153,7 @@ def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> No
     purge(source)
     node = archiving(pool, source)
     source.sql("CREATE DATABASE shop", "DROP DATABASE shop")
-    wait_archived(source, node)
+    wait_gtids_archived(source, node)
     (pool.directory / "restore.sql").write_text("DO 'of an earlier restore'")
     if flavor is Flavor.MYSQL:
         assert "This server has server_uuid" in refusal(pool.directory, source)
@@ -184,7 +184,7 @@ def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
     source.sql("SET GLOBAL gtid_strict_mode = 0", "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)")
     typed(pool.directory, dump.replace("backup", "before"), source)
     source.sql("SET gtid_domain_id = 7", row, row, "SET gtid_domain_id = 0", "DELETE FROM shop.orders LIMIT 1")
-    wait_archived(source, node)
+    wait_gtids_archived(source, node)
     purge(source)
     source.sql("FLUSH BINARY LOGS DELETE_DOMAIN_ID = (7)")
     typed(pool.directory, dump.replace("backup", "unclear"), source)
@@ -317,14 +317,14 @@ def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": {"url": f"file://{bucket}", "interval": "100ms"}})
     for _ in range(2):
         chain.workload.small(1)
-        wait_archived(chain.source, chain.node)
+        wait_gtids_archived(chain.source, chain.node)
     lost = max(bucket.glob("*/0*"))
     chain.workload.flush_logs()
     newer, older = chain.replica(), pool.server(SOURCE[Flavor.MARIADB])
     chain.converge(newer)
     newer.sql("STOP SLAVE")
     chain.workload.small(1)
-    wait_archived(chain.source, chain.node)
+    wait_gtids_archived(chain.source, chain.node)
     chain.node.kill()
     lost.unlink()
     found = kingbus(chain.node, "archive", "verify")
@@ -343,7 +343,7 @@ def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: Objec
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(line.port, url="s3://binlogs/away")})
     for _ in range(8):  # further than is fetched ahead
         chain.workload.small(1)
-        wait_archived(chain.source, chain.node)
+        wait_gtids_archived(chain.source, chain.node)
     server = pool.server(SOURCE[Flavor.MARIADB])
     with restoring(chain.node, log) as port:
         line.target_port = 1  # nobody answers there
@@ -364,7 +364,7 @@ def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> N
     node = archiving(pool, source)
     for number, domain in enumerate((0, 7, 0, 7)):
         source.sql(f"SET gtid_domain_id = {domain}", f"CREATE DATABASE d{number}")
-        wait_archived(source, node)
+        wait_gtids_archived(source, node)
     server.sql(f"SET GLOBAL gtid_slave_pos = '0-{source.server_id}-2'")
     assert "lacks the older domain 7" in refusal(pool.directory, server)
 
@@ -380,7 +380,7 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
     typed(pool.directory, dump, new)
     old.sql("INSERT INTO shop.stock VALUES (1)")
     lost = last_gtid(old)
-    wait_archived(old, node)
+    wait_gtids_archived(old, node)
     old.kill()
     node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"], "force": True})
     before = node.executed()
@@ -410,7 +410,7 @@ def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flav
     source.sql("CREATE USER app IDENTIFIED BY 'old'")
     typed(pool.directory, dump, source)
     source.sql("GRANT SELECT ON shop.* TO app", "ALTER USER app IDENTIFIED BY 'new'")
-    wait_archived(source, node)
+    wait_gtids_archived(source, node)
     typed(pool.directory, f"{load}\nreplay", server)
     server.connect(user="app", password="new").close()
 

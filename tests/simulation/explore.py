@@ -249,7 +249,7 @@ class Scenario:
     _stale: dict[tuple[int, int], bool] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
-        at_once = {"_before_election": lambda raft: raft._become_candidate(transferred=False)}
+        at_once = {"_start_pre_vote": lambda raft: raft._become_candidate(transferred=False)}
         self.raft_class = type(self.raft_class.__name__, (self.raft_class,), at_once)
 
     # Nodes
@@ -484,7 +484,7 @@ class Scenario:
                 committed = summary.committed
             if summary.leader_term and (summary.leader_term, node) not in leaders:
                 if any(term == summary.leader_term for term, _ in leaders):
-                    return f"election safety: {self._name(node)} leads in term {summary.leader_term}, and so did another one"
+                    return f"election safety: {self._name(node)} leads in term {summary.leader_term}, as did another"
                 leaders = tuple(sorted((*leaders, (summary.leader_term, node))))
         if (leaders, committed) != (before.leaders, before.committed):
             for node, number in enumerate(nodes):

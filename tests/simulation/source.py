@@ -1,8 +1,9 @@
 """A simulated source whose connections break inside transactions, and the reader that each leader runs for it.
 
 The source has an endless sequence of transactions. Each has one or more parts, and each part is one entry. The reader
-is a reduced `kingbus_node.ingest.manager` on the real `LeaderTerm`. It starts when the leader term is ready, cancels what an
-earlier leader left open, resumes after the last complete committed transaction, and ends with the term. The ledger
+is a reduced `kingbus_node.ingest.manager` on the real `LeaderTerm`. It starts when the leader term is ready, cancels
+what an earlier leader left open, resumes after the last complete committed transaction, and ends with the term. The
+ledger
 checks the result: complete transactions, each once, in the source's order.
 """
 

@@ -481,8 +481,8 @@ class World:
                 elif not node.disk.diverged and self.ledger.committed[index - 1] != (leader_term.term, data):
                     there = self.ledger.committed[index - 1]
                     raise ViolationError(
-                        f"honest answers: {node.address} says that entry {index} of term {leader_term.term} is committed, "
-                        f"where there is {there}"
+                        f"honest answers: {node.address} says that entry {index} of term {leader_term.term} is "
+                        f"committed, where there is {there}"
                     )
             except NotLeaderError:
                 continue

@@ -48,7 +48,7 @@ def last_gtid(source: Server, later: int = 0) -> str:
     return f"{head}{dash}{int(number) + later}".replace(":1-", ":")
 
 
-def wait_archived(source: Server, node: NodeProcess) -> None:
+def wait_gtids_archived(source: Server, node: NodeProcess) -> None:
     """Wait until the archive has everything that the source has written."""
     wait_until(lambda: node.executed() == executed(source), 90, "the node to have all", found=node.executed)
     wait_archived(node)
@@ -97,7 +97,7 @@ class Restores:
                 self._done.set()
                 for client in clients:
                     client.result()
-        wait_archived(self._source, node)
+        wait_gtids_archived(self._source, node)
         node.kill()
         server, log = self._pool.server(SOURCE[self._source.flavor]), self._pool.directory / "restore.log"
         for number, (end, gtids, tables) in enumerate(snapshots, 1):
@@ -138,7 +138,7 @@ class Restores:
             end = f"--until-gtid={last_gtid(source)}" if number % 4 < 2 else f"--before-gtid={last_gtid(source, 1)}"
             if number % 2 and (node is not None or source.flavor is Flavor.MYSQL):
                 if node is not None and source.flavor is Flavor.MARIADB:
-                    wait_archived(source, node)  # MariaDB restores use the cluster's timestamps
+                    wait_gtids_archived(source, node)  # MariaDB restores use the cluster's timestamps
                 end = f"--until={datetime.now(UTC).isoformat()}"
             return Snapshot(end, executed(source), table_sums(source))
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
-from kingbus_node.cluster.bootstrap import BootstrapResult
+from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, leadership_errors
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -121,7 +121,9 @@ class AdminCommands:
         return self._forward_query(self._primary)
 
     def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> PromotionResult:
-        """Promote `to`, or else the first promotable candidate. `accept_loss` accepts the possible loss of transactions."""
+        """Promote `to`, or else the first promotable candidate. `accept_loss` accepts the possible loss of
+        transactions.
+        """
         return self._forward(self._promote, to, accept_loss, dry_run)
 
     def rejoin(self, server: str) -> None:
@@ -271,7 +273,7 @@ class AdminCommands:
 
     # -- this node
 
-    def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> BootstrapResult:
+    def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> NewCluster:
         """Bootstrap a new cluster on this node, whose data directory must be empty."""
         with leadership_errors(), as_rejection():
             number = None if incarnation is None else int(incarnation)
@@ -281,7 +283,7 @@ class AdminCommands:
             )
             return replace(created, warnings=warnings)
 
-    def bootstrap_from_log(self) -> BootstrapResult:
+    def bootstrap_from_log(self) -> NewCluster:
         """Bootstrap a new cluster from this node's log, to recover from the permanent loss of a majority."""
         with leadership_errors(), as_rejection():
             return self._cluster.force_new_cluster(_deadline())

@@ -93,8 +93,8 @@ def merge_status(
     unreachable: Sequence[str],
     leader_health: Health | None = None,
 ) -> dict[str, object]:
-    """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields. `leader_health`
-    is the leader's health, fetched over the Raft connection if its admin API did not respond.
+    """Merge this node's status with the replicas, versions and health of all nodes, and the leader's fields.
+    `leader_health` is the leader's health, fetched over the Raft connection if its admin API did not respond.
     """
     merged = dict(local)
     own = local["replicas"]

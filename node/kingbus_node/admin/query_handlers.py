@@ -110,7 +110,9 @@ class QueryHandlers:
         return await self.merged_status(request, local_only=_is_local(request), disconnected=disconnected)
 
     async def merged_status(self, request: web.Request, *, local_only: bool, disconnected: bool) -> dict[str, object]:
-        """Return the status as JSON. ``local_only`` skips the other nodes; ``disconnected`` adds disconnected replicas."""
+        """Return the status as JSON. ``local_only`` skips the other nodes; ``disconnected`` adds disconnected
+        replicas.
+        """
         status = await asyncio.to_thread(self._node.status)
         status = replace(status, verdict=assess(status))
         if disconnected or not local_only:  # the cluster's health depends on refused replicas

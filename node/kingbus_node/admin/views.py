@@ -296,12 +296,15 @@ class Node(Protocol):
     def binlogs(self) -> Sequence[Binlog]: ...
 
     def binlog(self, name: str, position: int) -> Iterator[bytes]:
-        """Return a file's header, then its committed events from `position` on, in chunks. Raises ``CommandRejected`` before
+        """Return a file's header, then its committed events from `position` on, in chunks. Raises ``CommandRejected``
+        before
         the first chunk: 404 for an unknown file, 400 if no event starts at `position`.
         """
 
     def find(self, timestamp: int | None, gtid: str | None) -> BinlogPosition:
-        """Return the first transaction at or after Unix time `timestamp`, or else with this GTID. Raises ``CommandRejected``."""
+        """Return the first transaction at or after Unix time `timestamp`, or else with this GTID. Raises
+        ``CommandRejected``.
+        """
 
     @property
     def log_directory(self) -> Path:
@@ -329,7 +332,9 @@ class Node(Protocol):
         """Report the corruption that a verification found, as `store.verify.Corruption` in JSON form."""
 
     def bootstrap_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
-        """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises ``CommandRejected``."""
+        """Bootstrap an empty node from the archive, or return the progress after `wait` s. Raises
+        ``CommandRejected``.
+        """
 
     def repair(self, segment: str) -> RepairResult:
         """Repair the segment file of this name with a copy from another member. Raises ``CommandRejected``."""

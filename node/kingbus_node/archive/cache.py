@@ -39,7 +39,9 @@ class ArchiveCache:
     """The archive cache. It is this process's `RemoteSegments`, and fills the directory for the others. Thread-safe."""
 
     def __init__(self, directory: Path, catalog: ArchiveCatalog, limit: int, min_free: int = 0) -> None:
-        """`limit` and `min_free` are in bytes. Files from an earlier process are deleted: they may be of another log."""
+        """`limit` and `min_free` are in bytes. Files from an earlier process are deleted: they may be of another
+        log.
+        """
         self.directory = directory
         self.catalog = catalog
         self.missing: int | None = None  # the last requested entry that no object holds

@@ -115,7 +115,9 @@ class ArchiveClient:
                 yield file
 
     def file_start(self, index: int) -> FileStart | None:
-        """Return the start of the file that begins with an entry, or None if it is unreadable. Raises RetryLaterError."""
+        """Return the start of the file that begins with an entry, or None if it is unreadable. Raises
+        RetryLaterError.
+        """
         match self._request("start", _TIMEOUT, index).get("start"):
             case [str(name), int(started), dict(before)]:
                 return FileStart(name, started, LogState.from_json(before))

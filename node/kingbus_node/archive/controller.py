@@ -206,7 +206,9 @@ class ArchiveController:
                 rpc.call_leader(self._cluster, _MISSING_RPC, missed, _TIMEOUT)
 
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
-        """Return a batch of `ArchiveCatalog.files_before`. Ask the leader first: it is faster and needs no object store."""
+        """Return a batch of `ArchiveCatalog.files_before`. Ask the leader first: it is faster and needs no object
+        store.
+        """
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.RpcError):
                 rows = rpc.call_leader(self._cluster, _FILES_RPC, index, _TIMEOUT)

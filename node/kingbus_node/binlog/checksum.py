@@ -84,8 +84,9 @@ def crc_assuming_valid(
     """Return the CRC32 of ``buf[at[0]:end]``, continued from `crc`, assuming that each event's checksum is correct.
 
     `at` has the ascending offsets of adjacent packets, each with `prefix` bytes followed by one whole event. Events in
-    packets of `min_skip` bytes or more are not read. So this computes the CRC of verified events cheaply, or verifies them
-    against a known CRC. Raises ValueError if a packet is shorter than `prefix`, and RuntimeError without `combine`.
+    packets of `min_skip` bytes or more are not read. So this computes the CRC of verified events cheaply, or verifies
+    them against a known CRC. Raises ValueError if a packet is shorter than `prefix`, and RuntimeError without
+    `combine`.
     """
     if combine is None:
         raise RuntimeError("expected ISA-L, which can combine checksums: only zlib is installed")

@@ -34,7 +34,7 @@ STANDALONE = Address(NO_ADDRESS.partition(":")[0], 0)
 
 
 @dataclass(frozen=True, slots=True)
-class BootstrapResult:
+class NewCluster:
     """The result of a bootstrap: the cluster id, and in `disk` the incarnation of the bootstrapping node."""
 
     cluster_id: str
@@ -55,9 +55,7 @@ class Bootstrapper:
         direct = listens_at.is_loopback and loop.raft.address == str(listens_at)
         self._claim_seconds = RECONNECT_SECONDS if direct else CLAIM_SECONDS
 
-    def bootstrap(
-        self, cluster_id: str | None, incarnation: int | None, voters: int, deadline: float
-    ) -> BootstrapResult:
+    def bootstrap(self, cluster_id: str | None, incarnation: int | None, voters: int, deadline: float) -> NewCluster:
         """Bootstrap a cluster on this node's new data directory, and return once the node is its leader.
 
         It first waits a few seconds for any cluster that lists this node as a member to connect. The command may be
@@ -70,7 +68,7 @@ class Bootstrapper:
         self._check_incarnation(incarnation)
         if identity.admitted and (cluster_id == identity.cluster or (cluster_id is None and expected > voters)):
             self._membership.lower_expected_voters(voters, deadline)
-            return BootstrapResult(identity.cluster, identity.incarnation)
+            return NewCluster(identity.cluster, identity.incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
         self._await_peers(deadline)
         with self._loop.lock:
@@ -91,7 +89,7 @@ class Bootstrapper:
         with self._loop.lock:
             self._raft.check_new()
 
-    def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> BootstrapResult:
+    def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> NewCluster:
         """Like `bootstrap`, from a staged log whose last configuration has only this node. May raise StoreError.
 
         The caller must have called `check_new` at least `CLAIM_SECONDS` ago.
@@ -105,7 +103,7 @@ class Bootstrapper:
         """Give the nodes that count this one as a member time to connect: the network may have been down until now."""
         time.sleep(max(0.0, min(self._claim_seconds, deadline - time.monotonic())))
 
-    def force_new_cluster(self, deadline: float) -> BootstrapResult:
+    def force_new_cluster(self, deadline: float) -> NewCluster:
         """Force a new single-node cluster from this node's log: see ``Raft.force_new_cluster``."""
         if (reason := cluster_mismatch(self._raft.data_dir.identity.cluster, self._own_cluster)) is not None:
             raise ChangeRefusedError(f"cannot bootstrap: {reason}")
@@ -119,7 +117,7 @@ class Bootstrapper:
             raft.force_new_cluster(successor_id(raft.data_dir.identity.cluster), self._name, now)
         return self._await_leadership(deadline)
 
-    def _await_leadership(self, deadline: float) -> BootstrapResult:
+    def _await_leadership(self, deadline: float) -> NewCluster:
         """Wait until this node is the leader, which the next command may require, and return the result."""
         self._loop.wake()
         terms = self._terms
@@ -127,7 +125,7 @@ class Bootstrapper:
             reason = self._raft.suspended or self._journal.low_space_reason or "check whether its disk is full"
             raise DeadlineError(f"the cluster was bootstrapped, but this node is not its leader yet: {reason}")
         identity = self._raft.data_dir.identity
-        return BootstrapResult(identity.cluster, identity.incarnation)
+        return NewCluster(identity.cluster, identity.incarnation)
 
 
 def migrate_cluster_id(log: Log, journal: Journal) -> None:

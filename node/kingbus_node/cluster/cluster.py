@@ -19,7 +19,7 @@ from dataclasses import replace
 from kingbus_node.cluster.bootstrap import (
     STANDALONE,
     Bootstrapper,
-    BootstrapResult,
+    NewCluster,
     migrate_cluster_id,
     run_standalone,
     update_sole_address,
@@ -128,16 +128,16 @@ class Cluster:
 
     def bootstrap(
         self, *, cluster_id: str | None = None, incarnation: int | None = None, voters: int = 1, deadline: float
-    ) -> BootstrapResult:
+    ) -> NewCluster:
         return self._bootstrapper.bootstrap(cluster_id, incarnation, voters, deadline)
 
     def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
         self._bootstrapper.check_new(cluster_id, incarnation)
 
-    def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> BootstrapResult:
+    def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> NewCluster:
         return self._bootstrapper.bootstrap_staged(staged, cluster_id, deadline)
 
-    def force_new_cluster(self, deadline: float) -> BootstrapResult:
+    def force_new_cluster(self, deadline: float) -> NewCluster:
         return self._bootstrapper.force_new_cluster(deadline)
 
     @property
@@ -281,7 +281,9 @@ class Cluster:
 
     @property
     def contact(self) -> float:
-        """A lower bound on the `time.monotonic` of the last quorum contact: see ``Raft.quorum_contact``. For listeners too."""
+        """A lower bound on the `time.monotonic` of the last quorum contact: see ``Raft.quorum_contact``. For listeners
+        too.
+        """
         return self._contact
 
     @property

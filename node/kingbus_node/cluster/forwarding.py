@@ -73,7 +73,9 @@ class LeaderForwarder:
         rpc.register(cluster, stream, self._handle)
 
     def __call__(self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
-        """Run `command` on the leader. Raises LeaderlessError, or CommandRejected if it is rejected or the leader is lost."""
+        """Run `command` on the leader. Raises LeaderlessError, or CommandRejected if it is rejected or the leader is
+        lost.
+        """
         name = self._names.get(command)
         if name is None:
             raise LookupError(f"the command {command!r} is not registered for forwarding")

@@ -217,7 +217,8 @@ class Journal:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append `entries`, all or none. Raises LogFullError; after LogFailedError the node must stop.
 
-        A corrupt or misplaced entry raises CorruptEntryError if it is from a peer, and InvalidEntryError if it is local.
+        A corrupt or misplaced entry raises CorruptEntryError if it is from a peer, and InvalidEntryError if it is
+        local.
         """
         before, term = self.last_index, self._log.last_term
         try:

@@ -3,8 +3,8 @@
 All proposals go through a leader term, and only that term knows their outcome. It ends permanently, and re-election
 creates a new one. Entries may have been lost in between, so a proposer that simply continued could leave a gap.
 
-`LeaderTermTracker` tracks the Raft core, starts and ends leader terms, and is what other threads read and wait on. It has no
-sockets, disk or thread of its own, so the simulator runs it unchanged (`tests/simulation/world.py`).
+`LeaderTermTracker` tracks the Raft core, starts and ends leader terms, and is what other threads read and wait on. It
+has no sockets, disk or thread of its own, so the simulator runs it unchanged (`tests/simulation/world.py`).
 """
 
 from __future__ import annotations
@@ -210,7 +210,8 @@ class LeaderTerm:
         return index if raft.leadership is self._leadership and not self.ended else None
 
     def is_committed(self, index: int) -> bool:
-        """Return whether this term's entry `index` is committed and readable. Raises OutcomeUnknownError if it may be lost.
+        """Return whether this term's entry `index` is committed and readable. Raises OutcomeUnknownError if it may be
+        lost.
 
         After the term has ended, the core's commit index proves nothing: the next leader may have committed a different
         entry at that index. Simulation: ``believe-the-index``, seed 7.

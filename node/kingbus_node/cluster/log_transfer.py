@@ -82,7 +82,9 @@ class Throttle:
 
 
 class SegmentServer:
-    """The sending side of a copy or repair. `rate` limits each copy. `on_suspect` gets suspect entries; it must not block."""
+    """The sending side of a copy or repair. `rate` limits each copy. `on_suspect` gets suspect entries; it must not
+    block.
+    """
 
     def __init__(self, log: Log, rate: int, on_suspect: Callable[[int], None] = lambda _entry: None) -> None:
         self._log = log

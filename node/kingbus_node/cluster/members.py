@@ -111,9 +111,9 @@ class MemberTable:
             return f"this node is not a member of its data directory's cluster {data_dir.identity.cluster}"
         if member is None:
             return (
-                f"this node ({raft.address}) is not a member of its data directory's cluster {data_dir.identity.cluster}. "
-                "If the directory is a copy of another node's, empty it. If the address has changed, restore "
-                "raft.advertise or run `kingbus members add`. If no other node is left, run "
+                f"this node ({raft.address}) is not a member of its data directory's cluster "
+                f"{data_dir.identity.cluster}. If the directory is a copy of another node's, empty it. If the address "
+                "has changed, restore raft.advertise or run `kingbus members add`. If no other node is left, run "
                 "`kingbus init --force-new-cluster`"
             )
         if not data_dir.admitted or member.role is not MemberRole.VOTER:

@@ -180,7 +180,9 @@ class Repairer:
         return discarded
 
     def on_read_error(self, corruption: CorruptLogError) -> bool:
-        """Schedule a repair, as `Log.on_corruption`. Returns False: the reader that hit the corruption retries by itself."""
+        """Schedule a repair, as `Log.on_corruption`. Returns False: the reader that hit the corruption retries by
+        itself.
+        """
         self.report(corruption.segment or 0)
         return False
 

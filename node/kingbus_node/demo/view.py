@@ -97,8 +97,8 @@ def _line(state: Snapshot) -> str:
         f"{host.name}{'*' if host.role == 'leader' else ''} {_compact_gtids(host)}" for host in state.nodes
     )
     return (
-        f"{state.elapsed:5.1f} s  {state.rows} rows, {state.rows_per_second:.0f}/s  source {_compact_gtids(state.source)}"
-        f"  {nodes}  replica {_compact_gtids(state.replica)}  {_format_lag(state.lag)}"
+        f"{state.elapsed:5.1f} s  {state.rows} rows, {state.rows_per_second:.0f}/s  source "
+        f"{_compact_gtids(state.source)}  {nodes}  replica {_compact_gtids(state.replica)}  {_format_lag(state.lag)}"
     )
 
 

@@ -244,7 +244,9 @@ class FailoverController:
         return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, warnings)))
 
     def rejoin(self, name: str) -> None:
-        """Make a former source a replica of this cluster. Raises CommandRejected, for instance for errant transactions."""
+        """Make a former source a replica of this cluster. Raises CommandRejected, for instance for errant
+        transactions.
+        """
         leader_term = self._cluster.leader_term()
         endpoint = self._topology.resolve(name)
         with as_rejection(), self._switcher.lock.hold(f"{endpoint} is being made a replica"):

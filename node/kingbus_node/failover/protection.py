@@ -37,7 +37,8 @@ KEY_SERVER_IDS: Final = "server_ids"
 KEY_STARTS_FENCED: Final = "begin_closed"
 """Servers that were seen to start fenced, before their access mode was changed."""
 KEY_BOOTS: Final = "unproven_boots"
-"""For each server with a `ServerStatus.unproven_boot`: that time, and whether it then ignored its persisted settings."""
+"""For each server with a `ServerStatus.unproven_boot`: that time, and whether it then ignored its persisted settings.
+"""
 KEY_SKIPPED: Final = "lack"
 """MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions."""
 
@@ -143,7 +144,9 @@ def ignores_persisted_settings(endpoint: Address, status: ServerStatus, state: L
 
 
 def is_same_boot(boot: int, other: int) -> bool:
-    """Return whether two values of `ServerStatus.unproven_boot` are equal within their rounding and the time of a poll."""
+    """Return whether two values of `ServerStatus.unproven_boot` are equal within their rounding and the time of a
+    poll.
+    """
     return abs(boot - other) <= 2
 
 

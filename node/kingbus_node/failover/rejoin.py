@@ -17,8 +17,9 @@ from kingbus_node.util.errors import CommandRejected
 
 
 def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
-    """Make the server a read-only replica of the cluster. Raises `CommandRejected`, for instance for errant transactions.
-    An old source is fenced first. Any other server keeps its clients, and is changed only after all checks passed.
+    """Make the server a read-only replica of the cluster. Raises `CommandRejected`, for instance for errant
+    transactions. An old source is fenced first. Any other server keeps its clients, and is changed only after all
+    checks passed.
     """
     leader_term.check()
     status = server.poll()

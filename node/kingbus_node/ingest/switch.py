@@ -55,8 +55,8 @@ _POLL_INTERVAL: Final = 0.5
 class CommandLock:
     """A lock that serializes source commands, since each depends on the result of the previous one.
 
-    A command waits for a short one. Once the holder has run for `MAX_QUEUE_TIME`, further commands are rejected at once,
-    because waiting ones would soon occupy every command thread.
+    A command waits for a short one. Once the holder has run for `MAX_QUEUE_TIME`, further commands are rejected at
+    once, because waiting ones would soon occupy every command thread.
     """
 
     def __init__(self) -> None:
@@ -86,7 +86,9 @@ class CommandLock:
 
 
 class SourceSwitcher:
-    """The runner of source switches. Thread-safe. Raises `CommandRejected`, or errors that `as_rejection` converts to it."""
+    """The runner of source switches. Thread-safe. Raises `CommandRejected`, or errors that `as_rejection` converts to
+    it.
+    """
 
     def __init__(
         self,
@@ -140,7 +142,9 @@ class SourceSwitcher:
 
     @contextlib.contextmanager
     def paused(self, leader_term: LeaderTerm) -> Iterator[None]:
-        """Pause the reader once all that it has read is committed. It resumes after an error, or through `switch_paused`."""
+        """Pause the reader once all that it has read is committed. It resumes after an error, or through
+        `switch_paused`.
+        """
         if not self._ingest.pause(leader_term, COMMIT_TIMEOUT):
             raise DeadlineError("events from the current source are not committed yet: check that there is a quorum")
         try:
@@ -253,7 +257,9 @@ class SourceSwitcher:
 
 @contextlib.contextmanager
 def as_rejection() -> Iterator[None]:
-    """Convert a command's errors to `CommandRejected`. NotLeaderError and DeadlineMissedError pass through, for the caller to handle."""
+    """Convert a command's errors to `CommandRejected`. NotLeaderError and DeadlineMissedError pass through, for the
+    caller to handle.
+    """
     try:
         yield
     except (NotLeaderError, DeadlineMissedError):

@@ -19,8 +19,9 @@ The rules, with their sections in Ongaro's dissertation and the code that enforc
     records for it (3.8): ``incarnation``, ``_has_right_incarnation``.
 
 The driver (``cluster.loop`` or the simulator) supplies every input: ``step`` for a message, ``tick`` at ``deadline``,
-``connected`` and ``disconnected``, ``propose``, ``propose_configuration``, and ``sync_started`` and ``sync_finished`` around a sync.
-After each input it sends what ``messages`` returns and reads ``commit_index``. Times are monotonic seconds.
+``connected`` and ``disconnected``, ``propose``, ``propose_configuration``, and ``sync_started`` and ``sync_finished``
+around a sync. After each input it sends what ``messages`` returns and reads ``commit_index``. Times are monotonic
+seconds.
 
 The driver must guarantee that:
 
@@ -200,8 +201,8 @@ class Raft:
     def quorum_contact(self) -> float:
         """A lower bound on the last time that this node had quorum contact, despite any message delay or pause.
 
-        A leader derives it from responses, and a follower from heartbeats (``_record_quorum_contact``). It is minus infinity
-        while there is no leader. A sole voter is its own quorum, even while it may not lead.
+        A leader derives it from responses, and a follower from heartbeats (``_record_quorum_contact``). It is minus
+        infinity while there is no leader. A sole voter is its own quorum, even while it may not lead.
         """
         if self._is_sole_voter:
             return self.now
@@ -464,8 +465,8 @@ class Raft:
     def bootstrap(self, cluster: str, name: str, expected_voters: int, now: float) -> None:
         """Bootstrap `cluster` with this node as its sole voter. Durable on return; the node campaigns at once.
 
-        `expected_voters`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only a
-        command does. Simulation: ``found-when-empty``, seed 3.
+        `expected_voters`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only
+        a command does. Simulation: ``found-when-empty``, seed 3.
         """
         self._advance(now)
         self.check_new()

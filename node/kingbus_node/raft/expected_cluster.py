@@ -58,4 +58,5 @@ def _service(address: str) -> str:
 
 def waiting_message(assigned: str) -> str:
     """Return the status message of an operator-managed node with a new data directory."""
-    return f"this data directory is new: waiting for {f'cluster {assigned}' if assigned else 'the operator'} to add this node"
+    adder = f"cluster {assigned}" if assigned else "the operator"
+    return f"this data directory is new: waiting for {adder} to add this node"

@@ -189,7 +189,9 @@ class Leadership:
         return contact if contact > self._elected_at else self._raft.campaign_start
 
     def _majority_contact(self) -> float:
-        """Like `quorum_contact`, but no earlier than the election, so that a new leader gets a full election timeout."""
+        """Like `quorum_contact`, but no earlier than the election, so that a new leader gets a full election
+        timeout.
+        """
         configuration = self._raft.configuration
         return configuration.majority([self._contact(v) for v in configuration.voters])
 
@@ -363,8 +365,8 @@ class Leadership:
         """Send a heartbeat. It has no consistency check, so it may overtake entries in flight.
 
         It carries the last quorum contact, converted to the follower's clock. The follower's last response left at
-        `sent` on its clock and arrived at `arrived` on ours, so the result can only be too early. A new leader reports no
-        contact until it knows the commit index, or a follower could wrongly consider itself caught up.
+        `sent` on its clock and arrived at `arrived` on ours, so the result can only be too early. A new leader reports
+        no contact until it knows the commit index, or a follower could wrongly consider itself caught up.
 
         Simulation: ``believe-new-leaders``, seed 47.
         """

@@ -26,8 +26,8 @@ class Progress:
     :param match: matchIndex, the last entry that matches the leader's log and is durable on the follower
     :param received: the last entry that matches the leader's log, durable or not
     :param contact: when the leader sent the newest message that the follower has responded to
-    :param last_response: when the newest response arrived (leader's clock) and was sent (follower's clock); None if there
-        was none on this connection
+    :param last_response: when the newest response arrived (leader's clock) and was sent (follower's clock); None if
+        there was none on this connection
     :param commit_sent: the last commit index sent to the follower
     :param incarnation: the incarnation that the follower reports; 0 before its first response
     :param admitted: the follower reports that this incarnation is admitted

@@ -2,8 +2,8 @@
 
 1. The newest binlog file is downloaded into a staging directory, without any incomplete last transaction. Older files
    are read from the bucket as usual. Until step 2 ends the node counts as empty, also after a crash.
-2. A new term appends the metadata that may be out of date (`_new_metadata`), and this node as the only member. One durable
-   write then installs the staged log together with the cluster id.
+2. A new term appends the metadata that may be out of date (`_new_metadata`), and this node as the only member. One
+   durable write then installs the staged log together with the cluster id.
 3. An archive that grows has a live cluster. The node remembers that, because an idle cluster looks like a lost one.
 4. If several nodes get the command, the object store picks one: each first tries to create the same claim object. The
    claim holds until more binlogs are archived, however long that takes, since the new cluster may be waiting for voters
@@ -79,7 +79,9 @@ class Bootstrap:
         shutil.rmtree(self._staging, ignore_errors=True)
 
     def start(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
-        """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises CommandRejected."""
+        """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises
+        CommandRejected.
+        """
         if self._config.raft.listen is None:
             raise CommandRejected(HTTPStatus.CONFLICT, _NO_RAFT_LISTEN)
         with self._lock:
@@ -154,7 +156,9 @@ class Bootstrap:
         return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)
 
     def _check_idle(self, catalog: ArchiveCatalog, before: ObjectMetadata | None) -> ObjectMetadata:
-        """Return the newest object. Raises CommandRejected if the archive has grown since `before`, or earlier (rule 3)."""
+        """Return the newest object. Raises CommandRejected if the archive has grown since `before`, or earlier (rule
+        3).
+        """
         name, newest = catalog.parts[-1].name, catalog.newest()
         if newest is None:
             raise ObjectError(f"archive {name} is empty")
@@ -251,7 +255,7 @@ def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:
     warnings = [extent]
     if settings.is_stopped(state.metadata):
         warnings.append(
-            f"replication is stopped. The last known source is {settings.first_endpoint(config, state.metadata)}: if it "
-            "still is the source, run `kingbus source start`. If another was promoted, run `kingbus source switch`"
+            f"replication is stopped. The last known source is {settings.first_endpoint(config, state.metadata)}: if "
+            "it still is the source, run `kingbus source start`. If another was promoted, run `kingbus source switch`"
         )
     return warnings

@@ -49,7 +49,9 @@ class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
     def __init__(self, catalog: ArchiveCatalog, directory: Path, cache: int, target: RestoreTarget) -> None:
-        """Cache up to `cache` bytes in `directory`, which is emptied first. Raises RestoreError, StoreError or OSError."""
+        """Cache up to `cache` bytes in `directory`, which is emptied first. Raises RestoreError, StoreError or
+        OSError.
+        """
         self._catalog = catalog
         self._directory = directory
         shutil.rmtree(directory, ignore_errors=True)
@@ -285,7 +287,9 @@ def _is_unreadable(error: RetryLaterError) -> bool:
 
 
 def _undo_purges(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
-    """Return an archive object with its purges undone, so that `Restore._choose_start` can choose the start of the log."""
+    """Return an archive object with its purges undone, so that `Restore._choose_start` can choose the start of the
+    log.
+    """
     kept, at = bytearray(), 0
     for header in headers_in(entries):
         if header.kind == Kind.PURGE:

@@ -60,9 +60,9 @@ class RestoreTarget:
 
 
 class StopPosition(NamedTuple):
-    """The stop position. Entry `index` is the first that is not served whole; `rest` is its part that is served."""
+    """The stop position. `entry_index` is the first entry that is not served whole; `rest` is its served part."""
 
-    index: int
+    entry_index: int
     rest: Entry | None
 
 
@@ -321,8 +321,8 @@ class TargetResolver:
             yield _Transaction(entry, row, following, last.index, checksum, gtid, *timestamp)
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
-        """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB logs
-        the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
+        """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB
+        logs the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
         """
         arrived = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
         if logged:

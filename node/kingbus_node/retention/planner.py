@@ -47,7 +47,9 @@ class PurgePlanner:
         ] = {}  # per committed, finished segment: file start, last event time
 
     def on_corruption(self, error: CorruptLogError) -> bool:
-        """Repair corruption, as a `CorruptionHandler` callback. A corrupt catalogue of binlog files is rebuilt at once."""
+        """Repair corruption, as a `CorruptionHandler` callback. A corrupt catalogue of binlog files is rebuilt at
+        once.
+        """
         if error.segment is not None:
             return self._log.on_corruption(error)
         self._log.rebuild_catalogue()

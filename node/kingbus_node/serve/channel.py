@@ -45,7 +45,8 @@ class Channel:
 
     `sequence` is the sequence number of the next outgoing packet (0..255). `send_packet` and `recv_packet` maintain it;
     a caller that sends framed packets (the dump) numbers them and updates it. Timeouts are seconds without progress,
-    not per call; None waits forever. `on_buffered` gets the bytes buffered for an incoming packet, and may raise to refuse it.
+    not per call; None waits forever. `on_buffered` gets the bytes buffered for an incoming packet, and may raise to
+    refuse it.
     """
 
     def __init__(

@@ -129,7 +129,8 @@ class ConnectionTable:
         """Choose the connection to evict for a new one from `host` at the limit `limit`; None to reject the new one.
 
         Evict the oldest unauthenticated connection of the address that has the most, so that a flood displaces itself.
-        Evicted connections take time to close, so up to `limit` extra ones are admitted. The last quarter of those slots
+        Evicted connections take time to close, so up to `limit` extra ones are admitted. The last quarter of those
+        slots
         is kept for other addresses: no address may have more unauthenticated connections than twice the free slots.
         """
         free = 2 * limit - len(self._connections)

@@ -232,8 +232,8 @@ def _clusters(connection: SourceConnection, replica: ReplicaIdentity) -> str:
     if replica.uuid in (first, *others):
         problem = "is this cluster itself" if first == replica.uuid else "replicates from this cluster"
         raise Refused(
-            f"the source at {connection.endpoint} {problem}, so it has no new transactions. Run `kingbus source switch` "
-            "with the server that clients write to"
+            f"the source at {connection.endpoint} {problem}, so it has no new transactions. Run `kingbus source "
+            "switch` with the server that clients write to"
         )
     # The source ends the dump when its chain changes, forcing a new check: two clusters may close a circle at once.
     connection.query(f"SET @kingbus_clusters = '{_escaped(clusters)}'")

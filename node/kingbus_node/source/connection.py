@@ -381,7 +381,8 @@ class SourceConnection:
     ) -> SourceConnection:
         """Connect and log in. Raises Disconnected, Refused, or Stopped if `wakeup` is set during the TCP connect.
 
-        `on_connect`: receives each connected socket (up to three, see `NotCachedError`); a shutdown interrupts later waits.
+        `on_connect`: receives each connected socket (up to three, see `NotCachedError`); a shutdown interrupts later
+          waits.
         `timeout`: the timeout in seconds for the TCP connect and for each reply.
         """
         with contextlib.suppress(NotCachedError):

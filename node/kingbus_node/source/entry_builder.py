@@ -194,8 +194,8 @@ class IngestCounters:
 
 @dataclass(slots=True)
 class Batch:
-    """Entries to propose together. `ack_position` (source file and position) may be acknowledged once the entry `after_ack` places
-    before the last is committed. One position is enough, because it acknowledges all earlier ones.
+    """Entries to propose together. `ack_position` (source file and position) may be acknowledged once the entry
+    `after_ack` places before the last is committed. One position is enough, because it acknowledges all earlier ones.
     """
 
     entries: Sequence[Entry]

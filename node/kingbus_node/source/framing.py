@@ -106,7 +106,9 @@ class Framer:
     def __init__(self, *, semi_sync: bool, buffers: Buffers | None = None) -> None:
         self._buffers = buffers or Buffers()
         self.buffer = self._buffers.get(self._buffers.size)
-        """The packets of the frames. `free_space` may replace the buffer; only `release`, `drop` and `skip` shift offsets."""
+        """The packets of the frames. `free_space` may replace the buffer; only `release`, `drop` and `skip` shift
+        offsets.
+        """
         self._stripper = PrefixStripper() if semi_sync else None
         self._done = 0  # end of the finished packets
         self._raw = 0  # start of the unprocessed bytes: `_done` plus the stripper's unfinished packet

@@ -8,9 +8,9 @@
    in the node's configuration file) or by its key (``source.public_key_file``), or if ``source.get_public_key`` trusts
    any server. ``verify-ca`` is not enough: the CA that MySQL generates also signs a client certificate.
 3. Over TLS a server accepts only the cleartext password, so its key is of no use. But a login without TLS fills its
-   cache (in MySQL 9.7 even if it is then refused for lack of TLS). So after `NotCachedError` the caller logs in without TLS,
-   and then again with it. A man in the middle could hijack the first connection, but also the second if certificates
-   are not verified. If they are verified, no login without TLS is attempted.
+   cache (in MySQL 9.7 even if it is then refused for lack of TLS). So after `NotCachedError` the caller logs in without
+   TLS, and then again with it. A man in the middle could hijack the first connection, but also the second if
+   certificates are not verified. If they are verified, no login without TLS is attempted.
 """
 
 from __future__ import annotations

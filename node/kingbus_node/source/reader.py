@@ -128,7 +128,8 @@ STRIDE: Final = 1_000_000
 """The spacing of the server_ids that one cluster presents to MariaDB."""
 _STRIDES: Final = 4_000
 _IDS: Final = 1 << 32
-"""The number of possible server_ids: see `SourceReader._replica_identity`. With id 0, a dump stops at the binlog's end."""
+"""The number of possible server_ids: see `SourceReader._replica_identity`. With id 0, a dump stops at the binlog's end.
+"""
 
 
 class SourceState(StrEnum):
@@ -622,9 +623,9 @@ class SourceReader:
                 if plan.last_file is None or not _unconfirmed(plan, batcher):
                     raise
                 raise Diverged(
-                    f"the log has an event at position {plan.position} of {plan.last_file.file.source_name}, but the source "
-                    "does not: its file is different or corrupt. Was the source reset, or restored from a backup? "
-                    f"({error})"
+                    f"the log has an event at position {plan.position} of {plan.last_file.file.source_name}, but the "
+                    "source does not: its file is different or corrupt. Was the source reset, or restored from a "
+                    f"backup? ({error})"
                 ) from error
             except (Disconnected, Stopped):
                 # Keep the complete transactions received so far: the source may never return.

@@ -267,7 +267,9 @@ class Cursor:
     def _read_and_copy(
         self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets
     ) -> _Read:
-        """Read once, then copy the parts together. For small entries this is three times as fast as `_read_in_place`."""
+        """Read once, then copy the parts together. For small entries this is three times as fast as
+        `_read_in_place`.
+        """
         self._reserve(total, 0)
         raw = self._buffer.data[:total]
         _read_into(segment, [raw], int(run[0]["offset"]), total)

@@ -241,7 +241,8 @@ class Entry:
 
     `payload`: any buffer. It is not copied, so it must not change until the entry is appended.
     `packets`: uint32 offsets in the payload, with `CONTINUATION` bits.
-    `crcs_verified`: each packet is one event whose own CRC32 was verified, so large ones need not be read again for `body_crc`.
+    `crcs_verified`: each packet is one event whose own CRC32 was verified, so large ones need not be read again for
+      `body_crc`.
     """
 
     kind: Kind

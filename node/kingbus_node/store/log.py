@@ -586,8 +586,8 @@ class Log:
     def install(self, first_indexes: Sequence[int], state: LogState) -> None:
         """Durably replace this log with the one in the directory ``incoming``; see `transfer.SegmentReceiver.complete`.
 
-        `first_indexes` are the new segments' first indexes, and `state` is the state after their last entry. All of it counts
-        as committed. Readers at older entries get PurgedError. Raises StoreError if this log is longer, or has
+        `first_indexes` are the new segments' first indexes, and `state` is the state after their last entry. All of it
+        counts as committed. Readers at older entries get PurgedError. Raises StoreError if this log is longer, or has
         committed as much, because none of its entries may be lost.
         """
         with self._sync_lock, self._append_lock, self._commit_lock:

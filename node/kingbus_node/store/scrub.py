@@ -29,7 +29,9 @@ Corruptions = Sequence[Mapping[str, Json]]
 
 
 class Scrub:
-    """A one-use thread that verifies the log every `interval` seconds (None: never) and passes findings to `on_result`."""
+    """A one-use thread that verifies the log every `interval` seconds (None: never) and passes findings to
+    `on_result`.
+    """
 
     def __init__(self, directory: Path, interval: float | None, on_result: Callable[[Corruptions], None]) -> None:
         self._directory = directory

@@ -205,9 +205,8 @@ class Segments:
         with self._lock:
             at = bisect_right(self._first_indexes, index)
             if at == 0:
-                raise PurgedError(
-                    f"entry {index} was purged: the oldest retained is {self._first_indexes[0] if self._first_indexes else 1}"
-                )
+                oldest = self._first_indexes[0] if self._first_indexes else 1
+                raise PurgedError(f"entry {index} was purged: the oldest retained is {oldest}")
             return self._first_indexes[at - 1]
 
     def after(self, first_index: int) -> int | None:
@@ -244,7 +243,9 @@ class Segments:
         return segment.end_index or self.after(segment.first_index)
 
     def find(self, index: int) -> Segment:
-        """Return the local or archived segment that holds or would hold `index`. Raises PurgedError or RetryLaterError."""
+        """Return the local or archived segment that holds or would hold `index`. Raises PurgedError or
+        RetryLaterError.
+        """
         self.reload_if_replaced()
         try:
             return self._find_local(index)

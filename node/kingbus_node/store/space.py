@@ -3,8 +3,8 @@
 Below the minimum, retention gets a grace period to purge what it kept for replicas, and then reading from the source
 stops. It stops at once below half the minimum, or when a write fails for lack of space. It resumes at 125% of the
 minimum, to avoid flapping. The remaining space is for commands: a purge needs a leader and a short log entry. Those
-stop only below a few MiB (`_COMMAND_RESERVE`) or after a failed write. A failed write counts as a full disk for a second,
-because that is the only way in which a quota shows.
+stop only below a few MiB (`_COMMAND_RESERVE`) or after a failed write. A failed write counts as a full disk for a
+second, because that is the only way in which a quota shows.
 """
 
 from __future__ import annotations

@@ -124,8 +124,8 @@ class TransferLeadership:
 class RestartPod:
     """The deletion of a pod, which the StatefulSet then recreates.
 
-    This is an eviction, so that the PodDisruptionBudget keeps it from coinciding with a drain. A `bypass_budget` pod, whose
-    absence does no harm, is deleted regardless of the budget.
+    This is an eviction, so that the PodDisruptionBudget keeps it from coinciding with a drain. A `bypass_budget` pod,
+    whose absence does no harm, is deleted regardless of the budget.
     """
 
     pod: str

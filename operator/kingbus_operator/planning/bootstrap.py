@@ -116,22 +116,23 @@ def volume_problems(desired: Desired, observed: Observed, view: Quorum | None) -
         return
     if survivors.foreign_voters:
         text = (
-            f"the volumes are copies from another cluster, whose voters are {', '.join(survivors.foreign_voters)}. To make them "
-            f"a separate cluster, run `kubectl exec {survivors.holders[0]} -- kingbus init --force-new-cluster`, then check "
-            "this condition again"
+            f"the volumes are copies from another cluster, whose voters are {', '.join(survivors.foreign_voters)}. To "
+            f"make them a separate cluster, run `kubectl exec {survivors.holders[0]} -- kingbus init "
+            "--force-new-cluster`, then check this condition again"
         )
         yield Problem("CopiesOfAnotherCluster", text)
     elif survivors.holders:
         text = (
-            f"too few volumes of the {survivors.voters} voters are left to elect a leader ({', '.join(survivors.holders)}): "
+            f"too few volumes of the {survivors.voters} voters are left to elect a leader "
+            f"({', '.join(survivors.holders)}): "
             "bring the other volumes back. If they are permanently lost, first delete their PersistentVolumeClaims "
             "and pods. Then bootstrap from the best remaining log, which gives up any transactions that only they "
             f"had: `kubectl exec {survivors.holders[0]} -- kingbus init --force-new-cluster`"
         )
         if survivors.misplaced:
             text += (
-                f". The cluster expects other volumes in {', '.join(survivors.misplaced)}: if volumes were swapped, bind "
-                "each PersistentVolume to its original claim, and nothing is lost"
+                f". The cluster expects other volumes in {', '.join(survivors.misplaced)}: if volumes were swapped, "
+                "bind each PersistentVolume to its original claim, and nothing is lost"
             )
         yield Problem("MajorityLost", text)
     else:

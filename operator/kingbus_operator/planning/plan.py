@@ -452,7 +452,9 @@ def _steps(
     *,
     deferred: bool,
 ) -> Iterator[Step]:
-    """Yield the due steps for the desired `statefulset`, most urgent first. `deferred`: restart only for spec changes."""
+    """Yield the due steps for the desired `statefulset`, most urgent first. `deferred`: restart only for spec
+    changes.
+    """
     changing = [change for change in applied if change.kind == "StatefulSet"]
     if changing:
         yield Step("the StatefulSet is being updated")

@@ -209,8 +209,8 @@ def _routable(desired: Desired, observed: Observed) -> Iterator[_Condition]:
         Problem(
             "ClusterIPSource",
             f"{service.host} resolves to the cluster IP of Service {service.namespace}/{service.name}. Kubernetes does "
-            f"not route from one Service to another, so {service_name} cannot reach that server. Name its pod through a "
-            "headless Service (clusterIP: None) instead, as in mysql-0.mysql",
+            f"not route from one Service to another, so {service_name} cannot reach that server. Name its pod through "
+            "a headless Service (clusterIP: None) instead, as in mysql-0.mysql",
         )
         for service in observed.source_services
         if service.cluster_ip

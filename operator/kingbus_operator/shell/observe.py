@@ -133,7 +133,9 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
 async def _get(
     api: Api, namespace: str, kind: str, name: str, unavailable: dict[str, Problem]
 ) -> tuple[ObjectKey, Json | None]:
-    """Read an object. An optional kind that fails, as when its conversion webhook is down, is recorded in `unavailable`."""
+    """Read an object. An optional kind that fails, as when its conversion webhook is down, is recorded in
+    `unavailable`.
+    """
     try:
         return (kind, name), await api.get(kind, namespace, name)
     except ApiError as error:

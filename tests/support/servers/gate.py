@@ -51,8 +51,8 @@ class Request(NamedTuple):
 class S3Proxy:
     """A proxy on `port`.
 
-    `choose_fault` chooses the fault for each request from its HTTP method. `on_response` is called for each response of the store,
-    before the client gets it.
+    `choose_fault` chooses the fault for each request from its HTTP method. `on_response` is called for each response of
+    the store, before the client gets it.
     """
 
     def __init__(self, target: int) -> None:

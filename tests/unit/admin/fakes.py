@@ -21,7 +21,7 @@ from kingbus_node.admin.views import (
     Status,
     Storage,
 )
-from kingbus_node.cluster.bootstrap import BootstrapResult
+from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.failover.protection import Candidate, Protection
 from kingbus_node.failover.state import Primary, PromotionResult, Step
@@ -195,13 +195,13 @@ class FakeOrders:
             raise self.refusal
         self.told.append(order)
 
-    def bootstrap(self, cluster_id: str | None, disk: str | None, voters: int) -> BootstrapResult:
+    def bootstrap(self, cluster_id: str | None, disk: str | None, voters: int) -> NewCluster:
         self._note("found", cluster_id, disk, voters)
-        return BootstrapResult(cluster_id or "a-new-one", int(disk or "7"))
+        return NewCluster(cluster_id or "a-new-one", int(disk or "7"))
 
-    def bootstrap_from_log(self) -> BootstrapResult:
+    def bootstrap_from_log(self) -> NewCluster:
         self._note("found again")
-        return BootstrapResult("another", 7)
+        return NewCluster("another", 7)
 
     def source(self) -> SourceDetails:
         self._note("source")

@@ -54,8 +54,8 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     show(response, form, _binlogs)
     if unknown := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(response)):
         click.echo(
-            f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the background; "
-            "run this again. If they stay unknown, run `kingbus archive verify`.",
+            f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
+            "background; run this again. If they stay unknown, run `kingbus archive verify`.",
             err=True,
         )
 

@@ -322,8 +322,8 @@ class ManagedServer(ABC):
         if granted & {self.fence_privilege, "ALL PRIVILEGES"} or (super_admits and "SUPER" in granted):
             return None
         return (
-            f"would refuse the replication account while fenced, as after a crash: GRANT {self.fence_privilege} ON *.* TO "
-            f"{read_user(settings)}"
+            f"would refuse the replication account while fenced, as after a crash: GRANT {self.fence_privilege} ON *.* "
+            f"TO {read_user(settings)}"
         )
 
     def _sessions(self) -> list[Session]:
@@ -356,7 +356,9 @@ class ManagedServer(ABC):
     # Changes
 
     def set_read_only(self, deadline: float | None = None) -> None:
-        """Make the server read-only. Raises QueryError (`ER_LOCK_WAIT_TIMEOUT`) if running commits take over `LOCK_WAIT_TIMEOUT` seconds."""
+        """Make the server read-only. Raises QueryError (`ER_LOCK_WAIT_TIMEOUT`) if running commits take over
+        `LOCK_WAIT_TIMEOUT` seconds.
+        """
         self._set(deadline, self._read_only)
 
     def fence(self, deadline: float | None = None) -> None:
@@ -453,7 +455,9 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
-        """Wait up to `seconds` (less than `RESPONSE_TIMEOUT`) for the server to apply `gtids`, and return whether it did."""
+        """Wait up to `seconds` (less than `RESPONSE_TIMEOUT`) for the server to apply `gtids`, and return whether it
+        did.
+        """
 
     def enable_events(self, disabled: Collection[str]) -> tuple[list[str], list[str]]:
         """Enable the events that were replicated from the old source. Returns the enabled names, and the errors.

@@ -95,7 +95,9 @@ class ServerStatus:
         return ",".join(str(gtid) for gtid in known or newest if not self._has(gtid))
 
     def lost(self, log_gtids: ExecutedSet) -> str:
-        """Return the GTIDs in `log_gtids` that a source has lost, as text. Commits that wait for an ack are not lost."""
+        """Return the GTIDs in `log_gtids` that a source has lost, as text. Commits that wait for an ack are not
+        lost.
+        """
         return self.unapplied(log_gtids - self.committing if isinstance(log_gtids, GtidSet) else log_gtids)
 
     def _has(self, gtid: MariadbGtid) -> bool:
@@ -103,7 +105,9 @@ class ServerStatus:
         return self._wrote(gtid) or (applied is not None and applied.sequence >= gtid.sequence)
 
     def lost_own_writes(self, log_gtids: ExecutedSet) -> str:
-        """Return the GTIDs in `log_gtids` that this server wrote and then lost, as text. Replication would skip them."""
+        """Return the GTIDs in `log_gtids` that this server wrote and then lost, as text. Replication would skip
+        them.
+        """
         if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
             return str(
                 (log_gtids - self.executed - self.committing).only(parse_uuid(self.identity.removeprefix("uuid:")))

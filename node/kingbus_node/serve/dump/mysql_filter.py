@@ -30,7 +30,9 @@ class MysqlFilter:
     """The filter of a COM_BINLOG_DUMP_GTID."""
 
     def __init__(self, to_skip: GtidSet, artificial: ArtificialEvents, *, clears_created: bool) -> None:
-        """`to_skip`: the replica's GTIDs that may still appear. `clears_created` (see `Filter`) applies to all files."""
+        """`to_skip`: the replica's GTIDs that may still appear. `clears_created` (see `Filter`) applies to all
+        files.
+        """
         self._to_skip = to_skip
         self._artificial = artificial
         self._clears_created = clears_created
