@@ -38,8 +38,8 @@ from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher
+from kingbus_node.kube.expected_cluster import expected_cluster
 from kingbus_node.kube.leader_service import LeaderService
-from kingbus_node.kube.own_cluster import expected_cluster
 from kingbus_node.kube.source_service import SourceService
 from kingbus_node.raft.errors import ConsensusError, OutdatedLogError
 from kingbus_node.retention.connected_replicas import RequiredIndexes

@@ -118,7 +118,7 @@ def demo(check: bool, flavor: str, seconds: float | None, failover: bool) -> Non
     """
     with needs_node_extra():
         from kingbus_node.demo import failover as lost_source
-        from kingbus_node.demo.show import run
+        from kingbus_node.demo.leader_loss import run
     if failover:
         sys.exit(lost_source.run(flavor="mariadb" if flavor == "mariadb" else "mysql", seconds=seconds))
     sys.exit(run(flavor="mariadb" if flavor == "mariadb" else "mysql", check=check, seconds=seconds))

@@ -19,9 +19,9 @@ from rich.console import Console
 from rich.text import Text
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.leader_loss import SERVERS, run_scenario
 from kingbus_node.demo.servers.managed import APPLICATION, FailoverTopology
 from kingbus_node.demo.servers.releases import ensure
-from kingbus_node.demo.show import SERVERS, run_scenario
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 

@@ -16,10 +16,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.login_throttle import LoginThrottle, RateLimitedLogger
 from kingbus_node.serve.memory import ConnectionMemory, MemoryBudget
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.executor import SqlResult, SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.privileges import Privilege, check

@@ -30,6 +30,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.connections import process_from_json, replica_from_json
 from kingbus_node.serve.dump.refusals import archive_unavailable
 from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
@@ -37,7 +38,6 @@ from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell
 from kingbus_node.serve.session import Session, Timeouts, WorkerContext
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.logview import LogView

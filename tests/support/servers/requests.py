@@ -9,7 +9,7 @@ from random import Random
 
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.serve.session_state import UserValue
+from kingbus_node.serve.connection_info import UserValue
 from support.servers.raw import file_command, gtid_command
 
 Variables = dict[str, UserValue]

@@ -11,7 +11,7 @@ from support.servers.documents import ROOT
 from unit.serve.fakes import FakeNeighbours, FakeView
 
 from kingbus_node.ingest import variable_refresh
-from kingbus_node.serve.session_state import ConnectionInfo
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.sql import executor, expressions, statements, variable_tables
 from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.wire.resultset import Ok, ResultSet

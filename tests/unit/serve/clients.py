@@ -17,9 +17,9 @@ from pymysql.cursors import Cursor
 from unit.serve.fakes import FakeNeighbours, FakeView
 
 from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.keys import SERVER_CERTIFICATE, SERVER_KEY, RsaPair, ensure_keys
 from kingbus_node.serve.session import Session, Timeouts, WorkerContext
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.tls import TlsContext
 from kingbus_node.serve.users import Users
 from kingbus_node.wire.commands import DumpRequest

@@ -18,6 +18,7 @@ from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.channel import Channel, DisconnectedError
+from kingbus_node.serve.connection_info import ConnectionInfo, UserValue
 from kingbus_node.serve.dump.registry import (
     Dump,
     Registry,
@@ -26,7 +27,6 @@ from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,
 )
-from kingbus_node.serve.session_state import ConnectionInfo, UserValue
 from kingbus_node.store.entry import Json
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader

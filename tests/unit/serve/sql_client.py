@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from unit.serve.fakes import FakeNeighbours, FakeView
 
-from kingbus_node.serve.session_state import ConnectionInfo
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.wire.errors import MySQLError
 from kingbus_node.wire.resultset import Ok, ResultSet

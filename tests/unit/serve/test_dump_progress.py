@@ -22,6 +22,7 @@ from kingbus_node.binlog.build import packetize
 from kingbus_node.binlog.constants import MAX_PACKET, EventType, Flavor
 from kingbus_node.binlog.scan import CONTINUATION
 from kingbus_node.serve.channel import Channel, DisconnectedError
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.registry import (
     Dump,
     Registry,
@@ -31,7 +32,6 @@ from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,
 )
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.store.entry import NO_META, WHOLE, Entry, Kind
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log

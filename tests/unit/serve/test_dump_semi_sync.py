@@ -13,12 +13,12 @@ from unit.serve.dumps import CAPABLE, CRC32, ServedLog, by_gtid, by_position, wi
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import format_uuid
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.serve.connection_info import UserValue
 from kingbus_node.serve.dump.registry import StopReason
 from kingbus_node.serve.dump.semisync import (
     ENDS_TRANSACTION,
     Acknowledgements,
 )
-from kingbus_node.serve.session_state import UserValue
 from kingbus_node.wire.commands import DumpFlag
 from kingbus_node.wire.errors import MalformedError
 

@@ -17,8 +17,8 @@ from unit.serve.clients import PASSWORD, Client, Keys, RawClient, TestServer
 
 from kingbus_node.serve import login_throttle
 from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.session import Timeouts
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.sql.view import LogFile
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.wire import limits

@@ -10,7 +10,7 @@ import pytest
 from unit.serve.clients import PASSWORD, Keys, RawClient, TestServer
 
 from kingbus_node.serve.channel import Channel
-from kingbus_node.serve.session_state import ConnectionInfo
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.wire.auth import native_response
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import DumpRequest

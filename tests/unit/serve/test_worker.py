@@ -17,9 +17,9 @@ from unit.serve.clients import USERS
 
 from kingbus_node.serve import users
 from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.registry import Dump
 from kingbus_node.serve.keys import ensure_keys
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.worker import Worker
 from kingbus_node.store.errors import CorruptLogError

@@ -26,11 +26,11 @@ from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter, Position, missing_gtid_error
 from kingbus_node.serve.dump.refusals import duplicate_domain, malformed_gtid_position, state_not_found
 from kingbus_node.serve.dump.start import MaybeLateError, Start
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import KEY_UNLOGGED, accepted_purged

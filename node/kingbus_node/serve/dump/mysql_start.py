@@ -34,6 +34,7 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.mysql_filter import MysqlFilter
@@ -46,7 +47,6 @@ from kingbus_node.serve.dump.refusals import (
     same_identity_as_source,
 )
 from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_DISCARDED, KEY_SOURCE, KEY_UNLOGGED, LogState

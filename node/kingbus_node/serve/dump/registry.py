@@ -13,12 +13,12 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
 from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.semisync import Acknowledgements
 from kingbus_node.serve.dump.sent_gtids import ReportedState
 from kingbus_node.serve.progress_table import private_cell
-from kingbus_node.serve.session_state import ConnectionInfo
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 

@@ -10,8 +10,8 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Final
 
+from kingbus_node.serve.connection_info import UserValue
 from kingbus_node.serve.memory import parse_lock
-from kingbus_node.serve.session_state import UserValue
 from kingbus_node.serve.sql.datetimes import to_unix_seconds
 from kingbus_node.serve.sql.expressions import evaluate, select
 from kingbus_node.serve.sql.lexer import Dialect

@@ -11,8 +11,8 @@ from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.serve.connection_info import UserValue
 from kingbus_node.serve.memory import parse_lock
-from kingbus_node.serve.session_state import UserValue
 from kingbus_node.serve.sql.datetimes import to_unix_seconds
 from kingbus_node.serve.sql.session import COUNT_VARIABLES, SessionState
 from kingbus_node.serve.sql.statements import Call, Default, Expression, Literal, Select, SystemVariable, UserVariable

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from datetime import timedelta, timezone, tzinfo
 from typing import Final, TypeVar
 
-from kingbus_node.serve.session_state import ConnectionInfo, UserValue
+from kingbus_node.serve.connection_info import ConnectionInfo, UserValue
 from kingbus_node.serve.sql.datetimes import time_zone
 from kingbus_node.serve.sql.privileges import check
 from kingbus_node.serve.sql.statements import to_bytes

@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kingbus_node.serve.session_state import ConnectionInfo
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.sql.privileges import access_denied
 from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN, Only, Scope, Variable
 from kingbus_node.serve.sql.view import ServerView
