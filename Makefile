@@ -72,11 +72,11 @@ test-all: venv servers programs ## the same, with every flavour and size
 
 .PHONY: test-kube
 test-kube: venv programs ## test the operator against a real kube-apiserver and etcd
-	$(PY) -m pytest tests/kube $(ARGS)
+	$(PY) -m pytest tests/operator $(ARGS)
 
 .PHONY: test-deploy
 test-deploy: venv programs ## test the chart with helm
-	$(PY) -m pytest tests/deploy $(ARGS)
+	$(PY) -m pytest tests/packaging $(ARGS)
 
 .PHONY: test-clients
 test-clients: venv servers ## test every client, including those that must be built (needs go, mvn and npm)
@@ -84,15 +84,15 @@ test-clients: venv servers ## test every client, including those that must be bu
 
 .PHONY: test-pods
 test-pods: venv servers programs ## test the deployed operator with real nodes as pods (root only)
-	$(PY) -m pytest tests/kube/check_real_pods.py --on-request --timeout=1800 $(ARGS)
+	$(PY) -m pytest tests/operator/test_real_pods.py --on-request --timeout=1800 $(ARGS)
 
 .PHONY: test-image
 test-image: venv ## build the image with buildah and run it as Kubernetes would (root only)
-	$(PY) -m pytest tests/deploy/check_image.py --on-request --timeout=1800 $(ARGS)
+	$(PY) -m pytest tests/packaging/test_image.py --on-request --timeout=1800 $(ARGS)
 
 .PHONY: test-big
 test-big: venv servers ## send 1 GiB transactions and a file over 4 GiB through a cluster (needs 25 GB of disk)
-	$(PY) -m pytest -s tests/integration/check_big_transactions.py tests/integration/check_files_beyond_4_gib.py --on-request --timeout=3600 $(ARGS)
+	$(PY) -m pytest -s tests/integration/cluster/test_big_transactions.py tests/integration/serve/test_files_beyond_4_gib.py --on-request --timeout=3600 $(ARGS)
 
 .PHONY: e2e
 e2e: venv servers ## test on a real Kubernetes: E2E_USE_KUBECONFIG=1, kind, or a local one (root); ARGS="-k drain"
@@ -222,11 +222,11 @@ manifests: venv programs ## regenerate the manifests that are copied or rendered
 
 .PHONY: docs
 docs: venv ## regenerate the reference pages, the expected command output and the Raft scenarios
-	KINGBUS_WRITE_GOLDEN=1 $(PY) -m pytest -q tests/unit/cli tests/unit/admin/test_reference.py tests/unit/docs/test_*_reference.py tests/simulation/test_stories.py
+	KINGBUS_WRITE_GOLDEN=1 $(PY) -m pytest -q tests/unit/cli tests/unit/admin/test_http_reference.py tests/unit/docs/test_*_reference.py tests/simulation/test_stories.py
 
 .PHONY: pictures
 pictures: venv servers ## regenerate the screenshots of the status page (root only)
-	KINGBUS_PICTURES=docs/pictures $(PY) -m pytest -n0 tests/integration/test_the_status_page.py
+	KINGBUS_PICTURES=docs/pictures $(PY) -m pytest -n0 tests/integration/admin/test_status_page.py
 
 .PHONY: compatibility
 compatibility: venv servers ## regenerate docs/compatibility.md by testing all clients and sources

@@ -25,11 +25,11 @@ from support.servers import semi_sync
 from support.servers.archives import TINY_STORAGE, archive_status, restoring, wait_archived, wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
-from support.servers.gate import S3Proxy
+from support.servers.long_runs import Report, progress_printer, temporary_pool
 from support.servers.object_store import ObjectStore
 from support.servers.processes import children, command_line, cpu_seconds
 from support.servers.raw import Socket, dumping, file_command
-from support.servers.running import Report, progress_printer, temporary_pool
+from support.servers.s3_proxy import S3Proxy
 from support.servers.workload import Workload
 from unit.store.samples import Source, write
 

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.figures import figure, settle
-from bench.floor import baseline_seconds
+from bench.ingest_baseline import baseline_seconds
 from support.single_node import start_single_member
 
 from kingbus_node.binlog.constants import Flavor

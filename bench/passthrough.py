@@ -11,8 +11,8 @@ from collections.abc import Callable
 
 from bench.figures import figure
 from support.servers import passthrough, raw
+from support.servers.long_runs import temporary_pool
 from support.servers.processes import peak_memory, reset_peak_memory
-from support.servers.running import temporary_pool
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server

@@ -22,7 +22,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from bench import catchup, peer
+from bench import catchup, pysyncobj_nodes
 from bench.figures import figure, settle
 from bench.nodes import NODES, TIMEOUT, Nodes
 
@@ -157,7 +157,7 @@ def stream(nodes: Nodes, directory: Path, size: int, total: int) -> None:
     print(f"  processor time  {per_entry} µs an entry on the leader and the followers")
     print(f"  without Raft    {count * size / alone / 1e6:8.1f} MB/s (three processes write and sync as much)")
     if not big:
-        (theirs,) = peer.measure(directory / "pysyncobj-many", size, count, one_by_one=False)
+        (theirs,) = pysyncobj_nodes.measure(directory / "pysyncobj-many", size, count, one_by_one=False)
         speed = count * size / theirs
         print(f"  pysyncobj       {speed / 1e6:8.1f} MB/s {count / theirs:10.0f} entries/s (syncs nothing)")
         figure(
@@ -188,7 +188,7 @@ def one_by_one(nodes: Nodes, directory: Path, count: int) -> None:
         print(f"  {who}: p50 {p50:.2f} ms, p99 {p99:.2f} ms")
         value = f"p99 {percentile(commits, 0.99):.2f} ms"
         figure(f"1 KiB one by one, beside {who}", value, percentile(commits, 0.99) / p99, 3, "x", at_least=False)
-    theirs = peer.measure(directory / "pysyncobj", size, count, one_by_one=True)
+    theirs = pysyncobj_nodes.measure(directory / "pysyncobj", size, count, one_by_one=True)
     print(f"  pysyncobj, nothing synced: p50 {percentile(theirs, 0.5):.2f} ms, p99 {percentile(theirs, 0.99):.2f} ms")
     (led, _), *followed = nodes.stats()
     last = max(led)

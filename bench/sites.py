@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from support.servers.ensemble import ClusterChain
+from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.semi_sync import OPTIONS, variable, wait_without_replicas
 from support.sites.router import Link

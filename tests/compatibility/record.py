@@ -20,7 +20,7 @@ from support.servers import semi_sync
 from support.servers.archives import wait_archived
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
-from support.servers.running import temporary_pool
+from support.servers.long_runs import temporary_pool
 from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, binlog_digests, call, local_status, query, verify_log

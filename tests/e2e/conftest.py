@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from support.servers.fixtures import Pool
 
-from e2e.world import KubectlError, Machine, Release, Sandbox, environment, kubectl
+from e2e.helpers import KubectlError, Machine, Release, Sandbox, environment, kubectl
 
 collect_ignore_glob = [] if os.environ.get("KINGBUS_E2E") else ["test_*.py"]
 """The tests need a Kubernetes cluster; `make e2e` finds or creates one."""

@@ -32,7 +32,7 @@ from scripts.release.image import NAME, ROOT, Buildah, docker_available
 from support.tools import ToolMissing
 from support.tools.fetch import fetch_all
 
-from e2e import earlier
+from e2e import previous_release
 from e2e.local import programs
 from e2e.local.cluster import Cluster, cluster_directory
 from e2e.local.node import CONTROL_PLANE, NodeFailed
@@ -75,11 +75,11 @@ def up() -> None:
     with tempfile.TemporaryDirectory() as scratch:
         archives = [Path(scratch) / "kingbus.tar"]
         builder.archive(archives[0])
-        if (previous := earlier.sources()) is not None:
-            if not builder.has(earlier.IMAGE):
-                builder.build(sources=previous, name=earlier.IMAGE)
+        if (previous := previous_release.sources()) is not None:
+            if not builder.has(previous_release.IMAGE):
+                builder.build(sources=previous, name=previous_release.IMAGE)
             archives.append(Path(scratch) / "earlier.tar")
-            builder.archive(archives[1], earlier.IMAGE)
+            builder.archive(archives[1], previous_release.IMAGE)
         cluster.up(archives, (NAME, NEXT, MIRROR))
 
 
@@ -95,8 +95,8 @@ def _kind_up() -> None:
     names = [name.removeprefix("localhost/") for name in (NAME, NEXT, MIRROR)]
     tags = [part for name in names for part in ("--tag", name)]
     subprocess.run(["docker", "build", *tags, str(ROOT)], check=True)
-    if (previous := earlier.sources()) is not None:
-        names.append(earlier.IMAGE.removeprefix("localhost/"))
+    if (previous := previous_release.sources()) is not None:
+        names.append(previous_release.IMAGE.removeprefix("localhost/"))
         subprocess.run(["docker", "build", "--tag", names[-1], str(previous)], check=True)
     nodes = {"kind": "Cluster", "apiVersion": "kind.x-k8s.io/v1alpha4"}
     roles = [{"role": role} for role in ("control-plane", "worker", "worker")]

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import pytest
 from support.kube.api import with_field
 
-from e2e.world import Release, Sandbox, items, kubectl
+from e2e.helpers import Release, Sandbox, items, kubectl
 
 
 def _gone(stage: Sandbox) -> bool:

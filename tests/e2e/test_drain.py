@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from e2e.world import TIMEOUT, KubectlError, Release, Sandbox, kubectl
+from e2e.helpers import TIMEOUT, KubectlError, Release, Sandbox, kubectl
 from kingbus_operator.planning.observed import dig
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from support.kube.api import with_field
 
-from e2e.world import Release, Sandbox
+from e2e.helpers import Release, Sandbox
 from kingbus_operator.planning.observed import dig
 
 

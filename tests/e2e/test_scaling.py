@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from e2e.world import Sandbox, kubectl
+from e2e.helpers import Sandbox, kubectl
 
 
 def test_one_three_five_and_three_nodes(stage: Sandbox) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pymysql
 from support.servers.account import credentials
 
-from e2e.world import PASSWORD, READER, Sandbox, connect_times, kubectl
+from e2e.helpers import PASSWORD, READER, Sandbox, connect_times, kubectl
 from kingbus_node.demo.servers.instance import REPLICATION_USER
 from kingbus_node.demo.servers.replication import status
 from kingbus_node.demo.waiting import wait_until

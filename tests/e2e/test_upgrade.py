@@ -12,8 +12,8 @@ from support.servers.account import credentials
 from support.servers.documents import ROOT, blocks
 from support.tools import helm
 
-from e2e import earlier
-from e2e.world import CHART, SYSTEM_NAMESPACE, Release, Sandbox, kubectl
+from e2e import previous_release
+from e2e.helpers import CHART, SYSTEM_NAMESPACE, Release, Sandbox, kubectl
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 
 CRD = "binlogclusters.kingbus.io"
@@ -22,7 +22,7 @@ CRD = "binlogclusters.kingbus.io"
 @pytest.fixture
 def former(release: Release, neighbour: Release, image: str, next_image: str) -> Iterator[None]:
     """The earlier release in the place of this one, as if this one had never been there."""
-    if os.environ["KINGBUS_E2E"] == "given" or (sources := earlier.sources()) is None:
+    if os.environ["KINGBUS_E2E"] == "given" or (sources := previous_release.sources()) is None:
         pytest.skip("there is no image of the earlier release: git's history and a cluster made here are needed")
     repository = f"image.repository={image.rpartition(':')[0]}"
     options = ("--namespace", SYSTEM_NAMESPACE, "--wait", "--timeout", "115s", "--set", repository)
@@ -30,7 +30,7 @@ def former(release: Release, neighbour: Release, image: str, next_image: str) ->
         each.uninstall()
     try:
         kubectl("delete", "crd", CRD)
-        done = helm.run("install", release.name, sources / earlier.CHART, *options)
+        done = helm.run("install", release.name, sources / previous_release.CHART, *options)
         assert done.returncode == 0, done.stderr + release.diagnostics()
         yield
     finally:

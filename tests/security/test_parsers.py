@@ -5,9 +5,9 @@ MySQL packets, logins, commands, compression        tests/unit/wire, tests/unit/
 statements                                          tests/unit/serve/test_lexer.py, test_sql.py
 a whole session                                     tests/unit/serve/test_session.py
 binlog events, GTID sets                            tests/unit/binlog/test_fuzz_binlog.py
-a source's dump                                     tests/unit/source/test_fuzz.py, test_a_source_that_lies.py
+a source's dump                                     tests/unit/source/test_fuzz.py, test_faulty_source.py
 Raft greetings, frames, messages                    tests/unit/cluster/test_hello.py, test_frames.py,
-                                                    test_foreign_messages.py
+                                                    test_fuzz_messages.py
 entries, copied segments                            tests/unit/store/test_entry.py, test_transfer.py, test_recovery.py
 requests to the admin API                           test_admin_requests.py
 a source's answers to statements, acknowledgements

@@ -9,9 +9,10 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 
+from simulation.seeded_run import SeededRun
+
 from .checks import ViolationError
 from .mutations import MUTATIONS
-from .story import SeededRun
 from .world import Rules
 
 
@@ -42,8 +43,8 @@ def run_seed(seed: int, mutation: str | None = None) -> SeedResult:
 
 def run_stories(core: str) -> int:
     """Print every story as it runs on the given Raft core, and return how many have a violation."""
-    from .peer import PysyncobjRunner  # a development-only dependency
-    from .theatre import STORIES, StoryRunner
+    from simulation.pysyncobj_runner import PysyncobjRunner  # a development-only dependency
+    from simulation.story_runner import STORIES, StoryRunner
 
     broken = 0
     for story in STORIES:

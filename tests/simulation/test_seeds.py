@@ -9,9 +9,10 @@ import sys
 import pytest
 from support.paths import ROOT
 
+from simulation.cases import CASES
+from simulation.seeded_run import SeededRun
+
 from .__main__ import run_seed
-from .plots import CASES
-from .story import SeededRun
 from .world import Rules
 
 

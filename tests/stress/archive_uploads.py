@@ -22,12 +22,12 @@ from contextlib import closing, suppress
 from support.servers import semi_sync
 from support.servers.archives import TINY_STORAGE, kingbus, wait_archived, wait_purged_locally
 from support.servers.chain import SOURCE, Chain
-from support.servers.files import assert_files_equal
+from support.servers.compare_files import assert_files_equal
 from support.servers.fixtures import Pool
-from support.servers.gate import Fault, S3Proxy
+from support.servers.long_runs import Report, progress_printer, temporary_pool
 from support.servers.object_store import ObjectStore
 from support.servers.processes import peak_memory
-from support.servers.running import Report, progress_printer, temporary_pool
+from support.servers.s3_proxy import Fault, S3Proxy
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor

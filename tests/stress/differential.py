@@ -35,9 +35,7 @@ from random import Random, randrange
 
 import pymysql
 from support.servers.chain import SOURCE, Chain
-from support.servers.fixtures import Pool
-from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, dump, file_command
-from support.servers.requests import (
+from support.servers.dump_requests import (
     Request,
     mariadb_by_gtid,
     mariadb_by_position,
@@ -45,7 +43,9 @@ from support.servers.requests import (
     mysql_by_position,
     sort_gtid_list,
 )
-from support.servers.running import Report, progress_printer
+from support.servers.fixtures import Pool
+from support.servers.long_runs import Report, progress_printer
+from support.servers.raw import NON_BLOCK, SEND_ANNOTATE_ROWS, Dump, dump, file_command
 from support.servers.switching import promote, reset_binlogs
 from support.servers.workload import Workload
 

@@ -15,7 +15,7 @@ from pathlib import Path
 from support.failover.faults import FAULTS
 from support.failover.testbed import FailoverEnv
 from support.servers.chain import SOURCE
-from support.servers.running import progress_printer, temporary_pool
+from support.servers.long_runs import progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.managed import APPLICATION

@@ -14,14 +14,14 @@ from pathlib import Path
 from random import Random, randrange
 from tempfile import TemporaryDirectory
 
-from security.lies import FAULTS, noise
-from security.test_a_source_that_lies import deceived, tell
-from security.test_secrets_stay_secret import live_and_look
-from security.test_visitors import bother, bothered
-from security.visitors import ABUSES
-from support.servers.files import assert_files_equal
+from security.bad_clients import ABUSES
+from security.source_faults import FAULTS, noise
+from security.test_bad_clients import bother, bothered
+from security.test_faulty_source import deceived, tell
+from security.test_secret_leaks import live_and_look
+from support.servers.compare_files import assert_files_equal
+from support.servers.long_runs import Report, progress_printer, temporary_pool
 from support.servers.processes import peak_memory
-from support.servers.running import Report, progress_printer, temporary_pool
 
 from kingbus_node.binlog.constants import Flavor
 

@@ -20,8 +20,8 @@ from typing import NamedTuple
 from support.servers.archives import TINY_STORAGE, restoring, wait_archived
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
+from support.servers.long_runs import progress_printer, temporary_pool
 from support.servers.object_store import ObjectStore
-from support.servers.running import progress_printer, temporary_pool
 from support.servers.switching import promote
 
 from kingbus_node.binlog.constants import Flavor

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from contextlib import ExitStack
 
 from support.servers.chain import SOURCE
-from support.servers.ensemble import ClusterChain
+from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
-from support.servers.running import progress_printer, temporary_pool
+from support.servers.long_runs import progress_printer, temporary_pool
 from support.servers.switching import promote
 
 from kingbus_node.binlog.constants import Flavor

@@ -22,14 +22,14 @@ from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 
-from support.servers.running import Report, progress_printer, temporary_pool
+from support.servers.long_runs import Report, progress_printer, temporary_pool
 from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
 from stress.chaos.faults import FAULTS
-from stress.chaos.play import run_round, schedule, select
 from stress.chaos.report import Round, Run, table, write_into
-from stress.chaos.stage import ChaosTestbed
+from stress.chaos.rounds import run_round, schedule, select
+from stress.chaos.testbed import ChaosTestbed
 
 _ROUNDS_PER_CLUSTER = 40  # then start a new cluster, because comparing ever longer binlogs gets slow
 

@@ -24,7 +24,7 @@ from kingbus_node.demo.waiting import wait_until
 from stress.chaos import clocks, disks
 from stress.chaos.clients import rows_of
 from stress.chaos.record import Outcome
-from stress.chaos.stage import TIMEOUT, ChaosTestbed, members
+from stress.chaos.testbed import TIMEOUT, ChaosTestbed, members
 
 
 class Effect(Flag):

@@ -18,8 +18,8 @@ from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address
+from support.clusters.founders import create_founder
 from support.clusters.network import Network
-from support.clusters.together import create_founder
 
 TIMEOUT = 120.0
 """Seconds to wait for any condition on a busy machine."""

@@ -8,12 +8,11 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 
-from unit.operator.rafts import Disk, FakeRaft, FakeRafts, RefusedError
-
 from kingbus_operator.api.types import FromArchive, Json
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Target
 from kingbus_operator.planning.observed import NodeView, SourceView, dig, number
+from support.kube.fake_raft import Disk, FakeRaft, FakeRafts, RefusedError
 
 
 @dataclass(slots=True)

@@ -15,8 +15,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from unit.archive.buckets import KEY, catalog_in, upload_all, uploader_of
+from unit.store.histories import check_block, generated_log, plans, within
 from unit.store.samples import examples, executed, new_log, write
-from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket

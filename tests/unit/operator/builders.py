@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from unit.operator.world import desired
+from unit.operator.model import desired
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.build.common import Inputs

@@ -9,7 +9,7 @@ from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler
 
 from kubernetes.aio.client import Configuration
-from unit.operator.world import desired
+from unit.operator.model import desired
 
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.kube.client import Api

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from unit.operator.world import Model
+from unit.operator.model import Model
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import Observed

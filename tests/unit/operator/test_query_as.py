@@ -9,7 +9,7 @@ import yaml
 from support.paths import ROOT
 from unit.operator.builders import built, inputs
 from unit.operator.fake_api import observe_objects, secret
-from unit.operator.world import desired
+from unit.operator.model import desired
 
 from kingbus_node.serve.users import load_users
 from kingbus_operator.api.types import MAX_QUERY_USERS

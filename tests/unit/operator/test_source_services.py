@@ -6,8 +6,8 @@ import asyncio
 from dataclasses import replace
 
 import pytest
+from unit.operator.model import Model, desired
 from unit.operator.statuses import condition, status_of
-from unit.operator.world import Model, desired
 
 from kingbus_operator.api.types import Source
 from kingbus_operator.kube.client import ApiError

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 from unit.operator.builders import inputs
-from unit.operator.world import Model, desired, running
+from unit.operator.model import Model, desired, running
 
 from kingbus_operator.api.types import Json, Spec
 from kingbus_operator.build.common import SPEC_ANNOTATION

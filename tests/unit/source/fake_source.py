@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Callable
 
-from unit.source.origin import SourceModel, stream
+from unit.source.source_model import SourceModel, stream
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.source.errors import DumpError

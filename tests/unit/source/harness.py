@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
-from unit.source.origin import SourceModel, stream
+from unit.source.source_model import SourceModel, stream
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.leader_term import CommitListener

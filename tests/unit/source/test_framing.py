@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from unit.source.harness import SEMI_SYNC
-from unit.source.origin import frame_with_prefix, stream
+from unit.source.source_model import frame_with_prefix, stream
 
 from kingbus_node.binlog.build import make_event, packetize
 from kingbus_node.binlog.constants import MAX_PACKET, EventType

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
-from unit.source.origin import SourceModel, chunks_of, small_source
+from unit.source.source_model import SourceModel, chunks_of, small_source
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.source import framing

@@ -14,8 +14,8 @@ from typing import cast
 import pytest
 from unit.source.fake_source import FakeSource
 from unit.source.harness import FLAVORS, MemoryLog
-from unit.source.origin import SourceModel
 from unit.source.sockets import without_ipv6
+from unit.source.source_model import SourceModel
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings

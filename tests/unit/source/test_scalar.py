@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from support.binlogs import captured
 from support.binlogs.make import block
 from unit.source.harness import FLAVORS, SEMI_SYNC, Harness, assert_holds
-from unit.source.origin import SourceModel, stream
+from unit.source.source_model import SourceModel, stream
 from unit.store.samples import examples
 
 from kingbus_node.binlog.checksum import with_checksum

@@ -11,8 +11,8 @@ import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from unit.store.histories import check_block, generated_log, plans, within
 from unit.store.samples import MAX_PACKET, NOOP, UUID, append, examples, executed, new_log, write
-from unit.store.stories import check_block, generated_log, plans, within
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.store import cursor as cursor_module

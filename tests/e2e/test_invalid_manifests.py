@@ -1,0 +1,38 @@
+"""Every rule of the CRD, asked by `kubectl apply` as people ask it: refused, with what to do about it."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from support.kube.api import minimal_cluster, with_field
+from support.kube.invalid_specs import INVALID_CREATES, INVALID_UPDATES
+
+from e2e.helpers import KubectlError, Sandbox, default_storage_class, kubectl
+from kingbus_operator.api.types import Json
+from kingbus_operator.planning.observed import dig
+
+
+def _refusal(stage: Sandbox, body: Json, path: str, value: object) -> str:
+    wrong = with_field(with_field(body, path, value), "metadata.namespace", stage.namespace)
+    with pytest.raises(KubectlError) as caught:
+        kubectl("apply", "--dry-run=server", "-f", "-", text=json.dumps(wrong))
+    return str(caught.value)
+
+
+def test_what_makes_no_sense_is_refused_with_advice(stage: Sandbox) -> None:
+    for path, value, message in INVALID_CREATES:
+        assert message in _refusal(stage, minimal_cluster(), path, value), (path, value)
+
+
+def test_a_change_that_cannot_be_is_refused_and_changes_nothing(stage: Sandbox) -> None:
+    chosen = with_field(stage.manifest(), "spec.storage.storageClassName", default_storage_class())
+    body = with_field(chosen, "spec.source.flavor", "MySQL")
+    stage.apply(body)
+    stage.wait_settled(3)
+    stage.add_replica()
+
+    with stage.load():
+        for path, value, message in INVALID_UPDATES:
+            assert message in _refusal(stage, body, path, value), (path, value)
+    assert dig(stage.cluster(), "metadata", "generation") == 1

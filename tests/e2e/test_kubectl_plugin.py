@@ -1,0 +1,39 @@
+"""`kubectl kingbus`: what its user types reaches the pods, and what he orders stays."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from e2e.helpers import TIMEOUT, Sandbox, environment
+from kingbus_operator.planning.observed import dig
+
+PROGRAM = str(Path(sys.executable).with_name("kubectl-kingbus"))
+
+
+def test_a_cluster_is_asked_and_ordered_about(running: Sandbox) -> None:
+    def plugin(*words: str, code: int = 0) -> str:
+        command = [PROGRAM, "-n", running.namespace, *words]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        assert done.returncode == code, done.stderr
+        return done.stdout
+
+    leader = running.wait_settled(3)
+    assert f"{leader}, leader" in plugin("status", "--pod", "leader")
+    logs = plugin("logs", "--tail=1")
+    assert all(f"[pod/{pod}/kingbus]" in logs for pod in running.pod_names())
+    assert plugin("verify").count("Corruptions") == 3
+    plugin("leader", "transfer")
+    running.wait(lambda: running.leader(3) not in (None, leader), "another leader")
+
+    before = running.cluster()["spec"]
+    plugin("source", "switch", "127.0.0.1:1", code=1)
+    assert running.cluster()["spec"] == before, "a source that is refused changes nothing"
+
+    address = environment("E2E_ADDRESS")
+    plugin("source", "switch", f"{address}:3306")
+    assert dig(running.cluster(), "spec", "source", "endpoints") == [{"host": address, "port": 3306}]
+    running.wait_settled(3)
+    assert dig(running.status(), "source", "endpoint") == f"{address}:3306", "the operator has not gone back"
+    running.assert_converges()

@@ -1,0 +1,73 @@
+"""The status page as people see it: in a browser, of a real cluster that is well, degraded and down.
+
+`make pictures` keeps what it looks like for the docs.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from support.servers.cluster_chain import ClusterChain
+from support.servers.fixtures import Pool
+from support.tools.browser import Page, browser
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.waiting import wait_until
+
+pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]
+
+PICTURES = os.environ.get("KINGBUS_PICTURES")
+DESK, PHONE = (1280, 900), (390, 800)
+
+
+def keep(page: Page, name: str) -> None:
+    if PICTURES:
+        Path(PICTURES, f"{name}.webp").write_bytes(page.screenshot())
+
+
+def fits(page: Page) -> bool:
+    """Nobody has to scroll sideways."""
+    return bool(page.evaluate("document.documentElement.scrollWidth <= innerWidth"))
+
+
+def test_the_page_says_how_it_is(pool: Pool, tmp_path: Path) -> None:
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings={"raft": {"election_timeout": "1s"}})
+    leader, (asked, other) = ensemble.leader, ensemble.cluster.followers(ensemble.leader)
+    replica = ensemble.replica(leader)
+    ensemble.workload.small()
+    ensemble.converge(replica)
+    with browser(tmp_path / "browser.log") as page:
+        page.screen(*DESK)
+        page.open(f"http://{asked.place.host}:{asked.admin_port}/")
+        page.wait_for("Healthy: all is well")
+        uuid = str(replica.value("SELECT @@server_uuid"))
+        page.wait_for(uuid)
+        assert leader.name in page.text()
+
+        def plotted() -> bool:
+            """So many moments, ten seconds each."""
+            ensemble.workload.small()
+            points = page.evaluate("document.querySelector('polyline')?.points.length")
+            return isinstance(points, int) and points > (20 if PICTURES else 1)
+
+        wait_until(plotted, 300, "a plot", interval=0.5, found=page.text)
+        assert fits(page)
+        keep(page, "healthy")
+        page.screen(*PHONE, dark=True)
+        assert fits(page), "a phone"
+        assert uuid in page.text()
+        keep(page, "phone")
+
+        page.screen(*DESK)
+        other.kill()
+        page.wait_for(f"Degraded: {other.name}: unreachable: one more failure stops the cluster")
+        keep(page, "degraded")
+        leader.kill()
+        page.wait_for("Down: ")
+        keep(page, "down")
+        asked.pause_core()
+        page.wait_for("Unknown: the data below is out of date")
+        asked.resume()
+        page.wait_for("Down: ")

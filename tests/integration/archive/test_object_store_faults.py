@@ -1,0 +1,340 @@
+"""A real object store that is away, loses objects, or is shared with a copy of the cluster: people are told, nobody who
+needs nothing of it waits, and no reader is led over a hole.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import time
+from collections import Counter
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from stress import archive_uploads
+from stress.restores import wait_applied
+from support.servers import semi_sync
+from support.servers.archives import (
+    TINY_STORAGE,
+    archive_status,
+    kingbus,
+    restoring,
+    wait_archived,
+    wait_purged_locally,
+)
+from support.servers.chain import SOURCE, Chain
+from support.servers.compare_files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.object_store import ObjectStore
+from support.servers.raw import dump, file_command
+from support.servers.s3_proxy import Fault, S3Proxy
+from support.servers.workload import Workload
+
+from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.archive.format import object_name
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.restore.select_archive import open_archive
+
+CHECKSUMS = ["SET @source_binlog_checksum = 'CRC32'"]
+
+
+@pytest.fixture
+def gate(store: ObjectStore) -> Iterator[S3Proxy]:
+    with closing(S3Proxy(store.port)) as gate:
+        yield gate
+
+
+def with_history(pool: Pool, flavor: Flavor, archive: dict[str, object], options: Options | None = None) -> Chain:
+    """Six files, each in objects of its own, of which the first five are in the archive alone."""
+    chain = Chain.start(pool, flavor, options=options, settings={"archive": archive, "storage": TINY_STORAGE})
+    chain.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
+    for _ in range(5):
+        chain.source.sql(f"INSERT INTO w.noise (data) VALUES (0x{os.urandom(250_000).hex()})")
+        chain.workload.flush_logs()
+        chain.wait_node()
+        wait_archived(chain.node)
+    wait_purged_locally(chain.node)
+    return chain
+
+
+def names(node: NodeProcess) -> list[str]:
+    _, files = node.request("GET", "/v1/binlogs")
+    assert isinstance(files, list)
+    return [one["name"] for one in files]
+
+
+def wait_verdict(node: NodeProcess, words: str) -> None:
+    def told() -> str:
+        return str(node.status()["verdict"])
+
+    wait_until(lambda: words in told(), 120, words, interval=0.2, found=told)
+
+
+@pytest.mark.timeout(900)
+def test_each_entry_is_stored_once_whatever_happens_to_uploads_and_leaders(pool: Pool, store: ObjectStore) -> None:
+    archive_uploads.run_leader_faults(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
+
+
+def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: S3Proxy) -> None:
+    bucket = Bucket(ArchiveSettings.model_validate(store.settings(gate.port)))
+    bucket.probe()
+    gate.choose_fault = lambda _: Fault.OVERWRITES
+    with pytest.raises(BucketError, match="ignores conditional writes"):
+        bucket.probe()
+
+
+@pytest.mark.long(but="mysql")
+def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, gate: S3Proxy, flavor: Flavor) -> None:
+    archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}")
+    chain = with_history(pool, flavor, archive, semi_sync.OPTIONS[flavor])
+    replica = chain.replica()
+    chain.converge(replica)
+    gate.choose_fault = lambda _: Fault.HANGS
+    chain.node.stop()
+    shutil.rmtree(chain.node.data / "log" / "archived")
+    chain.node.start()
+    semi_sync.wait_for_node(chain.source)
+    chain.workload.blobs((250_000,))
+    chain.workload.flush_logs()
+    chain.converge(replica)
+
+    gate.heal()
+    gate.choose_fault = lambda _: Fault.FULL
+    chain.workload.small(1)
+    wait_verdict(chain.node, "cannot archive binlogs")
+    late = pool.server(chain.source.binaries.release.name)
+    replicate(late, chain.upstream)
+    wait_verdict(chain.node, "read all of the archive")
+    gate.heal()
+    chain.converge(replica, late)
+    wait_archived(chain.node)
+    assert kingbus(chain.node, "archive", "verify").returncode == 0
+
+
+@pytest.mark.parametrize("where", ["oldest", "amid"])
+@pytest.mark.long(but="oldest")
+def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: ObjectStore, where: str) -> None:
+    archive = store.settings(url=f"s3://binlogs/hole-{where}", interval="100ms")
+    chain = with_history(pool, Flavor.MYSQL, archive)
+    files, parcels = names(chain.node), open_archive(ArchiveSettings.model_validate(archive))
+    stored = list(parcels.all(1))
+    ends = next(at for at, about in enumerate(stored) if files[1] in (file.name for file in about.files))
+    for about in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
+        parcels.bucket.delete(object_name(parcels.parts[-1].name, about.first))
+    replica = chain.replica(FilePosition(files[0]))
+    wait_until(
+        lambda: names(chain.node) == files[3:], 120, "a purge", interval=0.2, found=lambda: str(names(chain.node))
+    )
+    wait_until(lambda: (now := status(replica)) and now.broken, 60, "the replica to be refused")
+    stopped = status(replica)
+    assert stopped is not None
+    assert "1236" in stopped.io_error
+    assert stopped.source_file in files[:3]
+    assert bool(archive_status(chain.node)["hole"]) == (where == "amid")
+    ours, theirs = (dump(port, file_command(files[3]), CHECKSUMS) for port in (chain.node.port, chain.source.port))
+    assert [len(one.payload) for one in ours.events] == [len(one.payload) for one in theirs.events]
+
+
+def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
+    archive = store.settings(gate.port, url="s3://binlogs/copied")
+    chain = with_history(pool, Flavor.MYSQL, archive)
+    own = dict(archive)
+    copy = NodeProcess(
+        chain.source, pool.directory / "copy", settings={"archive": own, "source": {"server_id": 800_000}}
+    )
+    chain.node.stop()
+    shutil.copytree(chain.node.data, copy.data)
+    chain.node.start()
+    for _ in range(3):  # an entry each; the copy gets them as one
+        chain.workload.small(1)
+        chain.wait_node()
+    wait_archived(chain.node)
+    chain.node.stop()
+    asked = len(gate.requests)
+    with copy:
+        with chain.workload.in_background():
+            wait_verdict(copy, "copied from this one")
+        copy.stop()
+        wait_verdict(copy.start(), "copied from this one")
+        assert [one for one in gate.requests[asked:] if one.method == "PUT" and "/probe/" not in one.path] == []
+        copy.stop()
+        own["url"] = "s3://binlogs/copy"
+        old, new = (open_archive(ArchiveSettings.model_validate(archive)), Bucket(ArchiveSettings.model_validate(own)))
+        for about in old.all(1):
+            name = object_name(old.parts[-1].name, about.first)
+            new.create(name, old.bucket.read(name, about.length))
+        copy.start()
+        for _ in range(3):
+            chain.workload.small(1)
+            wait_archived(copy)
+        assert archive_status(copy)["trouble"] == ""
+    assert kingbus(chain.node, "archive", "verify").returncode == 0
+
+
+def test_200_readers_of_an_old_file_have_each_object_fetched_once(
+    pool: Pool, store: ObjectStore, gate: S3Proxy
+) -> None:
+    archive = store.settings(gate.port, url="s3://binlogs/crowd")
+    chain = with_history(pool, Flavor.MYSQL, archive)
+    command = file_command(chain.source.binary_logs()[0])
+    stored = open_archive(ArchiveSettings.model_validate(archive)).all(1)
+    lengths = {f"{about.first:020d}": about.length for about in stored}
+    asked = len(gate.requests)
+
+    def read(_: int) -> bytes:
+        got = dump(chain.node.port, command, CHECKSUMS)
+        assert got.end is not None
+        assert got.end.payload[0] == 0xFE, got.end
+        return hashlib.sha256(b"".join(one.payload for one in got.events)).digest()
+
+    with ThreadPoolExecutor(200) as readers:
+        assert len(set(readers.map(read, range(200)))) == 1
+    whole = Counter(one.path[-20:] for one in gate.requests[asked:] if lengths.get(one.path[-20:]) == one.size)
+    big = [count for name, count in whole.items() if lengths[name] > 16 << 10]  # of others a look at the head gets all
+    assert len(big) >= 4
+    assert set(big) == {1}
+
+
+def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: ObjectStore) -> None:
+    archive = store.settings(url="s3://binlogs/expired", interval="100ms")
+    chain = with_history(pool, Flavor.MARIADB, archive)
+    kept = names(chain.node)[-1]
+    for write in (chain.workload.flush_logs, chain.workload.flush_logs, chain.workload.plain):
+        write()
+        chain.wait_node()
+        wait_archived(chain.node)
+    first, parcels = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
+    for about in list(parcels.all(1))[:-1]:
+        parcels.bucket.delete(object_name(parcels.parts[-1].name, about.first))
+    wait_verdict(chain.node, "is missing from the archive: run FLUSH BINARY LOGS")
+    wait_until(lambda: first not in names(chain.node), 120, "a purge", interval=0.2)
+    assert kept in names(chain.node)
+
+
+def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(
+    pool: Pool, store: ObjectStore, gate: S3Proxy
+) -> None:
+    chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(gate.port, url="s3://binlogs/late")})
+    chain.wait_node()
+    wait_archived(chain.node)
+    before = archive_status(chain.node)["parcels"]
+    chain.node.command("POST", "/v1/source/stop")
+    wait_until(lambda: archive_status(chain.node)["parcels"] != before, 60, "the order to be stored")
+    wait_until(lambda: "'state': 'stopped'" in str(chain.node.status()["source"]), 60, "it to be carried out")
+    gate.choose_fault = lambda _: Fault.FULL
+    chain.workload.small(1)
+    committed = time.time()
+    time.sleep(2)  # events have whole seconds
+    chain.node.command("POST", "/v1/source/start")
+    chain.wait_node()
+    wait_until(lambda: "'lag_seconds': 0.0," in str(chain.node.status()["source"]), 60, "the node to be level")
+    time.sleep(3)  # for the moment to move on, which it must not
+    until = archive_status(chain.node)["recoverable"]
+    assert isinstance(until, float)
+    assert committed - 30 < until < committed
+    gate.heal()
+    wait_archived(chain.node)
+
+
+def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
+    (directory := tmp_path / "shared").mkdir()
+    archive: dict[str, object] = {"url": f"file://{directory}", "interval": "200ms"}
+    chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": archive})
+    wait_archived(chain.node)
+    chain.node.stop()
+    (newest := max(directory.glob("*/0*"))).unlink()
+    os.mkfifo(newest)  # who opens it waits for ever, as on a mount whose server is gone
+    wait_verdict(chain.node.start(), "is not responding")
+    chain.node.stop()
+    archive |= {
+        "url": "s3://binlogs/typo",
+        "endpoint": "http://127.0.0.1:port",
+        "credentials_file": str(directory / "c"),
+    }
+    (directory / "c").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
+    wait_verdict(chain.node.start(), "archive.endpoint is not a valid URL")
+
+
+@pytest.mark.parametrize("way", ["copy", "snapshot"])
+@pytest.mark.long(but="snapshot")
+def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
+    pool: Pool, store: ObjectStore, gate: S3Proxy, way: str
+) -> None:
+    """Of a log that has one segment left no files are copied."""
+    workload = Workload(pool.server(SOURCE[Flavor.MARIADB])).create()
+    workload.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
+    archive = store.settings(gate.port, url=f"s3://binlogs/joined-{way}")
+    storage = (
+        TINY_STORAGE if way == "copy" else {**TINY_STORAGE, "segment_bytes": "1MiB", "retention": {"max_age": "1s"}}
+    )
+    cluster = pool.cluster(workload.source, 3, {"archive": archive, "storage": storage})
+    for _ in range(6):
+        workload.source.sql(f"INSERT INTO w.noise (data) VALUES (0x{os.urandom(250_000).hex()})")
+        workload.flush_logs()
+    for node in cluster.nodes:
+        Chain(pool, workload, node).wait_node()
+        wait_archived(node)
+        wait_purged_locally(node)
+    new = cluster.followers(cluster.wait_leader())[0]
+    gate.choose_fault = lambda _: Fault.THROTTLED
+    new.kill()
+    new.data.rename(new.directory / "lost")
+    chain, files = Chain(pool, workload, new.start()), workload.source.binary_logs()
+
+    def listed() -> list[str]:
+        with closing(connect(new.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)) as client:
+            cursor = client.cursor()
+            cursor.execute("SHOW BINARY LOGS")
+            return [row[0] for row in cursor.fetchall()]
+
+    chain.wait_node()
+    wait_until(lambda: listed() == files, 60, "all files to be listed", interval=0.2, found=lambda: str(listed()))
+    gate.heal()
+    assert_files_equal(chain)
+
+
+@pytest.mark.long(but="mysql")
+def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
+    pool: Pool, store: ObjectStore, gate: S3Proxy, flavor: Flavor
+) -> None:
+    archive = store.settings(gate.port, url=f"s3://binlogs/cold-{flavor}")
+    chain = Chain.start(pool, flavor, settings={"archive": archive})
+    backup = chain.replica()
+
+    def write(count: int) -> None:
+        for _ in range(count):
+            chain.workload.small(1)
+            chain.wait_node()
+            wait_archived(chain.node)
+
+    write(1)
+    chain.workload.flush_logs()
+    write(1)
+    parcels = open_archive(ArchiveSettings.model_validate(archive))
+    warm = [about.first for about in parcels.all(1)]
+    write(6)
+    # The oldest object is cold, and so are most of those in the second file, where the server's search goes first.
+    cold = [object_name(parcels.parts[-1].name, one.first) for one in parcels.all(1) if one.first not in warm[1:]]
+    chain.workload.flush_logs()
+    chain.converge(backup)
+    backup.sql("STOP REPLICA", "RESET REPLICA ALL")
+    write(1)
+    chain.node.stop()
+    gate.cold = {f"/binlogs/cold-{flavor}/{name}" for name in cold}
+
+    log = pool.directory / "restore.log"
+    with restoring(chain.node, log) as port:
+        replicate(backup, Upstream(port))
+        wait_applied(backup, executed(chain.source))
+    assert f"{archive['url']}/{cold[0]} is in cold storage" in log.read_text()
+    verified = kingbus(chain.node, "archive", "verify")
+    assert (verified.returncode, f"not checked: {len(cold)}." in verified.stdout) == (0, True), verified

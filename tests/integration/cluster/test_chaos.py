@@ -1,0 +1,61 @@
+"""Some rounds of `make chaos`, which plays many: faults of a real cluster under load, and the proof that nothing came
+of them. And that its checks find what there would be to find.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+
+import pytest
+from stress.chaos.clients import rows_of
+from stress.chaos.record import compare
+from stress.chaos.rounds import run_round
+from stress.chaos.testbed import ChaosTestbed
+from support.servers.fixtures import Pool
+
+from kingbus_node.binlog.constants import Flavor
+
+ROUNDS = (
+    ["kill -9 of source and leader at once"],
+    ["kill -9 of all nodes", "connections to the source cut at random bytes"],
+    ["the leader hangs (SIGSTOP)", "kill -9 of the source"],
+    ["a disk rolled back to a copy", "leadership handed over again and again"],
+)
+
+
+@pytest.fixture
+def stage(pool: Pool, flavor: Flavor) -> Iterator[ChaosTestbed]:
+    """Of each flavour."""
+    stage = ChaosTestbed(pool, flavor)
+    yield stage
+    stage.close()
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.long(but="mariadb")
+def test_whatever_happens_nothing_is_lost_and_nothing_comes_twice(stage: ChaosTestbed) -> None:
+    for number, faults in enumerate(ROUNDS, 1):
+        result = run_round(stage, faults, number, random.Random(number))
+        assert result.failure == "", faults
+        assert result.verdict.wrong == 0, (faults, result.verdict)
+        assert result.verdict.acknowledged > 30
+    _a_replica_that_lies_is_found_out(stage)
+
+
+def _a_replica_that_lies_is_found_out(stage: ChaosTestbed) -> None:
+    """One transaction of the last round is taken away, one is doubled, one changed, and there is one of nobody."""
+    record, clients = stage.clients.record, stage.clients.numbers
+    one, other, third = (
+        {row.number for row in rows_of(stage.replica, clients) if row.client == client}.pop() for client in clients
+    )
+    first, second, last = clients
+    stage.replica.sql(
+        "USE chaos", "SET sql_log_bin = 0",
+        f"DELETE FROM told WHERE client = {first} AND number = {one}",
+        f"INSERT INTO told SELECT * FROM told WHERE client = {second} AND number = {other}",
+        f"UPDATE told SET t = 'other' WHERE client = {last} AND number = {third} AND part = 0",
+        f"INSERT INTO told VALUES ({first}, 1000000, 0, 'nobody')",
+    )  # fmt: skip
+    verdict = compare(record, rows_of(stage.replica, clients))
+    assert (verdict.lost, verdict.repeated, verdict.differing) == (1, 1, 2), verdict

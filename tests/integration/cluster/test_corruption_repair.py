@@ -1,0 +1,213 @@
+"""Promise 1: no byte is served that was not checked against a sum made when it came, and a node mends itself.
+
+A disk that changes a byte is played by changing it in the node's file, where a replica will read: its source may write
+checksums, which let a replica notice and stop for good, or none, and then nobody would ever know.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+
+import pytest
+from support.servers.cluster_chain import ClusterChain
+from support.servers.fixtures import Pool
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.replication import status, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.store.catalogue import CATALOGUE_NAME
+from kingbus_node.store.durable import FileHandle
+from kingbus_node.store.entry import Flag
+from kingbus_node.store.segment import read_header, walk
+
+GOOD, BAD = b"pay 1000 to Mary", b"pay 9000 to Mary"
+SENT_AWAY = b"corrupt in this node's log"
+CALM: Settings = {"raft": {"election_timeout": "4s"}}
+
+
+def start(
+    pool: Pool, checksum: str, *, size: int = 3, flavor: Flavor = Flavor.MYSQL, **storage: object
+) -> ClusterChain:
+    """A source that has written GOOD, and nodes that hold it."""
+    settings: Settings = {**CALM, "storage": {"min_free_bytes": 0, **storage}}
+    ensemble = ClusterChain.start(pool, flavor, size=size, options={"binlog_checksum": checksum}, settings=settings)
+    ensemble.source.sql(
+        "CREATE DATABASE bank", "CREATE TABLE bank.orders (id INT PRIMARY KEY, what VARCHAR(100))",
+        f"INSERT INTO bank.orders VALUES (1, '{GOOD.decode()}')",
+    )  # fmt: skip
+    ensemble.workload.small()
+    ensemble.settle()
+    return ensemble
+
+
+def logs(node: NodeProcess) -> list[Path]:
+    return sorted((node.data / "log").glob("*.log"))
+
+
+def damage(node: NodeProcess, before: bytes = GOOD, after: bytes = BAD) -> Path:
+    """Changes a byte where the payment lies."""
+    for path in logs(node):
+        at = path.read_bytes().rfind(before)  # the row: MariaDB has the statement before it
+        if at >= 0:
+            with path.open("r+b") as file:
+                file.seek(at)
+                file.write(after)
+            return path
+    raise AssertionError(f"{node!r} does not hold {before!r}")
+
+
+def payment(replica: Server) -> str:
+    """What the replica has been told; '' for nothing yet."""
+    if not replica.sql("SHOW DATABASES LIKE 'bank'") or not replica.sql("SHOW TABLES IN bank"):
+        return ""
+    return "".join(text(row[0]) for row in replica.sql("SELECT what FROM bank.orders WHERE id = 1"))
+
+
+def corruptions(node: NodeProcess) -> float:
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/metrics", timeout=30) as answer:
+        lines = answer.read().decode().splitlines()
+    return next(float(line.split()[1]) for line in lines if line.startswith("kingbus_store_corruptions_total"))
+
+
+def verified(node: NodeProcess) -> list[object]:
+    """The damages that `kingbus verify` tells."""
+    command = [sys.executable, "-m", "kingbus_node.cli", "verify", "-o", "json"]
+    command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
+    done = subprocess.run(command, capture_output=True, timeout=120, check=False)
+    found: list[object] = json.loads(done.stdout)["damages"]
+    return found
+
+
+@pytest.mark.parametrize("flavor", list(Flavor), ids=str)
+@pytest.mark.parametrize("checksum", ["NONE", "CRC32"])
+@pytest.mark.long(but="NONE-mysql")
+def test_a_node_that_nobody_can_mend_serves_nothing_false(pool: Pool, checksum: str, flavor: Flavor) -> None:
+    ensemble = start(pool, checksum, size=1, flavor=flavor)
+    (node,) = ensemble.cluster.nodes
+    damage(node)
+    replica = ensemble.replica(node)
+    wait_until(lambda: b"this cluster has no other node" in node.log.read_bytes(), 90, "the node to say what to do")
+    wait_until(lambda: node.log.read_bytes().count(SENT_AWAY) > 1, 90, "the replica to connect again")
+    now = status(replica)
+    assert now is not None
+    assert not now.broken
+    assert payment(replica) == ""
+    assert corruptions(node) == 1
+    assert node.is_ready(), "the rest is served"
+    damage(node, BAD, GOOD)
+    ensemble.converge(replica)
+    assert payment(replica) == GOOD.decode()
+
+
+@pytest.mark.parametrize("checksum", ["NONE", "CRC32"])
+@pytest.mark.long(but="CRC32")
+def test_a_node_mends_itself_and_replicas_notice_nothing(pool: Pool, checksum: str) -> None:
+    ensemble = start(pool, checksum)
+    leader = ensemble.leader
+    nodes = [leader, ensemble.cluster.followers(leader)[0]]
+    for node in nodes:
+        damage(node)
+        replica = ensemble.replica(node)
+        wait_caught_up(ensemble.source, replica, 90)
+        assert payment(replica) == GOOD.decode()
+        assert corruptions(node) == 1
+        assert b"is intact again" in node.log.read_bytes()
+        assert SENT_AWAY not in node.log.read_bytes(), "the replica did not notice"
+        assert verified(node) == []
+        ensemble.converge(replica)
+    ensemble.assert_files_equal()
+
+
+def test_a_leader_goes_on_with_the_source_where_its_own_log_was_damaged(pool: Pool) -> None:
+    ensemble = start(pool, "CRC32")
+    leader = ensemble.leader
+    path = logs(leader)[-1]
+    file = FileHandle(path, os.O_RDONLY)
+    entries = walk(file, read_header(file, int(path.stem)).data_start, int(path.stem), file.size())
+    heads = (one for one in entries if not isinstance(one, str) and one.header.flags & Flag.FILE_START)
+    with path.open("r+b") as damaged:
+        damaged.seek(next(heads).end - 3)
+        damaged.write(b"!")
+    for row in ensemble.source.sql("SHOW PROCESSLIST"):
+        if "Binlog Dump" in text(row[4]):
+            ensemble.source.sql(f"KILL {int(text(row[0]))}")
+    ensemble.workload.small()
+    ensemble.settle()
+    wait_until(lambda: b"is intact again" in leader.log.read_bytes(), 90, "the mending", found=leader.log_tail)
+
+
+def test_an_export_waits_for_the_mending(pool: Pool) -> None:
+    ensemble = start(pool, "NONE")
+    node = ensemble.follower
+    damage(node)
+    name = text(ensemble.source.sql("SHOW BINARY LOGS")[-1][0])
+    with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/v1/binlogs/{name}", timeout=60) as answer:
+        exported = answer.read()
+    assert GOOD in exported
+    assert BAD not in exported
+
+
+def test_a_damaged_list_of_source_files_is_made_again(pool: Pool) -> None:
+    """It is derived from the log, so this needs no other node."""
+    ensemble = start(pool, "CRC32", size=1)
+    node = ensemble.leader
+    for _ in range(3):
+        ensemble.source.sql("FLUSH BINARY LOGS")
+        ensemble.workload.small()
+    ensemble.settle()
+    names = [text(row[0]) for row in ensemble.source.sql("SHOW BINARY LOGS")]
+    damage_list(node)
+    ensemble.converge(ensemble.replica(node))
+    damage_list(node)
+    ensemble.assert_files_equal()
+    damage_list(node)
+
+    def purged() -> bool:
+        """A replica may have to say first that it needs none of it."""
+        node.command("POST", "/v1/binlogs/purge", {"to": names[2]})
+        with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/v1/binlogs", timeout=60) as answer:
+            return [file["name"] for file in json.load(answer)] == names[2:]
+
+    wait_until(purged, 60, "the purge")
+
+
+def damage_list(node: NodeProcess) -> None:
+    """All records of files, not the header."""
+    path = node.data / "log" / CATALOGUE_NAME
+    path.write_bytes(path.read_bytes()[:512] + b"!" * (path.stat().st_size - 512))
+
+
+def test_files_of_the_log_that_were_cut_are_whole_again_after_a_start(pool: Pool) -> None:
+    ensemble = start(pool, "NONE", segment_bytes="64KiB")
+    ensemble.workload.blobs((100_000, 100_000, 100_000))
+    ensemble.workload.random_transactions(seed=1, count=100)
+    ensemble.settle()
+    node = ensemble.follower
+    node.stop()
+    first, second, *_, newest = logs(node)
+    for path, size in ((first, 0), (second, second.stat().st_size // 2)):
+        assert path != newest
+        with path.open("r+b") as file:
+            file.truncate(size)
+    node.start()
+    replica = ensemble.replica(node)
+    ensemble.converge(replica)
+    wait_until(lambda: node.log.read_bytes().count(b"is intact again") == 2, 90, "both to be mended")
+    assert verified(node) == []
+    ensemble.assert_files_equal()
+
+
+def test_the_log_is_read_again_now_and_then_and_mended_before_anybody_reads(pool: Pool) -> None:
+    ensemble = start(pool, "NONE", scrub="1s")
+    node = ensemble.follower
+    path = damage(node)
+    wait_until(lambda: b"is intact again" in node.log.read_bytes(), 90, "the scrub to find it", found=node.log_tail)
+    assert GOOD in path.read_bytes()
+    assert corruptions(node) >= 1

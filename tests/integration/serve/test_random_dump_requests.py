@@ -1,0 +1,164 @@
+"""A log made of a real server's binlog files answers any dump request with the server's own packets.
+
+Requests are made at random from a seed (`support.servers.dump_requests`).
+Permitted differences:
+
+1. The order of the domains in an artificial GTID_LIST: MariaDB's is that of a hash table in its memory.
+2. A position inside an event where the bytes look like another event: the server sends those, we refuse. Such requests
+   are left out.
+"""
+
+from __future__ import annotations
+
+import itertools
+import struct
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import pytest
+from support.servers.dump_requests import (
+    Request,
+    mariadb_by_gtid,
+    mariadb_by_position,
+    mysql_by_gtid,
+    mysql_by_position,
+    sort_gtid_list,
+)
+from support.servers.fixtures import Pool
+from support.servers.raw import Dump, Packet, dump
+from support.servers.workload import PACKET_LIMIT, Workload
+from unit.serve.binlogs import events_of
+from unit.serve.dumps import ServedLog
+
+from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.replication import executed
+from kingbus_node.store.entry import Json
+from kingbus_node.wire.commands import parse_binlog_dump, parse_binlog_dump_gtid
+from kingbus_node.wire.errors import MySQLError
+
+SEED = 1
+TARGETS = (2_000, 1 << 20)
+CLUSTER_UUID = "11111111-2222-3333-4444-555555555555"
+
+
+class Origin:
+    """A real server, and logs of its files."""
+
+    def __init__(self, server: Server, directory: Path) -> None:
+        self.server = server
+        self.names = server.binary_logs()
+        self.files = {name: list(events_of((server.data / name).read_bytes())) for name in self.names}
+        self.places = {
+            name: list(itertools.accumulate(map(len, events), initial=4)) for name, events in self.files.items()
+        }
+        self.purged = ""
+        facts: dict[str, Json] = {}
+        if server.flavor is Flavor.MYSQL:
+            self.purged = text(server.value("SELECT @@gtid_purged")).replace("\n", "")
+            source: Json = {"server_uuid": text(server.value("SELECT @@server_uuid"))}
+            facts = {"cluster_uuid": CLUSTER_UUID, "source": source, "purged": self.purged}
+        self.logs = [
+            ServedLog(directory / str(target), server.flavor, target=target, metadata=facts) for target in TARGETS
+        ]
+        for log in self.logs:
+            log.settings = replace(log.settings, server_id=server.server_id)
+            for name in self.names:
+                log.importer.file(server.data / name)
+
+    def check(self, requests: Iterator[Request]) -> None:
+        """Every request is answered alike."""
+        found = []
+        for request in requests:
+            theirs = _canonical(dump(self.server.port, request.command, request.statements()))
+            differ = [log for log in self.logs if _canonical(_ask(log, request)) != theirs]
+            found += [str(request)] * bool(differ)
+        assert not found, f"seed {SEED}, {len(found)} answers differ:\n" + "\n".join(found[:20])
+
+
+def _ask(log: ServedLog, request: Request) -> Dump:
+    parse = parse_binlog_dump if request.command[0] == 0x12 else parse_binlog_dump_gtid
+    answer = log.run(parse(request.command[1:]), request.variables)
+    sequences = iter(answer.sequences)
+    events = []
+    for event in answer.events:
+        count = (len(event) + 1) // PACKET_LIMIT + 1
+        events.append(Packet(tuple(next(sequences) for _ in range(count)), event))
+    end = None if answer.end is None else Packet(tuple(sequences), answer.end)
+    return Dump(tuple(events), _error(end, answer.error))
+
+
+def _error(end: Packet | None, error: MySQLError | None) -> Packet | None:
+    if end is None or error is None:
+        return end
+    text = f"#{error.sqlstate}{error.message}"
+    return Packet(end.sequences, b"\xff" + struct.pack("<H", error.code) + text.encode())
+
+
+def _canonical(answer: Dump) -> Dump:
+    return Dump(tuple(replace(event, payload=sort_gtid_list(event.payload)) for event in answer.events), answer.end)
+
+
+def _filled(pool: Pool, release: str) -> Server:
+    server = pool.server(release)
+    workload = Workload(server).create()
+    workload.event_sizes((PACKET_LIMIT - 1, PACKET_LIMIT))
+    workload.flush_logs()
+    for _ in range(2):
+        workload.everything()
+    server.stop()
+    server.start()
+    workload.everything()
+    server.kill()
+    server.start()
+    workload.small(5)
+    return server
+
+
+@pytest.fixture(scope="module")
+def mysql(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Origin:
+    server = _filled(module_pool, "mysql-8.4")
+    server.sql(f"PURGE BINARY LOGS TO '{server.binary_logs()[2]}'")
+    return Origin(server, tmp_path_factory.mktemp("mysql"))
+
+
+@pytest.fixture(scope="module")
+def mariadb(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Origin:
+    return Origin(_filled(module_pool, "mariadb-10.11"), tmp_path_factory.mktemp("mariadb"))
+
+
+def test_mysql_gtid_sets(mysql: Origin) -> None:
+    random = Random(SEED)
+    everything, purged = GtidSet.parse(executed(mysql.server)), GtidSet.parse(mysql.purged)
+    mysql.check(mysql_by_gtid(random, everything, purged, mysql.places) for _ in range(150))
+
+
+def test_mysql_positions(mysql: Origin) -> None:
+    random = Random(SEED)
+    mysql.check(mysql_by_position(random, mysql.places) for _ in range(150))
+
+
+def _mariadb_gtids(origin: Origin) -> list[str]:
+    """The GTIDs of the log."""
+    out = []
+    for events in origin.files.values():
+        for event in events:
+            if event[4] == EventType.MARIADB_GTID:
+                sequence, domain = struct.unpack_from("<QI", event, HEADER_LENGTH)
+                (server,) = struct.unpack_from("<I", event, 5)
+                out.append(f"{domain}-{server}-{sequence}")
+    return out
+
+
+def test_mariadb_gtid_positions(mariadb: Origin) -> None:
+    random = Random(SEED)
+    gtids = _mariadb_gtids(mariadb)
+    mariadb.check(mariadb_by_gtid(random, gtids) for _ in range(250))
+
+
+def test_mariadb_positions(mariadb: Origin) -> None:
+    random = Random(SEED)
+    mariadb.check(mariadb_by_position(random, mariadb.places) for _ in range(150))

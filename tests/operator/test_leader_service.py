@@ -1,0 +1,173 @@
+"""The node's own client against a real API server: the leader of the later term wins, whoever comes last."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import json
+import threading
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+from support.kube.api import Namespace, wait_allowed
+from support.kube.harness import new_harness
+from unit.cluster.fake_leader_term import FakeLeaderTerm
+from unit.source.harness import MemoryLog
+
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.kube.api import ApiError, Json, ServiceApi
+from kingbus_node.kube.leader_service import LeaderService, select_pod
+from kingbus_operator.kube.client import Api
+from kingbus_operator.kube.resources import path
+from kingbus_operator.planning.observed import dig
+
+_DEADLINE = 60.0
+
+
+def reign(term: int) -> FakeLeaderTerm:
+    return FakeLeaderTerm(MemoryLog(), term)
+
+
+@pytest.fixture
+def pod_api(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ServiceApi:
+    """What a pod of the cluster `orders` has: its account's token, mounted; the operator has made all objects."""
+
+    async def story() -> str:
+        async with new_harness(namespace, 1) as it:
+            await it.settle(2)
+            request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
+            where = path("ServiceAccount", namespace.name, "orders", "token")
+            token = str(dig(await it.admin._call("POST", where, {}, request), "status", "token"))
+            async with Api(namespace.plane.as_token(token)) as pod:
+                await wait_allowed(pod, ("Service", namespace.name, "orders"))
+            return token
+
+    # A node that gets no answer tries again; most tests here ask just once, of an API server on a busy machine.
+    monkeypatch.setattr("kingbus_node.kube.api._TIMEOUT", _DEADLINE)
+    (tmp_path / "token").write_text(asyncio.run(story()))
+    admin = namespace.plane.admin
+    return ServiceApi(admin.host, namespace.name, tmp_path / "token", Path(admin.ssl_ca_cert or ""))
+
+
+def names(api: ServiceApi) -> tuple[object, object]:
+    """Pod and term of the leader Service."""
+    service = api.get("orders")
+    return (
+        dig(service, "spec", "selector", "statefulset.kubernetes.io/pod-name"),
+        dig(service, "metadata", "annotations", "kingbus.io/term"),
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Paused:
+    """A client whose node is stopped between reading the Service and patching it."""
+
+    api: ServiceApi
+    has_read: threading.Event
+    go_on: threading.Event
+
+    def get(self, name: str) -> Json:
+        return self.api.get(name)
+
+    def patch(self, name: str, operations: Sequence[Json], manager: str) -> Json:
+        self.has_read.set()
+        assert self.go_on.wait(_DEADLINE)
+        return self.api.patch(name, operations, manager)
+
+
+def test_the_elected_node_names_itself_with_its_own_rights(pod_api: ServiceApi) -> None:
+    assert select_pod(pod_api, "orders", "orders-1", 1000)
+    assert names(pod_api) == ("orders-1", "1000")
+    assert select_pod(pod_api, "orders", "orders-1", 1000), "nothing to write, and no error"
+
+
+def test_a_stale_leader_that_wakes_up_late_cannot_overwrite_its_successor(pod_api: ServiceApi) -> None:
+    paused = Paused(pod_api, threading.Event(), threading.Event())
+    told: list[ApiError] = []
+
+    def old_leader() -> None:
+        try:
+            select_pod(paused, "orders", "orders-0", 1001)
+        except ApiError as error:
+            told.append(error)
+
+    thread = threading.Thread(target=old_leader)
+    thread.start()
+    assert paused.has_read.wait(_DEADLINE)
+    assert select_pod(pod_api, "orders", "orders-2", 1002)
+    paused.go_on.set()
+    thread.join(_DEADLINE)
+
+    assert [error.conflict for error in told] == [True]
+    assert names(pod_api) == ("orders-2", "1002")
+    assert not select_pod(pod_api, "orders", "orders-0", 1001)
+    assert names(pod_api) == ("orders-2", "1002")
+
+
+def test_many_leaders_at_once_end_with_the_latest(pod_api: ServiceApi) -> None:
+    leaders = [LeaderService(pod_api, "orders", f"orders-{number}") for number in range(6)]
+    try:
+        for number, leader in enumerate(leaders):
+            leader.set_leader_term(reign(2000 + number))
+        done = threading.Event()
+        for _ in range(600):
+            if names(pod_api) == ("orders-5", "2005"):
+                done.set()
+                break
+            done.wait(0.1)
+        assert done.is_set(), names(pod_api)
+    finally:
+        for leader in leaders:
+            leader.close()
+    assert names(pod_api) == ("orders-5", "2005"), "nobody came after"
+
+
+def test_the_operator_does_not_take_the_selector_back(namespace: Namespace, pod_api: ServiceApi) -> None:
+    select_pod(pod_api, "orders", "orders-0", 3000)
+
+    async def story() -> None:
+        async with Api(namespace.plane.admin) as api:
+            service = await api.get("Service", namespace.name, "orders")
+            assert service is not None
+            fields = dig(service, "metadata", "managedFields")
+            assert isinstance(fields, list)
+            owners = {entry["manager"] for entry in fields if "f:selector" in json.dumps(entry)}
+            assert owners == {"kingbus-leader"}
+
+    asyncio.run(story())
+
+
+def test_a_pod_may_change_nothing_but_who_leads(pod_api: ServiceApi) -> None:
+    """Its image is the choice of whoever makes a BinlogCluster, and RBAC lets it patch the whole Service."""
+    assert select_pod(pod_api, "orders", "orders-0", 5000)
+    numbers = itertools.count(1)
+
+    def refusal(where: str, value: object) -> str:
+        try:
+            pod_api.patch("orders", [{"op": "add", "path": where, "value": value}], "kingbus-leader")
+        except ApiError as error:
+            return str(error)
+        return ""
+
+    # An API server goes by a policy a moment after it has got it.
+    wait_until(lambda: refusal("/spec/externalIPs", [f"10.0.0.{next(numbers) % 250}"]), _DEADLINE, "the policy")
+    assert "may change only the selector" in refusal("/spec/externalIPs", ["10.20.30.40"])
+    assert "may change only the selector" in refusal("/spec/ports/0/port", 443)
+    assert "may change only the selector" in refusal("/spec/type", "LoadBalancer")
+    assert "may name one pod" in refusal("/spec/selector", {"app": "other"})
+    assert "may name one pod" in refusal("/spec/selector", {"statefulset.kubernetes.io/pod-name": "orders-eu-0"})
+    for where in ("/metadata/annotations/x", "/metadata/annotations/kingbus.io~1applied", "/metadata/labels/x"):
+        assert "may change only the annotation kingbus.io/term" in refusal(where, "y")
+    assert "may change only the annotation kingbus.io/term" in refusal("/metadata/ownerReferences", [])
+    assert select_pod(pod_api, "orders", "orders-1", 5001)
+    assert names(pod_api) == ("orders-1", "5001")
+
+
+def test_a_token_that_does_not_count_is_an_error_and_not_a_crash(pod_api: ServiceApi) -> None:
+    pod_api.token_file.write_text("not-a-token")
+    with pytest.raises(ApiError) as caught:
+        select_pod(pod_api, "orders", "orders-0", 4000)
+    assert caught.value.status == 401
+    assert "not-a-token" not in str(caught.value)

@@ -1,0 +1,107 @@
+"""Whatever clients do at a node's MySQL port, others are served all the while, and its memory is bounded."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+
+import pymysql
+import pytest
+import yaml
+from support.servers.chain import Chain
+from support.servers.fixtures import Pool
+from support.servers.processes import children, peak_memory, reset_peak_memory
+from support.servers.raw import dump, file_command
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.waiting import wait_until
+from security.bad_clients import ABUSES, UNPRIVILEGED, Abuse, BadClient
+
+pytestmark = pytest.mark.exec_nodes
+
+MOST = 450 << 20
+"""Bytes that a process of a node has at most, whatever clients do: what `wire.limits` allows, and its threads."""
+
+
+class Witness:
+    """An honest client: asks, logs in anew and reads the binlog, again and again. `longest`: seconds that it took."""
+
+    def __init__(self, port: int) -> None:
+        self.longest = 0.0
+        self.rounds = 0
+        self.problem: Exception | None = None
+        self._port = port
+        self._end = threading.Event()
+        self._thread = threading.Thread(target=self._run)
+
+    def __enter__(self) -> Witness:
+        self._thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._end.set()
+        self._thread.join()
+
+    def _run(self) -> None:
+        try:
+            expected = dump(self._port, file_command(""))
+            with closing(connect(self._port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)) as old:
+                while not self._end.wait(0.05):
+                    began = time.monotonic()
+                    with old.cursor() as cursor:
+                        cursor.execute("SELECT 1")
+                    assert dump(self._port, file_command("")).events == expected.events
+                    self.longest = max(self.longest, time.monotonic() - began)
+                    self.rounds += 1
+        except (AssertionError, OSError, pymysql.MySQLError) as problem:
+            self.problem = problem
+
+    def check(self) -> None:
+        """Raises what went wrong."""
+        if self.problem is not None:
+            raise AssertionError("an honest client is not served") from self.problem
+
+
+def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
+    """A node with some binlog, and a user who may do nothing."""
+    users = directory / "users.yaml"
+    everybody = {"user": REPLICATION_USER}, {"user": UNPRIVILEGED, "privileges": []}
+    users.write_text(yaml.safe_dump([{**user, "password": REPLICATION_PASSWORD} for user in everybody]))
+    chain = Chain.start(pool, flavor, settings={"serve": {"users_file": str(users), "workers": 1}})
+    chain.workload.small(20)
+    chain.wait_node()
+    return chain
+
+
+def bother(chain: Chain, harm: Abuse, seed: int = 0) -> float:
+    """Let somebody do harm; returns how long an honest client had to wait at most, in seconds."""
+    node = chain.node
+    workers = children(node.pid)
+    reset_peak_memory(node)
+    with Witness(node.port) as witness:
+        wait_until(lambda: witness.rounds or witness.problem, 90, "an honest client")
+        with BadClient(node.port, seed) as visitor:
+            harm(visitor)
+            rounds = witness.rounds
+            wait_until(lambda: witness.rounds > rounds + 1 or witness.problem, 90, "an honest client, meanwhile")
+        witness.check()
+    assert children(node.pid) == workers, "a serve process has ended"
+    assert max(peak_memory(node).values()) < MOST
+    return witness.longest
+
+
+@pytest.mark.parametrize(
+    ("flavor", "harms"), [(Flavor.MYSQL, ABUSES[::2]), (Flavor.MARIADB, ABUSES[1::2])], ids=list(Flavor)
+)
+@pytest.mark.long(but="mysql")
+def test_others_are_served_all_the_while(pool: Pool, flavor: Flavor, harms: Sequence[Abuse], tmp_path: Path) -> None:
+    """One half each; `make hostile` does everybody all."""
+    chain = bothered(pool, flavor, tmp_path)
+    for harm in harms:
+        bother(chain, harm)
+    chain.workload.small(3)
+    chain.wait_node()

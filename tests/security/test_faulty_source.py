@@ -1,0 +1,114 @@
+"""Whatever a source says: the node lives, keeps its log, says what is wrong, and goes on when the source is honest."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import socket
+import threading
+import time
+from collections.abc import Sequence
+
+import pytest
+from support.servers.chain import SOURCE, Chain
+from support.servers.compare_files import assert_files_equal
+from support.servers.fixtures import Pool
+from support.servers.processes import peak_memory, reset_peak_memory
+from support.servers.semi_sync import OPTIONS
+from support.servers.workload import Workload
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config.schema import SourceSettings
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.source import connection
+from kingbus_node.source.connection import SourceConnection
+from kingbus_node.source.errors import Disconnected
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.wakeup import Wakeup
+from security.fault_proxy import Fault, FaultProxy
+from security.source_faults import FAULTS
+
+pytestmark = pytest.mark.exec_nodes
+
+MOST = 300 << 20
+"""Bytes that a process of a node has at most, whatever it is told."""
+
+
+def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, FaultProxy]:
+    """A source, and a node that hears of it through a forger.
+
+    MySQL waits for acknowledgements, but not long. MariaDB does not: while a semi-sync replica came again and again,
+    the node once could not log in to a 10.11 any more, and it is not known whose fault that was.
+    """
+    options = {name: 50 if name.endswith("timeout") else value for name, value in OPTIONS[flavor].items()}
+    source = pool.server(SOURCE[flavor], options if flavor is Flavor.MYSQL else None)
+    work = Workload(source).create()
+    forger = FaultProxy(source.port)
+    settings = {"source": {"endpoints": [f"127.0.0.1:{forger.port}"], "tls": {"mode": "disabled"}}}
+    with contextlib.ExitStack() as undo:
+        undo.enter_context(forger)
+        chain = Chain(pool, work, pool.node(source, settings))
+        undo.pop_all()
+    return chain, forger
+
+
+def source_of(node: NodeProcess) -> dict[str, object]:
+    """What the node says of its source."""
+    source = node.status(local=True)["source"]
+    assert isinstance(source, dict)
+    return source
+
+
+def tell(chain: Chain, forger: FaultProxy, lie: Fault) -> None:
+    """The lie, until the node has noticed; then the truth, which can only go on where nothing of the lie was taken."""
+    node = chain.node
+    chain.wait_node()
+    reset_peak_memory(node)
+    forger.set_fault(lie, int(str(source_of(node)["position"])))
+    try:
+        chain.workload.small(3)
+        wait_until(lambda: forger.injections, 90, "the node to come back", found=node.log_tail)
+        if lie.error is None:
+            chain.wait_node()
+        else:
+            pattern = re.compile(lie.error)
+            what = f"{lie.error!r} in the status"
+            wait_until(lambda: pattern.search(str(source_of(node)["error"])), 90, what, found=node.log_tail)
+        assert max(peak_memory(node).values()) < MOST
+    finally:
+        forger.set_fault(None)
+    chain.wait_node()
+
+
+@pytest.mark.parametrize(
+    ("flavor", "lies"), [(Flavor.MYSQL, FAULTS[::2]), (Flavor.MARIADB, FAULTS[1::2])], ids=list(Flavor)
+)
+@pytest.mark.long(but="mariadb")
+def test_lies_are_noticed_and_change_nothing(pool: Pool, flavor: Flavor, lies: Sequence[Fault]) -> None:
+    """One half each; `make hostile` tells everybody all."""
+    chain, forger = deceived(pool, flavor)
+    with forger:
+        for lie in lies:
+            tell(chain, forger, lie)
+        assert_files_equal(chain)
+
+
+def test_a_greeting_has_to_come_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+    """However often a byte of it comes."""
+    monkeypatch.setattr(connection, "CONNECT_TIMEOUT", 0.5)
+    settings = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl"})
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+
+        def trickle() -> None:
+            node, _ = listener.accept()
+            with node, contextlib.suppress(OSError):
+                for byte in b"\xff\0\0\0\x0a" + bytes(255):
+                    node.sendall(bytes((byte,)))
+                    time.sleep(0.1)
+
+        thread = threading.Thread(target=trickle)
+        thread.start()
+        with pytest.raises(Disconnected, match="timed out"):
+            SourceConnection.open(Address("127.0.0.1", listener.getsockname()[1]), settings, Wakeup())
+        thread.join()

@@ -1,0 +1,141 @@
+"""Whoever answers in the source's place gets no password, in any mode of TLS, however he asks."""
+
+from __future__ import annotations
+
+import json
+import urllib.error
+from pathlib import Path
+from typing import get_args
+
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import rsa
+from support.clusters.certificates import Authority
+from support.servers.fixtures import Pool
+
+from kingbus_node.config.schema import SourceSettings, TlsMode
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.source.connection import SourceConnection
+from kingbus_node.source.errors import Refused
+from kingbus_node.util.wakeup import Wakeup
+from security.rogue_source import AuthFlow, RogueSource
+
+SECRET = "s3cret-of-the-source"
+
+
+def refusal(thief: RogueSource, directory: Path, mode: str, **settings: object) -> str:
+    """Why nobody logs in there."""
+    (directory / "password").write_text(SECRET)
+    values = SourceSettings.model_validate(
+        {
+            "endpoints": [thief.endpoint],
+            "user": "repl",
+            "password_file": directory / "password",
+            "tls": {"mode": mode, "ca": Authority(directory / "ours").ca},
+            **settings,
+        }
+    )
+    with pytest.raises(Refused) as refused:
+        SourceConnection.open(thief.endpoint, values, Wakeup())
+    return str(refused.value)
+
+
+@pytest.mark.parametrize("mode", get_args(TlsMode))
+@pytest.mark.parametrize("ask", AuthFlow, ids=lambda ask: ask.name.lower())
+def test_nobody_gets_the_password_by_asking(mode: str, ask: AuthFlow, tmp_path: Path) -> None:
+    for offers_tls in (False, True):
+        with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
+            refusal(thief, tmp_path, mode)
+        assert thief.logins
+        assert not thief.has_password(SECRET)
+
+
+@pytest.mark.parametrize("mode", get_args(TlsMode))
+@pytest.mark.parametrize(
+    "ask", [AuthFlow.CACHING, AuthFlow.SHA256, AuthFlow.THEN_CACHING, AuthFlow.THEN_SHA256], ids=lambda ask: ask.name
+)
+def test_a_pinned_key_is_no_use_to_others(mode: str, ask: AuthFlow, tmp_path: Path, real_key: Path) -> None:
+    """Nor does it help them to show it as their own."""
+    for offers_tls in (False, True):
+        for shows in (None, real_key.read_bytes()):
+            with RogueSource(ask, tmp_path / "his" if offers_tls else None, shows) as thief:
+                refusal(thief, tmp_path, mode, public_key_file=real_key, get_public_key=True)
+            assert not thief.has_password(SECRET)
+
+
+@pytest.fixture
+def real_key(tmp_path: Path) -> Path:
+    """The public key of the real source, whose private half nobody here has."""
+    file = tmp_path / "public_key.pem"
+    key = rsa.generate_private_key(65537, 2048).public_key()
+    file.write_bytes(key.public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo))
+    return file
+
+
+@pytest.mark.parametrize("offers_tls", [False, True])
+@pytest.mark.parametrize(
+    "ask", [AuthFlow.CACHING, AuthFlow.SHA256, AuthFlow.THEN_CACHING, AuthFlow.THEN_SHA256], ids=lambda ask: ask.name
+)
+def test_he_would_get_it_if_everybody_were_trusted(offers_tls: bool, ask: AuthFlow, tmp_path: Path) -> None:
+    """So the tests above can fail."""
+    with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
+        assert "a reason of mine" in refusal(thief, tmp_path, "preferred", get_public_key=True)
+    assert thief.has_password(SECRET)
+
+
+@pytest.mark.parametrize("ask", [AuthFlow.CACHING, AuthFlow.SHA256], ids=lambda ask: ask.name)
+def test_the_authority_of_the_source_vouches_for_a_name_only(ask: AuthFlow, tmp_path: Path) -> None:
+    """A MySQL's own has signed a certificate for its clients, too; a bigger one knows servers of many people."""
+    authority = Authority(tmp_path / "source's")
+    client, namesake = authority.issue("client", []), authority.issue("other", ["127.0.0.1"])
+    for mode, files, named in (
+        ("verify-ca", client, False),
+        ("verify-ca", namesake, False),
+        ("verify-identity", client, True),
+        ("verify-identity", namesake, False),  # at an address that only the log names
+    ):
+        with RogueSource(ask, files) as thief:
+            refusal(thief, tmp_path, mode, tls={"mode": mode, "ca": authority.ca}, get_public_key=named)
+        assert thief.logins
+        assert not thief.has_password(SECRET)
+    with RogueSource(ask, namesake) as thief:
+        refusal(thief, tmp_path, mode, tls={"mode": "verify-identity", "ca": authority.ca}, get_public_key=True)
+    assert thief.has_password(SECRET), "so the test can fail"
+
+
+def test_the_refusal_says_what_was_asked_for_and_the_three_ways_out(tmp_path: Path) -> None:
+    with RogueSource(AuthFlow.CACHING) as thief:
+        told = refusal(thief, tmp_path, "preferred")
+    assert "asks for the password itself" in told
+    for way in (
+        "public_key.pem",
+        "source.public_key_file",
+        "source.tls.mode: verify-identity",
+        "source.get_public_key: true",
+    ):
+        assert way in told
+
+
+def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(pool: Pool, tmp_path: Path) -> None:
+    """Even where the configuration trusts whoever answers at its own endpoints."""
+    source = pool.server("mysql-8.4")
+    node = pool.node(source, {"source": {"get_public_key": True, "public_key_file": None}})
+    for ask, directory in ((AuthFlow.CACHING, None), (AuthFlow.SHA256, tmp_path / "his")):
+        with RogueSource(ask, directory) as thief:
+            address = str(thief.endpoint)
+            with pytest.raises(urllib.error.HTTPError) as refused:
+                node.command("POST", "/v1/source/switch", {"endpoints": [address], "force": True})
+            with refused.value as answer:
+                assert "asks for the password itself" in json.load(answer)["detail"]
+            node.command("PUT", "/v1/source", {"endpoints": [address], "tls": {"mode": "preferred"}})
+            wait_until(lambda: refuses(node.status()), 60, "the source to be refused", found=lambda: str(node.status()))
+            node.command("PUT", "/v1/source", {"endpoints": [f"127.0.0.1:{source.port}"]})
+        assert thief.logins > 1
+        assert thief.has_password(REPLICATION_USER)
+        assert not thief.has_password(REPLICATION_PASSWORD)
+
+
+def refuses(status: dict[str, object]) -> bool:
+    source = status["source"]
+    return isinstance(source, dict) and source["state"] == "refused"

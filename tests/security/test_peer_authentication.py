@@ -1,0 +1,127 @@
+"""Who has no certificate of a node changes nothing in a cluster whose Raft port he reaches, and learns nothing."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from cryptography.x509.oid import ExtendedKeyUsageOID
+from support.clusters.certificates import Authority
+
+from kingbus_node.cluster.options import TlsFiles
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.raft.errors import RaftError
+from kingbus_node.store.log import Log
+from security.rogue_peer import RoguePeer, tls_context
+
+HOST = "127.0.0.1"
+LIAR = f"{HOST}:1"
+"""The address that he gives: of this host, so that no name is in his way."""
+
+
+class Absent:
+    """A source that is away."""
+
+    public_key = None
+
+    def __init__(self) -> None:
+        self._reserved = ReservedPort()
+        self.port = self._reserved.number
+
+
+@pytest.fixture
+def source() -> Absent:
+    return Absent()
+
+
+@pytest.fixture
+def thief() -> Iterator[socket.socket]:
+    """Where he would like the node to log in."""
+    with socket.create_server((HOST, 0)) as listener:
+        yield listener
+
+
+def files(directory: Path) -> TlsFiles:
+    return TlsFiles(directory / "ca.crt", directory / CERTIFICATE, directory / KEY)
+
+
+@pytest.fixture
+def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
+    """A cluster of one that others may join, with certificates as `kingbus certs` makes them."""
+    create_certificates(tmp_path / "certs", [HOST])
+    own = files(tmp_path / "certs" / HOST)
+    tls = {"ca": str(own.ca), "cert": str(own.cert), "key": str(own.key)}
+    node = NodeProcess(source, tmp_path / "node", settings={"raft": {"tls": tls}})
+    node.standalone = False
+    try:
+        node.start(ready=False)
+        node.command("POST", "/v1/init", {"voters": 1})
+        wait_until(lambda: endpoint(node) == f"{HOST}:{source.port}", 90, "its source", found=node.log_tail)
+        yield node
+    finally:
+        node.kill()
+
+
+def endpoint(node: NodeProcess) -> object:
+    """Where the node reads from, or tries to."""
+    told = node.status(local=True)["source"]
+    return told["endpoint"] if isinstance(told, dict) else None
+
+
+def settings(node: NodeProcess) -> object:
+    """What the log of a node that does not run any more says of the source."""
+    log = Log.open(node.data / "log", segment_bytes=1 << 20)
+    try:
+        return log.state.metadata["source_settings"]
+    finally:
+        log.close()
+
+
+def strangers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | None]]:
+    """What they show, and what they hear; None for what TLS says in words of its own, or by hanging up."""
+    yield None, None
+    yield tls_context(None), None
+    create_certificates(directory / "foreign", [HOST])
+    yield tls_context(files(directory / "foreign" / HOST)), None
+    ours = Authority(directory / "certs")
+    client, server = ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH
+    for who, purposes in (("a replica", [client]), ("a server", [client, server]), ("somebody", [])):
+        yield tls_context(ours.issue(who, [HOST], purposes)), "certificate is not a node certificate"
+
+
+def rule(node: NodeProcess, tls: ssl.SSLContext | None, source: str) -> None:
+    with RoguePeer(node.raft_address, LIAR, tls) as liar:
+        liar.take_over(source)
+
+
+def test_a_stranger_changes_nothing_and_learns_nothing(
+    node: NodeProcess, source: Absent, thief: socket.socket, tmp_path: Path
+) -> None:
+    before = node.status(local=True)
+    for tls, told in strangers(tmp_path):
+        with pytest.raises((OSError, RaftError), match=told):
+            rule(node, tls, f"{HOST}:{thief.getsockname()[1]}")
+    after = node.status(local=True)
+    assert (after["term"], after["role"]) == (before["term"], "leader")
+    assert endpoint(node) == f"{HOST}:{source.port}"
+    thief.setblocking(False)
+    with pytest.raises(BlockingIOError):
+        thief.accept()
+    node.stop()
+    known = settings(node)
+    assert isinstance(known, dict)
+    assert known["endpoints"] == [f"{HOST}:{source.port}"]
+
+
+def test_a_certificate_of_a_node_is_what_keeps_him_out(node: NodeProcess, thief: socket.socket, tmp_path: Path) -> None:
+    """The same lies of one who has it: so the test above would notice, and `kingbus certs` is not for everybody."""
+    mine = tls_context(files(tmp_path / "certs" / HOST))
+    rule(node, mine, f"{HOST}:{thief.getsockname()[1]}")
+    thief.settimeout(90)
+    thief.accept()[0].close()

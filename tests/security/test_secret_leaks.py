@@ -1,0 +1,170 @@
+"""No secret of a node comes out anywhere, whatever happened to it: not even what a password's hash would do for."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import ssl
+from pathlib import Path
+
+import pymysql
+import pytest
+import requests
+import yaml
+from support.clusters.certificates import Authority
+from support.servers.chain import SOURCE
+from support.servers.fixtures import Pool
+from support.servers.processes import children
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
+from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.node_process import TOKEN, NodeProcess
+from kingbus_node.demo.servers.instance import Server, connect
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.raft.errors import RaftError
+from security.canaries import Canaries, key_forms
+from security.rogue_peer import RoguePeer, tls_context
+
+pytestmark = pytest.mark.exec_nodes
+
+HOST = "127.0.0.1"
+USER = "canary"
+ASKED = (
+    "SHOW PROCESSLIST",
+    "SHOW GLOBAL VARIABLES",
+    "SHOW GLOBAL STATUS",
+    "SHOW BINARY LOGS",
+    "SHOW BINLOG EVENTS",
+    "SHOW SLAVE HOSTS",
+    "SHOW SLAVE STATUS",
+    "SHOW GRANTS",
+    "SHOW WARNINGS",
+    "SELECT CURRENT_USER(), USER(), @@hostname",
+)
+
+
+def source_state(node: NodeProcess) -> object:
+    source = node.status()["source"]
+    return (source["state"], source["endpoint"]) if isinstance(source, dict) else None
+
+
+def wait_source(cluster: ClusterProcess, state: str, source: Server) -> None:
+    """Until the cluster says so of this one."""
+    node = cluster.nodes[0]
+    wanted = state, f"{HOST}:{source.port}"
+    wait_until(lambda: source_state(node) == wanted, 90, f"the source to be {state}", found=node.log_tail)
+
+
+def log_in(node: NodeProcess, password: str, *, tls: bool) -> None:
+    """Any client, with a good password or a bad one; and what the node says to it."""
+    with contextlib.suppress(pymysql.MySQLError), connect(node.port, user=USER, password=password) as connection:
+        connection.ping()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if tls:
+        with contextlib.suppress(pymysql.MySQLError):
+            pymysql.connect(host=HOST, port=node.port, user=USER, password=password, ssl=context).close()
+
+
+def look_everywhere(canaries: Canaries, node: NodeProcess, password: str) -> None:
+    """At all that a node says, is and writes, but for the files that it was given."""
+    for pid in (node.pid, *children(node.pid)):
+        for name in ("cmdline", "environ"):
+            canaries.scan(f"{name} of {node.name}", Path(f"/proc/{pid}/{name}").read_bytes())
+    url = f"http://{HOST}:{node.admin_port}"
+    names = [file["name"] for file in requests.get(f"{url}/v1/binlogs", headers=_allowed(), timeout=60).json()]
+    for path, operations in requests.get(f"{url}/openapi.json", timeout=60).json()["paths"].items():
+        if "get" in operations:
+            for headers in ({}, _allowed()):
+                place = path.format(name=names[-1], server=f"{HOST}:{node.port}")
+                answer = requests.get(url + place, headers=headers, timeout=60)
+                canaries.scan(f"{path} of {node.name}", answer.content + repr(answer.headers).encode())
+    with connect(node.port, user=USER, password=password) as connection, connection.cursor() as cursor:
+        for statement in ASKED:
+            cursor.execute(statement)
+            canaries.scan(f"{statement} at {node.name}", repr(cursor.fetchall()).encode())
+    for file in node.directory.rglob("*"):
+        if file.is_file() and file.name != "token":
+            canaries.scan_file(file)
+
+
+def _allowed() -> dict[str, str]:
+    return {"Authorization": f"Bearer {TOKEN}"}
+
+
+def test_no_secret_comes_out_of_a_cluster(pool: Pool, tmp_path: Path) -> None:
+    live_and_look(pool, Flavor.MYSQL, tmp_path)
+
+
+def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
+    """A cluster at log level debug, good and bad logins of all kinds, another source, a restart; then all is read."""
+    canaries = Canaries()
+    mine, wrong = canaries.password("replica"), canaries.password("wrong replica")
+    of_source, not_of_source = canaries.password("source"), canaries.password("wrong source")
+    canaries.secrets["token"] = {"itself": TOKEN.encode()}
+    wrong_token = canaries.password("wrong token")
+    certificates, authority = tmp_path / "raft", Authority(tmp_path / "serve")
+    create_certificates(certificates, [HOST])
+    served = authority.issue("node", [HOST])
+    canaries.secrets["Raft key"] = key_forms(certificates / HOST / KEY)
+    canaries.secrets["serve key"] = key_forms(served.key)
+
+    source, next_source = pool.server(SOURCE[flavor]), pool.server(SOURCE[flavor])
+    for server in (source, next_source):
+        server.sql(
+            "SET sql_log_bin = 0",  # a binlog tells what an account was made with, to whom may read it
+            f"CREATE USER {USER}@'%' IDENTIFIED BY '{of_source}'",
+            f"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {USER}@'%'",
+        )
+    replicate(next_source, Upstream(source.port))
+    source.sql("CREATE DATABASE d", "CREATE TABLE d.t (a int primary key)", "INSERT INTO d.t VALUES (1)")
+    wait_caught_up(source, next_source, 90)
+
+    password_file, users_file = tmp_path / "password", tmp_path / "users.yaml"
+    password_file.write_text(of_source)
+    users_file.write_text(yaml.safe_dump([{"user": USER, "password": mine}]))
+    raft = {"ca": "ca.crt", "cert": CERTIFICATE, "key": KEY}
+    cluster = pool.cluster(
+        source,
+        settings={
+            "log": {"level": "debug"},
+            "source": {"user": USER, "password_file": str(password_file)},
+            "serve": {"users_file": str(users_file), "tls": {"cert": str(served.cert), "key": str(served.key)}},
+            "raft": {"tls": {name: str(certificates / HOST / file) for name, file in raft.items()}},
+            "admin": {"token_file": "token"},
+        },
+    )
+    first = cluster.nodes[0]
+    wait_source(cluster, "connected", source)
+
+    password_file.write_text(not_of_source)
+    first.command("POST", "/v1/source/stop")
+    first.command("POST", "/v1/source/start")
+    wait_source(cluster, "refused", source)
+    password_file.write_text(of_source)
+    wait_source(cluster, "connected", source)
+    for node in cluster.nodes:
+        for password in (mine, wrong):
+            log_in(node, password, tls=True)
+        url = f"http://{HOST}:{node.admin_port}/v1/status"
+        assert requests.get(url, headers={"Authorization": f"Bearer {wrong_token}"}, timeout=60).status_code == 401
+        with pytest.raises((OSError, RaftError)):
+            RoguePeer(node.raft_address, f"{HOST}:1", tls_context(None))
+        with socket.create_connection((HOST, node.port)) as cut:
+            cut.recv(10)
+    first.command("POST", "/v1/source/switch", {"endpoints": [f"{HOST}:{next_source.port}"]})
+    wait_source(cluster, "connected", next_source)
+    for node in cluster.nodes:
+        node.stop()
+        node.start()
+    wait_source(cluster, "connected", next_source)
+
+    for node in cluster.nodes:
+        look_everywhere(canaries, node, mine)
+    assert not canaries.found
+    assert canaries.scanned_bytes > 100_000
+    canaries.scan_file(users_file)
+    canaries.scan_file(password_file)
+    assert len(canaries.found) == 2, "so this test can fail"

@@ -1,0 +1,453 @@
+"""Administrative commands on the leader: what they propose, what they refuse, and their messages."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from unit.cluster.fake_leader_term import FakeLeaderTerm
+from unit.source.harness import MemoryLog
+
+from kingbus_node.admin.commands import AdminCommands
+from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.cluster.forwarding import LeaderlessError
+from kingbus_node.cluster.members import MemberKind
+from kingbus_node.cluster.metadata import Metadata
+from kingbus_node.config.loader import parse
+from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.failover.controller import FailoverController
+from kingbus_node.ingest import switch as module
+from kingbus_node.ingest.preflight import Preflight
+from kingbus_node.ingest.switch import SourceSwitcher
+from kingbus_node.raft.errors import ChangeRefusedError, NotLeaderError
+from kingbus_node.serve.connections import ConnectionTable
+from kingbus_node.serve.sql.view import PurgeOutcome
+from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
+from kingbus_node.source.errors import Disconnected
+from kingbus_node.source.errors import Refused as SourceRefused
+from kingbus_node.source.reader import SourceState, SourceStatus
+from kingbus_node.source.settings import Switch, seed
+from kingbus_node.store.entry import Entry, Kind
+from kingbus_node.store.errors import UnknownFileNameError
+from kingbus_node.store.state import KEY_SETTINGS, LogState
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+
+UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
+HELD = GtidSet.parse(f"{UUID}:1-9")
+
+
+def config() -> Config:
+    document = {"source": {"endpoints": ["db1:3306"], "user": "repl", "password_file": "pw"}}
+    return parse(document, Path("/etc/kingbus"), {})
+
+
+@dataclass
+class Cluster:
+    """A cluster that commits at once."""
+
+    log: MemoryLog
+    leads: bool = True
+    commits: bool = True
+    refusal: Exception | None = None
+    told: list[tuple[object, ...]] = field(default_factory=list)
+    expected_voters = 0
+    cluster_id = "a-cluster"
+
+    def __post_init__(self) -> None:
+        self.current = FakeLeaderTerm(self, 7)
+
+    def leader_term(self) -> FakeLeaderTerm:
+        if not self.leads:
+            raise NotLeaderError("node-2")
+        return self.current
+
+    @property
+    def state(self) -> LogState:
+        return self.log.folded
+
+    @property
+    def commit_index(self) -> int:
+        return 1
+
+    last_index = commit_index
+
+    def propose(self, entries: Sequence[Entry]) -> int:
+        for entry in entries:
+            assert entry.kind == Kind.STATE
+            self.state.metadata.update(entry.meta.json or {})
+        return 2
+
+    def wait_committed(self, index: int, _deadline: float) -> bool:
+        return self.commits or index < 2
+
+    @property
+    def is_leader(self) -> bool:
+        return self.leads
+
+    leader = "node-1"
+
+    def serve_streams(self, kind: str, handler: object) -> None:
+        """Do nothing: these tests make no RPCs."""
+
+    def add_member(
+        self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float
+    ) -> None:
+        assert deadline > time.monotonic()
+        self._note("add", name, address, role, priority)
+
+    def remove_member(self, name: str, _deadline: float) -> None:
+        self._note("remove", name)
+
+    def transfer(self, name: str | None, _deadline: float) -> str:
+        self._note("transfer", name)
+        return "node-2"
+
+    def _note(self, *order: object) -> None:
+        if self.refusal is not None:
+            raise self.refusal
+        self.told.append(order)
+
+
+@dataclass
+class Work:
+    """A fake `IngestManager` that records its calls."""
+
+    metadata: Metadata
+    told: list[str] = field(default_factory=list)
+    settles: bool = True
+    why_not: str | None = None
+
+    def ask_source(self, _what: str, _seconds: float) -> int | None:
+        return None
+
+    def reload_settings(self, _reign: FakeLeaderTerm, _index: int) -> None:
+        self.told.append("reconsider")
+
+    def pause(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
+        self.told.append("pause")
+        return self.settles
+
+    def switch_source(self, switch: Switch, leader_term: FakeLeaderTerm, _timeout: float) -> str | None:
+        self.told.append("take")
+        if self.why_not is None:
+            self.metadata.update(leader_term, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
+        return self.why_not
+
+    def resume(self) -> None:
+        self.told.append("resume")
+
+    def await_applied(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
+        self.told.append("obeyed")
+        return self.settles
+
+    def status(self) -> SourceStatus:
+        return SourceStatus(
+            SourceState.CONNECTED,
+            Address("db1", 3306),
+            version="9.7.4",
+            identity=f"uuid:{UUID}",
+            tls="TLSv1.3",
+            compression="zstd",
+            semi_sync=True,
+        )
+
+
+@dataclass
+class Keeper:
+    """A fake retention controller with one file to purge."""
+
+    def purge(self, to: str | None, before: float | None, *, dry_run: bool) -> PurgeOutcome | None:
+        assert not dry_run
+        if to not in (None, "b.000002"):
+            raise UnknownFileNameError(f"there is no binlog {to}")
+        return PurgeOutcome("b.000002", 1, 3) if before is None else None
+
+
+@dataclass
+class Bench:
+    """An `AdminCommands` with its fake collaborators."""
+
+    cluster: Cluster
+    work: Work
+    orders: AdminCommands
+    readers: ConnectionTable
+    asked: list[SourceSettings] = field(default_factory=list)
+    answers: list[Preflight | Exception] = field(default_factory=list)
+    meanwhile: Callable[[], object] = lambda: None
+    """Called while the new source is being checked."""
+
+    def survey(
+        self, settings: SourceSettings, _who: ReplicaIdentity, flavor: Flavor | None, *_held: object
+    ) -> Preflight:
+        assert flavor is Flavor.MYSQL
+        self.asked.append(settings)
+        self.meanwhile()
+        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    @property
+    def settings(self) -> dict[str, object]:
+        value = self.cluster.state.metadata[KEY_SETTINGS]
+        assert isinstance(value, dict)
+        return dict(value)
+
+
+FOUND = Preflight(
+    Address("db2", 3306),
+    SourceInfo(
+        Flavor.MYSQL, "9.7.4", 2, UUID, ChecksumAlgorithm.CRC32, semi_sync=False, clock_offset=0.0, executed=HELD,
+        purged=GtidSet(),
+    ),
+    missing="",
+    purged="",
+)  # fmt: skip
+
+
+@pytest.fixture
+def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
+    state = LogState(flavor=Flavor.MYSQL, executed=HELD, purged=GtidSet())
+    state.metadata[KEY_SETTINGS] = seed(config())
+    log = MemoryLog()
+    log.folded = state
+    cluster, work = Cluster(log), Work(Metadata(log))
+    readers = ConnectionTable()
+    parts: tuple[Any, Any] = cluster, work
+    switching = SourceSwitcher(config(), log, *parts, readers.reports)
+    keeper: Any = Keeper()
+    orders = AdminCommands(
+        config(), log, *parts, keeper, switching, FailoverController(config(), log, *parts, switching)
+    )
+    made = Bench(cluster, work, orders, readers, answers=[FOUND])
+    monkeypatch.setattr(module, "run_preflight", made.survey)
+    monkeypatch.setattr(module, "check_gtid_reuse", lambda *_: "")
+    monkeypatch.setattr(module, "STALL_TIMEOUT", 0.0)
+    return made
+
+
+def test_a_change_is_proposed_and_gone_by(bench: Bench) -> None:
+    bench.orders.set_source({"semi_sync": False})
+    assert bench.settings["semi_sync"] is False
+    assert bench.settings["endpoints"] == ["db1:3306"]
+    assert bench.work.told == ["reconsider", "obeyed"]
+
+
+def test_what_is_so_already_is_not_proposed_again(bench: Bench) -> None:
+    bench.orders.start_source()
+    bench.orders.set_source({"semi_sync": True})
+    assert "reconsider" not in bench.work.told
+
+
+def test_stop_and_start_are_kept_in_the_log(bench: Bench) -> None:
+    bench.orders.stop_source()
+    assert bench.settings["stopped"] is True
+    assert bench.work.told == ["reconsider", "obeyed"]
+    assert bench.orders.source().settings.stopped
+    bench.orders.start_source()
+    assert bench.settings["stopped"] is False
+
+
+def test_a_switch_leaves_the_old_source_first_and_asks_the_new_one(bench: Bench) -> None:
+    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert bench.asked[0].endpoints == (Address("db2", 3306),)
+    assert bench.settings["endpoints"] == ["db2:3306"]
+    assert bench.work.told == ["pause", "take"]
+
+
+def test_a_new_source_that_cannot_be_read_after_all_is_not_switched_to(bench: Bench) -> None:
+    before, bench.work.why_not = bench.settings, "connection refused"
+    with pytest.raises(CommandRejected, match="cannot replicate from the new source: connection refused") as refused:
+        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert refused.value.status == 409
+    assert bench.settings == before
+    assert bench.work.told == ["pause", "take", "resume"]
+
+
+def test_a_new_source_may_catch_up_while_it_is_asked(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "STALL_TIMEOUT", 60.0)
+    monkeypatch.setattr(module, "_POLL_INTERVAL", 0.0)
+    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9"), replace(FOUND, missing=f"{UUID}:9"), FOUND]
+    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert len(bench.asked) == 3
+    assert bench.settings["accept_missing"] == ""
+
+
+def test_one_that_lacks_something_is_refused_with_what_it_lacks_and_nothing_changes(bench: Bench) -> None:
+    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
+    before = bench.settings
+    with pytest.raises(CommandRejected, match=f"db2:3306 lacks {UUID}:8-9") as refused:
+        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert (refused.value.status, refused.value.extra) == (409, {"missing": f"{UUID}:8-9"})
+    assert bench.settings == before
+    assert bench.work.told == ["pause", "resume"]
+
+
+def test_force_takes_it_and_notes_what_it_may_lack(bench: Bench) -> None:
+    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
+    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
+    assert bench.settings["accept_missing"] == f"{UUID}:8-9"
+
+
+def test_a_mariadb_that_replicates_may_be_our_own_replica_and_force_knows_better(bench: Bench) -> None:
+    """Finding its server_id among the readers proves nothing, because readers choose their own ids."""
+    reader = bench.readers.open(0, "10.0.0.9", 4711)
+    bench.readers.apply_message(0, {"op": "login", "id": reader, "user": "cdc"})
+    bench.readers.apply_message(0, {"op": "dump", "id": reader, "server_id": FOUND.info.server_id})
+    mariadb = replace(FOUND.info, flavor=Flavor.MARIADB, replicates=True)
+    bench.answers = [replace(FOUND, info=mariadb)]
+    with pytest.raises(CommandRejected, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):
+        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
+    for nobodys in (replace(mariadb, replicates=False), replace(FOUND.info, replicates=True)):
+        bench.answers = [replace(FOUND, info=nobodys)]
+        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+
+
+def test_one_that_has_purged_what_is_needed_is_refused_even_by_force(bench: Bench) -> None:
+    bench.answers = [replace(FOUND, purged=f"{UUID}:10-12")]
+    for force in (False, True):
+        with pytest.raises(CommandRejected, match="has purged binary logs that Kingbus needs") as refused:
+            bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=force)
+        assert refused.value.status == 409
+    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False, accept_purged=True)
+    assert bench.settings["endpoints"] == ["db2:3306"]
+
+
+@pytest.mark.parametrize(
+    ("error", "status", "told"),
+    [
+        (Disconnected("db2:3306: connection refused"), 502, "cannot query the server: db2:3306"),
+        (SourceRefused("db2 is mariadb, but the log holds the binlog of mysql"), 409, "is mariadb"),
+    ],
+)
+def test_what_keeps_the_new_source_from_answering_is_told(
+    bench: Bench, error: Exception, status: int, told: str
+) -> None:
+    bench.answers = [error]
+    with pytest.raises(CommandRejected, match=told) as refused:
+        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
+    assert refused.value.status == status
+    assert bench.work.told[-1] == "resume"
+
+
+def test_a_source_whose_last_entries_cannot_be_committed_is_not_left(bench: Bench) -> None:
+    bench.work.settles = False
+    with pytest.raises(CommandRejected, match="check that there is a quorum") as refused:
+        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
+    assert refused.value.status == 504
+    assert bench.settings["endpoints"] == ["db1:3306"]
+
+
+def test_a_new_source_that_was_asked_under_another_leader_is_not_switched_to(bench: Bench) -> None:
+    """The other leader may have read transactions from the old source that the new one lacks."""
+
+    def overtaken() -> None:
+        bench.cluster.current.ended = True
+
+    before, bench.meanwhile = bench.settings, overtaken
+    with pytest.raises(LeaderlessError):
+        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert bench.settings == before
+    assert bench.work.told[-1] == "resume"
+
+
+def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The switch would undo the other command, or that command would invalidate the switch's checks."""
+    refusals: list[CommandRejected] = []
+
+    def others_come() -> None:
+        for order in (
+            bench.orders.stop_source,
+            lambda: bench.orders.set_source({"semi_sync": False}),
+            lambda: bench.orders.switch_source({"endpoints": ["db3:3306"]}, force=True),
+        ):
+            with pytest.raises(
+                CommandRejected, match=r"the source is being switched \(for 0 s so far\): try"
+            ) as refused:
+                order()
+            refusals.append(refused.value)
+
+    bench.meanwhile = others_come
+    monkeypatch.setattr(module, "MAX_QUEUE_TIME", 0.0)
+    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert [refusal.status for refusal in refusals] == [503] * 3
+    assert bench.settings["endpoints"] == ["db2:3306"]
+    bench.orders.stop_source()
+    assert (bench.settings["endpoints"], bench.settings["stopped"]) == (["db2:3306"], True)
+
+
+def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each command rewrites all settings, so the second must not read them before the first has written."""
+    monkeypatch.setattr(module, "MAX_QUEUE_TIME", 60.0)
+    turn, propose, waits = bench.orders._switcher.lock._changed, bench.cluster.propose, threading.Event()
+    others: list[Future[None]] = []
+
+    def wait(seconds: float) -> bool:
+        waits.set()
+        return threading.Condition.wait(turn, seconds)
+
+    def meanwhile(entries: Sequence[Entry]) -> int:
+        if not others:
+            others.append(threads.submit(bench.orders.stop_source))
+            assert waits.wait(60)
+        return propose(entries)
+
+    monkeypatch.setattr(turn, "wait", wait)
+    monkeypatch.setattr(bench.cluster, "propose", meanwhile)
+    with ThreadPoolExecutor(1) as threads:
+        bench.orders.set_source({"semi_sync": False})
+        others[0].result(60)
+    assert (bench.settings["semi_sync"], bench.settings["stopped"]) == (False, True)
+
+
+def test_settings_that_cannot_be_used_are_422_with_the_key(bench: Bench) -> None:
+    with pytest.raises(CommandRejected, match=r"source\.endpoints\.0: 'no where'") as refused:
+        bench.orders.switch_source({"endpoints": ["no where"]}, force=False)
+    assert refused.value.status == 422
+
+
+def test_what_is_not_committed_in_time_is_said_to_be_open(bench: Bench) -> None:
+    bench.cluster.commits = False
+    with pytest.raises(CommandRejected, match="but may still be") as refused:
+        bench.orders.stop_source()
+    assert refused.value.status == 504
+    assert bench.work.told == ["reconsider"]  # it takes effect as soon as it is committed
+    bench.cluster.commits, bench.work.settles = True, False
+    with pytest.raises(CommandRejected, match="its last events are not committed yet"):
+        bench.orders.stop_source()
+
+
+def test_members_are_named_by_their_address_until_they_tell_their_name(bench: Bench) -> None:
+    bench.orders.add_member("", "10.0.0.4:7401", "learner", 5)
+    bench.orders.remove_member("node-2")
+    assert bench.orders.transfer(None) == "node-2"
+    assert bench.cluster.told == [
+        ("add", "10.0.0.4:7401", "10.0.0.4:7401", "learner", 5), ("remove", "node-2"), ("transfer", None),
+    ]  # fmt: skip
+    for address in ("10.0.0.4", "10.0.0.4:0", "http://x"):
+        with pytest.raises(CommandRejected, match="address: ") as refused:
+            bench.orders.add_member("", address, "voter", 0)
+        assert refused.value.status == 422
+    bench.cluster.refusal = ChangeRefusedError("node-2 is no member")
+    with pytest.raises(CommandRejected, match="node-2 is no member") as refused:
+        bench.orders.remove_member("node-2")
+    assert refused.value.status == 409
+
+
+def test_a_purge_tells_what_went_and_what_replicas_kept(bench: Bench) -> None:
+    assert bench.orders.purge("b.000002", None) == PurgeOutcome("b.000002", 1, 3)
+    assert bench.orders.purge(None, 1.0) is None
+    with pytest.raises(CommandRejected, match=r"there is no binlog b\.9") as refused:
+        bench.orders.purge("b.9", None)
+    assert refused.value.status == 404

@@ -1,0 +1,131 @@
+"""Concurrent updates of the cluster metadata never overwrite each other, also across a change of leader."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from support.clusters.lab import Lab, new_deadline
+from support.single_node import start_single_member
+from unit.cluster.fake_leader_term import FakeLeaderTerm
+from unit.source.harness import MemoryLog
+
+from kingbus_node.cluster.metadata import Metadata
+from kingbus_node.raft.errors import (
+    ConsensusClosedError,
+    DeadlineError,
+    NotLeaderError,
+)
+from kingbus_node.store import durable
+from kingbus_node.store.entry import Entry, Json
+from kingbus_node.store.log import Log
+
+
+class Lazy(MemoryLog):
+    """A log that appends proposals at once, and commits them only when a caller waits."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.waiting: list[Entry] = []
+
+    def propose(self, entries: Sequence[Entry]) -> int:
+        self.waiting += entries
+        return len(self.waiting)
+
+    def wait_committed(self, index: int, deadline: float) -> bool:
+        for entry in self.waiting:
+            self.folded.metadata |= entry.meta.json or {}
+        self.waiting.clear()
+        return super().wait_committed(index, deadline)
+
+
+def adds(name: str, facts: Mapping[str, Json]) -> dict[str, Json]:
+    """Return an update that adds a name to a list in the metadata."""
+    names = facts.get("names")
+    return {"names": [*(names if isinstance(names, list) else ()), name]}
+
+
+def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
+    log = Lazy()
+    facts, leader_term = Metadata(log), FakeLeaderTerm(log)
+
+    def slow(latest: Mapping[str, Json]) -> dict[str, Json]:
+        with ThreadPoolExecutor(1) as other, pytest.raises(DeadlineError):
+            other.submit(facts.update, leader_term, lambda now: adds("b", now), time.monotonic()).result()
+        return adds("a", latest)
+
+    facts.update(leader_term, slow, new_deadline())
+    facts.update(leader_term, lambda now: adds("b", now), new_deadline())
+    leader_term.barrier(0)
+    assert log.state.metadata["names"] == ["a", "b"]
+
+
+def test_a_change_that_was_given_up_waiting_for_counts_for_the_next_one() -> None:
+    log = Lazy()
+    facts, leader_term = Metadata(log), FakeLeaderTerm(log)
+    for name in "abc":
+        facts.update(leader_term, lambda now, name=name: adds(name, now), new_deadline())  # type: ignore[misc]
+    leader_term.barrier(0)
+    assert log.state.metadata["names"] == ["a", "b", "c"]
+
+
+def test_what_was_read_in_one_reign_is_not_proposed_in_another() -> None:
+    log = Lazy()
+    leader_term = FakeLeaderTerm(log)
+
+    def overtaken(latest: Mapping[str, Json]) -> dict[str, Json]:
+        leader_term.ended = True
+        return adds("a", latest)
+
+    with pytest.raises(NotLeaderError):
+        Metadata(log).update(leader_term, overtaken, new_deadline())
+    assert log.waiting == []
+
+
+def test_nothing_is_proposed_when_nothing_changes() -> None:
+    log = Lazy()
+    assert Metadata(log).update(FakeLeaderTerm(log), lambda _: {}, new_deadline()) is None
+    assert log.waiting == []
+
+
+def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    let = threading.Event()
+    fdatasync = durable.fdatasync
+
+    def slow(number: int) -> None:
+        assert let.wait(60)
+        fdatasync(number)
+
+    log = Log.open(tmp_path)
+    cluster = start_single_member(log)
+    facts, leader_term = Metadata(log), cluster.leader_term()
+    monkeypatch.setattr(durable, "fdatasync", slow)
+    facts.update(leader_term, lambda now: adds("a", now), new_deadline())
+    with pytest.raises(DeadlineError, match="not committed in time: check that the cluster has a quorum"):
+        facts.update(leader_term, lambda now: adds("b", now), time.monotonic() + 0.05)
+    let.set()
+    index = facts.update(leader_term, lambda now: adds("b", now), new_deadline())
+    assert index is not None
+    assert leader_term.wait_committed(index, new_deadline())
+    assert log.state.metadata["names"] == ["a", "b"]
+    cluster.close()
+    with pytest.raises(ConsensusClosedError):
+        leader_term.barrier(new_deadline())
+    log.close()
+
+
+def test_only_the_leader_changes_facts(tmp_path: Path) -> None:
+    with Lab(tmp_path) as lab:
+        nodes = lab.start_cluster(3)
+        leader = lab.leader()
+        follower = next(node for node in nodes if node is not leader)
+        with pytest.raises(NotLeaderError) as refused:
+            follower.cluster.leader_term()
+        assert refused.value.leader == leader.name
+        assert leader.cluster.leader_term().term == leader.cluster.term

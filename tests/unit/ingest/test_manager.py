@@ -1,0 +1,501 @@
+"""What a leader does and, more so, what one that was deposed does not do any more."""
+
+from __future__ import annotations
+
+import errno
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
+from functools import partialmethod
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from unit.cluster.fake_leader_term import FakeLeaderTerm
+from unit.source.fake_source import FakeSource
+from unit.source.harness import MemoryLog
+from unit.source.source_model import SourceModel
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.cluster.leader_term import TermListener
+from kingbus_node.config.schema import Config
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.ingest import manager as leader
+from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.source_probe import SourceProbe
+from kingbus_node.raft.errors import (
+    ConsensusError,
+    NotLeaderError,
+)
+from kingbus_node.source.reader import SourceReader, SourceState
+from kingbus_node.source.settings import Switch, changed, seed, stopped, switched
+from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS
+from kingbus_node.util.addresses import Address
+
+
+class MemoryCluster(MemoryLog):
+    """A consensus whose leadership the test gives and takes."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.cluster_id = "a-cluster"
+        self.current: FakeLeaderTerm | None = None
+        self.listeners: list[TermListener] = []
+        self.refused = 0
+        self.in_time = True
+        self.room = threading.Event()
+        self.room.set()
+        self.waiting = False
+
+    def propose(self, entries: Sequence[Entry]) -> int:
+        self.waiting = not self.room.is_set()
+        self.room.wait()
+        self.refused += self.refusal is not None
+        return super().propose(entries)
+
+    def wait_committed(self, index: int, deadline: float) -> bool:
+        return self.in_time and self.commit_index >= index and super().wait_committed(index, deadline)
+
+    def leader_term(self) -> FakeLeaderTerm:
+        if self.current is None:
+            raise NotLeaderError(None)
+        return self.current
+
+    def lead(self, term: int) -> None:
+        self.current = FakeLeaderTerm(self, term)
+        self.tell()
+
+    def lose(self) -> None:
+        if self.current is not None:
+            self.current.ended = True
+        self.current = None
+        self.tell()
+
+    def tell(self) -> None:
+        for listener in self.listeners:
+            listener(self.current)
+
+    def lose_uncommitted(self) -> None:
+        """Another leader had none of it."""
+        del self.entries[self.commit_index :]
+
+    def kinds(self) -> list[Kind]:
+        return [Kind(entry.kind) for entry in self.entries]
+
+
+class Setup:
+    def __init__(self, source: FakeSource, directory: Path) -> None:
+        self.source = source
+        self.cluster = MemoryCluster()
+        self.config = Config.model_validate(
+            {
+                "source": {
+                    "endpoints": [source.endpoint],
+                    "user": "repl",
+                    "password_file": directory / "password",
+                    "retry": {"initial": 0.01, "max": 0.05},
+                }
+            }
+        )
+        self.work = IngestManager(self.config, self.cluster, lambda: self.cluster.cluster_id)
+        self.cluster.add_commit_listener(self.work.committed)
+        self.cluster.listeners.append(self.work.set_leader_term)
+        self.work.start()
+
+    def write(self, row: bytes) -> None:
+        """One more transaction; the fake source sends it on the next connection, so the present one is cut."""
+        self.source.origin.write(row)
+        self.source.disconnect()
+
+    def change_settings(self, value: dict[str, Json]) -> None:
+        index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: value}))])
+        self.work.reload_settings(self.cluster.leader_term(), index)
+
+    def holds_all(self) -> bool:
+        return self.cluster.files() == {file.name: file.bytes for file in self.source.origin.files}
+
+
+@pytest.fixture
+def setup(tmp_path: Path) -> Iterator[Setup]:
+    (tmp_path / "password").write_text("open sesame\n")
+    origin = SourceModel(Flavor.MYSQL)
+    origin.write(b"one")
+    with FakeSource(origin) as source:
+        setup = Setup(source, tmp_path)
+        yield setup
+        setup.cluster.lose()
+        setup.work.stop()
+
+
+def eventually(condition: Callable[[], object], what: str) -> None:
+    wait_until(lambda: bool(condition()), 60, what, interval=0.002)
+
+
+def is_reading(setup: Setup) -> bool:
+    return setup.work.status().state is SourceState.CONNECTED
+
+
+def test_the_first_leader_writes_down_once_what_all_must_agree_on(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    facts = setup.cluster.state.metadata
+    assert facts[KEY_SETTINGS] == seed(setup.config)
+    assert "open sesame" not in str(facts)
+    uuid, states = facts[KEY_CLUSTER_UUID], setup.cluster.kinds().count(Kind.STATE)
+    setup.cluster.lose()
+    setup.cluster.lead(2)
+    setup.write(b"two")
+    eventually(setup.holds_all, "the second transaction")
+    assert setup.cluster.state.metadata[KEY_CLUSTER_UUID] == uuid
+    assert setup.cluster.kinds().count(Kind.STATE) == states
+
+
+def test_what_goes_on_from_a_log_is_another_server_than_the_cluster_that_has_written_it(setup: Setup) -> None:
+    """Both may read from one source, which sends away who has the server_uuid of a later one."""
+
+    def uuid() -> Json:
+        return setup.cluster.state.metadata.get(KEY_CLUSTER_UUID)
+
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "all to be read")
+    former = uuid()
+    setup.cluster.lose()
+    setup.cluster.cluster_id = "a-cluster.1"
+    setup.cluster.lead(2)
+    eventually(lambda: uuid() != former, "another server_uuid")
+    own = uuid()
+    setup.cluster.lose()
+    setup.cluster.lead(3)
+    setup.write(b"two")
+    eventually(setup.holds_all, "the rest to be read")
+    assert uuid() == own
+
+
+def test_settings_that_are_made_while_the_first_leader_writes_down_its_own_stay(
+    setup: Setup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wanted = seed(setup.config) | {"server_id": 77}
+
+    def meanwhile(config: Config) -> dict[str, Json]:
+        """The leader has found that there are none, and is about to write."""
+        if KEY_SETTINGS not in setup.cluster.state.metadata:
+            setup.change_settings(wanted)
+        return seed(config)
+
+    monkeypatch.setattr(leader, "seed", meanwhile)
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    assert setup.cluster.state.metadata[KEY_SETTINGS] == wanted
+
+
+def test_what_the_leader_before_left_unfinished_is_cancelled_first(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    setup.cluster.lose()
+    eventually(lambda: not is_reading(setup), "the reader to end")
+    place = setup.cluster.state.end_pos
+    half = setup.cluster.entries[-1]
+    setup.cluster.propose([fragment(half, place)])
+    setup.cluster.lead(2)
+    setup.write(b"two")
+    eventually(setup.holds_all, "the second transaction")
+    assert Kind.CANCEL in setup.cluster.kinds()
+    assert setup.cluster.state.open_index is None
+
+
+def fragment(like: Entry, position: int) -> Entry:
+    """The first part of a transaction of the same file."""
+    return replace(like, flags=Flag.FIRST, start_pos=position, end_pos=position + 10, meta=Meta())
+
+
+def test_a_deposed_leader_acknowledges_nothing_even_if_its_index_is_committed(setup: Setup) -> None:
+    """Promise 3: the entry that is committed there is another leader's."""
+    setup.source.semi_sync = True
+    setup.source.wanted = [setup.source.origin.files[0].events[-1].data]
+    setup.cluster.lead(1)
+    eventually(lambda: setup.source.acks, "an acknowledgement")
+    acks = len(setup.source.acks)
+    setup.cluster.held_back = True
+    committed = setup.cluster.commit_index
+    setup.source.origin.write(b"two")
+    setup.source.wanted = [setup.source.origin.files[0].events[-1].data]
+    setup.source.disconnect()
+    eventually(lambda: setup.cluster.last_index > committed, "the second transaction to be proposed")
+    setup.cluster.lose()
+    setup.cluster.release()
+    eventually(lambda: not is_reading(setup), "the reader to end")
+    assert len(setup.source.acks) == acks
+
+
+def test_what_was_lost_with_a_leadership_is_read_again(setup: Setup) -> None:
+    """Promise 5: the entries behind a lost one do not get in, the next leadership begins where the log ends."""
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    setup.cluster.held_back = True
+    last = setup.cluster.last_index
+    setup.write(b"two")
+    eventually(lambda: setup.cluster.last_index > last, "the second transaction to be proposed")
+    setup.cluster.lose()
+    setup.cluster.lose_uncommitted()
+    rebuild(setup.cluster)
+    setup.cluster.held_back = False
+    setup.cluster.lead(3)
+    setup.write(b"three")
+    eventually(setup.holds_all, "both transactions")
+
+
+def rebuild(cluster: MemoryCluster) -> None:
+    """The state of the entries that are left."""
+    entries, cluster.entries = cluster.entries, []
+    cluster.folded = type(cluster.folded)()
+    cluster.propose(entries)
+
+
+def test_work_that_fails_is_tried_again_as_long_as_the_reign_lasts(setup: Setup) -> None:
+    setup.cluster.refusal = ConsensusError("the leader is handing over")
+    setup.cluster.lead(1)
+    eventually(lambda: setup.cluster.refused >= 3, "some attempts")
+    setup.cluster.refusal = None
+    eventually(setup.holds_all, "the log to hold the source's file")
+
+
+def test_a_source_that_was_stopped_by_command_is_not_read_until_it_is_started(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    facts = setup.cluster.state.metadata
+    setup.change_settings(stopped(setup.config, facts, True))
+    assert setup.work.await_applied(setup.cluster.leader_term(), 60)
+    assert not is_reading(setup)
+    setup.write(b"two")
+    setup.cluster.lose()
+    setup.cluster.lead(2)
+    assert not setup.holds_all()
+    facts = setup.cluster.state.metadata
+    setup.change_settings(stopped(setup.config, facts, False))
+    eventually(setup.holds_all, "the second transaction")
+
+
+def test_totals_go_on_over_reigns(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    before = setup.work.status()
+    setup.cluster.lose()
+    setup.write(b"two")  # before the next reader comes: its connection is not cut
+    setup.cluster.lead(2)
+    eventually(setup.holds_all, "the second transaction")
+    now = setup.work.status()
+    assert now.transactions == before.transactions + 1
+    assert now.reconnects == 1
+
+
+def test_a_pause_lasts_until_it_is_ended(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    assert setup.work.pause(setup.cluster.leader_term(), 60)
+    assert not is_reading(setup)
+    setup.write(b"two")
+    setup.work.resume()
+    eventually(setup.holds_all, "the second transaction")
+
+
+def test_a_pause_that_takes_too_long_is_none(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    setup.cluster.in_time = False
+    assert not setup.work.pause(setup.cluster.leader_term(), 0.1)
+    setup.cluster.in_time = True
+    setup.write(b"two")
+    eventually(setup.holds_all, "the second transaction")
+
+
+def switch_to(setup: Setup, endpoint: Address) -> Switch:
+    return Switch(switched(setup.config, setup.cluster.state.metadata, {"endpoints": [str(endpoint)]}), endpoint)
+
+
+def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    with FakeSource(setup.source.origin) as other:  # by its identity the same server
+        leader_term = setup.cluster.leader_term()
+        assert setup.work.pause(leader_term, 60)
+        switch = switch_to(setup, other.endpoint)
+        assert setup.work.switch_source(switch, leader_term, 60) is None
+        assert is_reading(setup)
+        assert setup.work.status().endpoint == other.endpoint
+        assert setup.cluster.state.metadata[KEY_SETTINGS] == switch.settings
+        assert len(setup.cluster.files()) == 2, "what the log held is not looked for in its files"
+        later = changed(setup.config, setup.cluster.state.metadata, {"server_id": 77})
+        connections = setup.work.status().reconnects
+        setup.change_settings(later)
+        eventually(lambda: is_reading(setup) and setup.work.status().reconnects > connections, "a new connection")
+        setup.source.origin.write(b"two")
+        other.disconnect()
+        eventually(lambda: b"two" in b"".join(setup.cluster.files().values()), "the second transaction")
+        assert setup.cluster.state.metadata[KEY_SETTINGS] == later, "an order after the switch stays"
+        setup.cluster.lose()
+        setup.cluster.lead(2)
+        eventually(lambda: is_reading(setup) and setup.work.status().endpoint == other.endpoint, "the next leader")
+
+
+def test_one_that_does_not_answer_changes_nothing(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader, "FIRST_EVENT_TIMEOUT", 0.5)
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    before = list(setup.cluster.entries)
+    with FakeSource(setup.source.origin) as other:
+        gone = other.endpoint
+    leader_term = setup.cluster.leader_term()
+    assert setup.work.pause(leader_term, 60)
+    assert "cannot connect" in (setup.work.switch_source(switch_to(setup, gone), leader_term, 60) or "")
+    assert setup.cluster.entries == before
+    setup.work.resume()
+    setup.write(b"two")
+    eventually(setup.holds_all, "the old source to be read on")
+
+
+def test_a_switch_ends_with_the_leadership_that_it_began_in(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    before = setup.cluster.state.metadata[KEY_SETTINGS]
+    with FakeSource(setup.source.origin) as other:
+        leader_term = setup.cluster.leader_term()
+        assert setup.work.pause(leader_term, 60)
+        switch = switch_to(setup, other.endpoint)
+        setup.cluster.lose()
+        setup.cluster.lead(2)
+        with pytest.raises(NotLeaderError):
+            setup.work.switch_source(switch, leader_term, 60)
+        setup.write(b"two")
+        eventually(setup.holds_all, "the old source to be read on")
+        assert setup.cluster.state.metadata[KEY_SETTINGS] == before
+
+
+def test_settings_that_are_committed_late_are_gone_by_then(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(lambda: setup.holds_all() and is_reading(setup), "the log to hold the source's file")
+    setup.cluster.held_back = True
+    setup.change_settings(stopped(setup.config, setup.cluster.state.metadata, True))
+    assert not setup.work._restart
+    assert is_reading(setup)
+    setup.cluster.release()
+    eventually(lambda: not is_reading(setup), "the reader to end")
+
+
+def readers() -> int:
+    return sum(thread.name == "source-reader" for thread in threading.enumerate())
+
+
+def test_there_is_no_second_reader_before_the_first_has_ended(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The log takes nothing, for its disk is full, say; when there is room again, it takes what waits for that."""
+    stop = SourceReader.stop
+    stops: list[SourceReader] = []
+
+    def impatient(reader: SourceReader, timeout: float = 0.05) -> bool:
+        stops.append(reader)
+        return stop(reader, timeout)
+
+    monkeypatch.setattr(SourceReader, "stop", impatient)
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    setup.cluster.room.clear()
+    setup.write(b"two")
+    eventually(lambda: setup.cluster.waiting, "the reader to propose")
+    setup.work.reload_settings(setup.cluster.leader_term(), setup.cluster.commit_index)
+    eventually(lambda: len(stops) > 1 or readers() > 1, "another attempt to end it")
+    assert readers() == 1
+    setup.cluster.room.set()
+    eventually(lambda: stops[0] is not setup.work._reader, "the next reader")
+    eventually(setup.holds_all, "the second transaction")
+
+
+def test_nobody_else_reads_while_a_reader_does_not_end(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A log that takes nothing, as while a quorum of disks is full, holds the reader that proposes to it."""
+    monkeypatch.setattr(SourceReader, "stop", partialmethod(SourceReader.stop, timeout=0.01))
+    stuck, free = threading.Event(), threading.Event()
+    propose = setup.cluster.propose
+
+    def slow(entries: Sequence[Entry]) -> int:
+        if any(entry.kind == Kind.DATA for entry in entries) and not free.is_set():
+            stuck.set()
+            free.wait(60)
+        return propose(entries)
+
+    monkeypatch.setattr(setup.cluster, "propose", slow)
+    setup.cluster.lead(1)
+    assert stuck.wait(60)
+    assert not setup.work.pause(setup.cluster.leader_term(), 0.3)  # True says that nothing is read any more
+    setup.work.resume()
+    assert sum(command[0] in (0x12, 0x1E) for command in setup.source.commands) == 1  # binlog dumps
+    free.set()
+    eventually(setup.holds_all, "the log to hold the source's file")
+    assert setup.work.pause(setup.cluster.leader_term(), 60)
+    setup.work.resume()
+
+
+@pytest.mark.parametrize("step", [(SourceProbe, "__init__"), (SourceReader, "start"), (IngestManager, "_wait")])
+def test_whatever_fails_a_reader_does_not_outlive_its_work(
+    setup: Setup, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
+) -> None:
+    """Another one begins then; the first, left alone, would read on, from a source that was left long ago."""
+    where, name = step
+    real, failed = getattr(where, name), threading.Event()
+
+    def fails_once(*arguments: object, **options: object) -> object:
+        if not failed.is_set():
+            if name == "start":
+                real(*arguments, **options)
+            failed.set()
+            raise OSError(errno.EMFILE, "Too many open files")
+        return real(*arguments, **options)
+
+    monkeypatch.setattr(where, name, fails_once)
+    setup.cluster.lead(1)
+    assert failed.wait(60)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    assert setup.work.pause(setup.cluster.leader_term(), 60)
+    assert readers() == 0
+    setup.work.resume()
+
+
+def test_a_reader_hears_of_the_commits_of_its_own_reign_only(setup: Setup) -> None:
+    """At the places of its last entries there may be another leader's."""
+    work, heard = IngestManager(setup.config, setup.cluster, str), list[int]()
+    reader: Any = SimpleNamespace(committed=heard.append)
+    first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
+    work._reader, work._reader_term = reader, first
+    for index, leader_term in enumerate((first, None, second)):
+        work.set_leader_term(leader_term)
+        work.committed(index)
+    assert heard == [0]
+
+
+def test_the_sources_clock_is_read_when_it_matters(setup: Setup) -> None:
+    """It may have been set since the dump began."""
+    assert setup.work.source_clock(60) is None
+    setup.source.variables["unix_timestamp()"] = "5000000000"
+    setup.source.variables["lower(server_uuid)"] = str(setup.source.origin.server_uuid)
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    setup.source.variables["unix_timestamp()"] = "1000"
+    assert (setup.work.status().clock or 0) > 4e9
+    clock = setup.work.source_clock(60)
+    assert clock is not None
+    assert clock < 2000
+    assert (setup.work.status().clock or 0) < 2000, "and whoever looks at the metrics learns of it"
+
+
+def test_a_source_that_hangs_or_talks_nonsense_beside_its_dump_holds_nobody_up(setup: Setup) -> None:
+    setup.cluster.lead(1)
+    eventually(setup.holds_all, "the log to hold the source's file")
+    for answer in ({}, {"lower(server_uuid)": "another"}, {"lower(server_uuid)": str(setup.source.origin.server_uuid)}):
+        setup.source.variables |= {**answer, "show binary log status": "one column"}
+        assert setup.work.ask_source("level", 60) is None
+    setup.source.mute = True
+    assert setup.work.ask_source("untold", 0.1) is None
+    asking = threading.Thread(target=setup.work.ask_source, args=("level", 3600))
+    asking.start()
+    setup.work.stop()
+    asking.join(60)
+    assert not asking.is_alive()

@@ -1,0 +1,746 @@
+"""What the operator does next: never below a quorum, one thing at a time, followers first, nothing when all is well."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from support.kube.fake_raft import Disk, FakeRaft, Member
+from unit.operator.model import NAME, Claim, Model, desired, name, running
+
+from kingbus_operator.api.types import Compression, Json, Reclaim, SecretRef, SourceTls, TlsMode
+from kingbus_operator.build.common import TEMPLATE_ANNOTATION, labels
+from kingbus_operator.planning.actions import (
+    AddMember,
+    Apply,
+    BootstrapCluster,
+    LabelPod,
+    PointLeaderService,
+    RemoveMember,
+    ReplaceVolume,
+    RestartPod,
+    SetSource,
+    SwitchSource,
+    TransferLeadership,
+)
+from kingbus_operator.planning.observed import ClaimView, Observed, dig
+from kingbus_operator.planning.plan import plan
+from kingbus_operator.planning.quorum import quorum
+
+
+@pytest.mark.parametrize("replicas", [1, 3, 5, 7])
+def test_a_new_cluster_is_made_and_then_left_alone(replicas: int) -> None:
+    world = Model(desired(replicas=replicas))
+    world.settle()
+
+    assert world.raft.voters == {name(ordinal) for ordinal in range(replicas)}
+    assert all(pod.ready for pod in world.pods.values())
+    assert not world.actions(RestartPod)
+    assert len(world.actions(BootstrapCluster)) == 1
+    made = plan(world.wanted, world.observed())
+    assert (made.actions, made.progress) == ((), None)
+
+
+def test_what_pods_need_is_applied_before_the_statefulset() -> None:
+    made = plan(desired(), Model(desired()).observed())
+    kinds = [action.kind for action in made.actions if isinstance(action, Apply)]
+    assert kinds.index("StatefulSet") == len(kinds) - 1
+    assert {"ServiceAccount", "Secret", "ConfigMap", "Service"} < set(kinds)
+
+
+def test_pods_have_no_right_to_a_service_that_is_not_there_and_may_become_somebody_elses() -> None:
+    """The API server may refuse the cluster's own for ever."""
+    world = Model(desired())
+    world.reconcile()
+    assert ("Role", NAME) not in world.objects
+    service = world.objects.pop(("Service", NAME))
+    world.reconcile()
+    assert ("Role", NAME) not in world.objects
+    world.objects["Service", NAME] = service
+    world.reconcile()
+    assert ("Role", NAME) in world.objects
+
+
+def test_a_new_image_restarts_followers_first_and_the_leader_after_it_has_handed_over() -> None:
+    world = running()
+    first = world.raft.leader
+    world.change(image="kingbus:2")
+    world.settle()
+
+    steps = [a for a in world.history if isinstance(a, RestartPod | TransferLeadership)]
+    assert [type(step) for step in steps] == [RestartPod, RestartPod, TransferLeadership, RestartPod]
+    assert isinstance(steps[3], RestartPod)
+    assert steps[3].pod == first
+    assert not any(isinstance(step, RestartPod) and step.bypass_budget for step in steps)
+
+
+def test_endpoints_are_switched_without_a_restart() -> None:
+    world = running()
+    source = world.wanted.cluster.spec.source
+    other = source.model_copy(update={"endpoints": [source.endpoints[0].model_copy(update={"host": "other"})]})
+    world.change(source=other)
+    world.settle()
+
+    assert world.actions(SwitchSource) == [SwitchSource(("other:3306",))]
+    assert not world.actions(RestartPod)
+
+
+def test_other_settings_of_the_source_are_told_to_the_leader_without_a_restart() -> None:
+    world = running()
+    source = world.wanted.cluster.spec.source
+    compression = [Compression.ZSTD, Compression.UNCOMPRESSED]
+    world.change(source=source.model_copy(update={"semi_sync": False, "server_id": 7, "compression": compression}))
+    world.settle()
+
+    assert world.actions(SetSource) == [
+        SetSource({"server_id": 7, "semi_sync": False, "compression": ["zstd", "uncompressed"]})
+    ]
+    assert not world.actions(RestartPod)
+
+
+def test_another_mode_of_tls_is_told_to_a_leader_whose_own_file_says_so() -> None:
+    """Before, it would refuse a laxer one."""
+    world = running()
+    source = world.wanted.cluster.spec.source
+    world.change(source=source.model_copy(update={"tls": SourceTls(mode=TlsMode.DISABLED)}))
+    world.settle()
+
+    assert len(world.actions(RestartPod)) == 3
+    assert world.actions(SetSource) == [SetSource({"tls": {"mode": "disabled"}})]
+    done = [type(action) for action in world.history]
+    assert TransferLeadership in done[: done.index(SetSource)]
+
+
+def test_one_three_five_three() -> None:
+    world = running(1)
+    for size in (3, 5, 3):
+        world.change(replicas=size)
+        world.settle()
+        assert world.raft.voters == {name(ordinal) for ordinal in range(size)}
+        assert sorted(world.pods) == list(range(size))
+    assert [a.pod for a in world.actions(AddMember) if isinstance(a, AddMember)] == [name(o) for o in (1, 2, 3, 4)]
+    assert [a.pod for a in world.actions(RemoveMember) if isinstance(a, RemoveMember)] == [name(4), name(3)]
+    assert not world.actions(RestartPod)
+
+
+def test_a_leader_that_is_to_be_removed_hands_over_first() -> None:
+    world = running(5)
+    world.raft.leader = name(4)
+    world.change(replicas=3)
+    world.settle()
+
+    order = [type(a) for a in world.history if isinstance(a, TransferLeadership | RemoveMember)]
+    assert order == [TransferLeadership, RemoveMember, RemoveMember]
+    transfer = world.actions(TransferLeadership)[0]
+    assert isinstance(transfer, TransferLeadership)
+    assert transfer.to in {name(0), name(1), name(2)}
+
+
+def test_nobody_is_removed_while_the_rest_would_have_no_majority() -> None:
+    world = running(5)
+    world.change(replicas=3)
+    world.pods[0].alive = world.pods[0].ready = False
+    world.pods[1].alive = world.pods[1].ready = False
+    world.rafts.step()
+
+    for _ in range(5):
+        world.reconcile()
+    assert not world.actions(RemoveMember)
+
+
+def test_what_the_leader_cannot_reach_does_not_count_however_ready_it_is() -> None:
+    world = running()
+    far, near = sorted(world.raft.voters - {world.raft.leader})
+    world.partitioned = {far}
+    world.change(image="kingbus:2")
+    world.reconcile()
+    world.controller()
+
+    assert world.reconcile().disruptive == world.actions(RestartPod)[-1]
+    assert [a.pod for a in world.actions(RestartPod) if isinstance(a, RestartPod)] == [far], f"{near} is needed"
+
+
+def test_nobody_is_removed_while_those_that_remain_cannot_reach_one_another() -> None:
+    world = running(5)
+    world.raft.leader = name(0)
+    world.partitioned = {name(1), name(2)}
+    world.change(replicas=3)
+
+    for _ in range(5):
+        world.reconcile()
+    assert not world.actions(RemoveMember)
+
+
+def test_a_pod_that_is_down_holds_a_rollout() -> None:
+    world = running()
+    world.change(image="kingbus:2")
+    world.reconcile()  # the StatefulSet
+    world.controller()
+    down = next(o for o in world.pods if name(o) != world.raft.leader)
+    world.pods[down].alive = world.pods[down].ready = False
+
+    for _ in range(5):
+        made = world.reconcile()
+        assert not [a for a in made.actions if isinstance(a, RestartPod) and a.pod != name(down)]
+
+
+def test_a_broken_image_stops_at_the_first_pod_and_is_cured_by_the_next_one() -> None:
+    world = running()
+    world.change(image="broken")
+    for _ in range(20):  # the kubelet never starts the new pod
+        world.reconcile()
+        world.controller()
+        world.rafts.step()
+    assert len(world.actions(RestartPod)) == 1
+    assert world.rafts.has_quorum(world.raft)
+
+    world.change(image="kingbus:3")
+    world.reconcile()
+    world.controller()
+    stuck = next(pod for pod in world.pods.values() if not pod.alive)
+    stuck.unready = 120.0
+    world.settle()
+    assert len({pod.template for pod in world.pods.values()}) == 1
+
+
+def test_with_no_leader_for_long_a_new_template_reaches_pods_that_are_not_ready() -> None:
+    world = running()
+    world.change(image="kingbus:2")
+    for pod in world.pods.values():
+        pod.alive = pod.ready = False
+        pod.unready = 300.0
+    world.rafts.step()
+    for _ in range(10):  # nothing comes up before it has the new template
+        world.reconcile()
+        world.controller()
+
+    restarted = [step for step in world.actions(RestartPod) if isinstance(step, RestartPod) and step.bypass_budget]
+    assert [step.pod for step in restarted[:1]] == [name(2)]
+    for pod in world.pods.values():
+        pod.unready = 300.0
+    world.settle()
+    assert world.rafts.has_quorum(world.raft)
+
+
+@pytest.mark.parametrize("replicas", [1, 3, 5])
+def test_a_cluster_that_never_received_anything_gets_the_spec_that_cures_it(replicas: int) -> None:
+    """Its credentials were wrong, so no pod has ever been ready; the leader needs the right ones to make them so."""
+    world = Model(desired(replicas=replicas))
+    world.reconcile()
+    world.no_source = {template(world)}
+    for _ in range(20):
+        world.reconcile()
+        world.controller()
+        world.rafts.step()
+        for ordinal in list(world.pods):
+            world.kubelet(ordinal)
+    assert world.raft.leader is not None
+    assert not any(pod.ready for pod in world.pods.values())
+
+    source = world.wanted.cluster.spec.source
+    world.change(source=source.model_copy(update={"credentials_secret_ref": SecretRef(name="the-right-one")}))
+    world.settle()
+    assert {pod.template for pod in world.pods.values()} == {template(world)}
+    assert all(pod.ready for pod in world.pods.values())
+
+
+def template(world: Model) -> str:
+    """The present version of the pod template."""
+    annotations = dig(world.objects["StatefulSet", NAME], "spec", "template", "metadata", "annotations")
+    return str(dig(annotations, TEMPLATE_ANNOTATION))
+
+
+def test_with_no_leader_for_a_moment_nothing_is_restarted() -> None:
+    world = running()
+    world.change(image="kingbus:2")
+    world.raft.leader = None
+    for pod in world.pods.values():
+        pod.ready = False
+        pod.unready = 5.0
+
+    for _ in range(5):
+        assert plan(world.wanted, world.observed()).disruptive is None
+        world.reconcile()
+        world.controller()
+
+
+def test_a_paused_cluster_is_left_alone() -> None:
+    world = running()
+    world.change(image="kingbus:2", paused=True)
+    world.objects.pop(("Service", f"{NAME}-replicas"))
+
+    assert plan(world.wanted, world.observed()).actions == ()
+
+
+def test_a_lost_volume_is_replaced_when_a_majority_is_there_without_it() -> None:
+    world = running()
+    lost = next(o for o in world.pods if name(o) != world.raft.leader)
+    world.lose_volume(lost)
+    world.settle()
+
+    assert len(world.actions(ReplaceVolume)) == 1
+    assert all(pod.ready for pod in world.pods.values())
+
+
+def test_a_volume_that_nobody_wants_any_more_is_replaced_with_all_others_there() -> None:
+    world = running()
+    leader = int(str(world.raft.leader).removeprefix("orders-"))
+    away = (leader + 1) % 3
+    world.unschedulable.add(away)
+    world.crash(away)
+    world.claims[leader].replace_requested = True
+    for _ in range(5):
+        world.reconcile()
+        world.rafts.step()
+    assert not world.actions(ReplaceVolume), "it may be one of two full copies"
+    assert str(world.reconcile().progress).startswith(
+        f"volume data-orders-{leader} is marked for replacement; waiting for all other"
+    )
+
+    world.unschedulable.clear()
+    world.settle()
+    (replaced,) = world.actions(ReplaceVolume)
+    assert isinstance(replaced, ReplaceVolume)
+    assert replaced.pod == name(leader)
+    assert world.actions(TransferLeadership), "the leader hands over first"
+    assert all(pod.ready for pod in world.pods.values())
+
+
+@pytest.mark.parametrize("what", ["terminating", "lost"])
+def test_nobody_hands_over_for_a_volume_that_can_not_be_replaced_yet(what: str) -> None:
+    """The leadership would go to and fro for ever: each of two is unwanted, and the third has a volume for hours."""
+    world = running()
+    setattr(world.claims[2], what, True)
+    for ordinal in (0, 1):
+        world.claims[ordinal].replace_requested = True
+    for _ in range(60):
+        world.step()
+    assert len(world.actions(TransferLeadership)) <= 3
+
+
+def test_volumes_that_were_never_of_this_cluster_are_not_thrown_away_with_its_own() -> None:
+    """One of last year is bound under the next name, to be looked at."""
+    world = Model(desired(replicas=3, storage={"size": "50Gi", "reclaim": "Delete"}))
+    world.settle()
+    members = {name(ordinal): Member(True, 90 + ordinal) for ordinal in range(3)}
+    world.rafts.clusters.append(FakeRaft("last-year", members, 0, commit_index=500, term=7))
+    world.claims[3] = Claim("by-hand", "50Gi", Disk(90, "last-year", 500, 7), created=0, retained=True)
+    world.settle()
+    world.change(replicas=5)
+    for _ in range(12):
+        world.step()
+    assert [problem.reason for problem in world.step().problems] == ["DiskOfAnotherCluster"]
+    world.change(replicas=3)
+    for _ in range(20):
+        world.step()
+    assert sorted(world.claims) == [0, 1, 2, 3]
+    assert not world.claims[3].owned
+    world.recreate(replicas=3)
+    world.settle()
+    assert world.served() == {world.cluster_id}, "what lies beside is of no matter"
+
+
+def test_nobody_makes_thousands_of_pods_because_of_a_number_somewhere() -> None:
+    world = running()
+    statefulset = world.objects["StatefulSet", NAME]["spec"]
+    assert isinstance(statefulset, dict)
+    statefulset["replicas"] = 20_000_000
+    made = plan(world.wanted, world.observed())
+    changes = {action.kind: action.manifest for action in made.actions if isinstance(action, Apply)}
+    assert dig(changes["StatefulSet"], "spec", "replicas") == 6
+
+
+def test_another_mode_of_tls_reaches_the_source_while_an_update_is_held() -> None:
+    def source(mode: str) -> Json:
+        return {"endpoints": [{"host": "db"}], "credentialsSecretRef": {"name": "s"}, "tls": {"mode": mode}}
+
+    world = Model(desired(source=source("Required"), updates={"approval": "Manual"}))
+    world.settle()
+    world.change(image="kingbus:2", source=desired(source=source("Disabled")).cluster.spec.source)
+    world.settle()
+    assert world.settings["tls"] == {"mode": "disabled"}
+    assert {pod.release for pod in world.pods.values()} == {"kingbus:1"}
+
+
+def test_a_volume_is_kept_as_soon_as_the_spec_says_so_even_of_a_paused_cluster() -> None:
+    world = Model(desired(storage={"size": "50Gi", "reclaim": "Delete"}))
+    world.settle()
+    assert all(claim.owned for claim in world.claims.values())
+    storage = world.wanted.cluster.spec.storage
+    world.change(paused=True, storage=storage.model_copy(update={"reclaim": Reclaim.RETAIN}))
+    world.settle()
+    assert not any(claim.owned for claim in world.claims.values())
+
+
+def test_a_volume_that_nobody_wants_is_given_up_with_a_machine_that_does_not_answer() -> None:
+    world = running()
+    gone = next(o for o in world.pods if name(o) != world.raft.leader)
+    world.crash(gone)
+    world.claims[gone].replace_requested = True
+
+    def seen() -> Observed:
+        """Its pod was told to end, and no kubelet says that it has."""
+        observed = world.observed()
+        pods = [replace(pod, terminating=True, overdue=True) if pod.ordinal == gone else pod for pod in observed.pods]
+        return replace(observed, pods=pods)
+
+    assert plan(world.wanted, seen()).disruptive == RemoveMember(name(gone))
+    world.rafts.remove(str(world.raft.leader), name(gone))
+    made = plan(world.wanted, seen()).disruptive
+    assert isinstance(made, ReplaceVolume)
+    assert made.force, "without waiting for the pod"
+
+
+def test_a_pod_that_ends_is_counted_on_by_nobody() -> None:
+    """It still answers; without it there is no majority beside the one that goes."""
+    world = running()
+    ends, unwanted = (o for o in world.pods if name(o) != world.raft.leader)
+    world.claims[unwanted].replace_requested = True
+    seen = world.observed()
+    ending = [replace(pod, terminating=True) if pod.ordinal == ends else pod for pod in seen.pods]
+    assert plan(world.wanted, replace(seen, pods=ending)).disruptive is None
+    assert plan(world.wanted, seen).disruptive == RemoveMember(name(unwanted))
+
+
+def test_a_volume_that_goes_with_its_pod_is_counted_on_by_nobody() -> None:
+    """Somebody has deleted its claim; the pod that he is told to delete next must not be one of two full copies."""
+    world = running()
+    goes, unwanted = (o for o in world.pods if name(o) != world.raft.leader)
+    world.claims[goes].terminating = True
+    world.claims[unwanted].replace_requested = True
+    for _ in range(3):
+        world.reconcile()
+    assert not world.actions(RemoveMember)
+
+
+@pytest.mark.parametrize(("reclaim", "left"), [("Retain", 5), ("Delete", 3)])
+def test_volumes_of_removed_members_are_kept_or_not(reclaim: str, left: int) -> None:
+    world = Model(desired(replicas=5, storage={"size": "50Gi", "reclaim": reclaim}))
+    world.settle()
+    world.change(replicas=3)
+    world.settle()
+    assert len(world.claims) == left
+
+
+def test_the_only_copy_is_not_given_up_for_an_empty_volume() -> None:
+    world = running(1)
+    world.claims[0].replace_requested = True
+    waits = [world.reconcile().progress for _ in range(5)]
+    assert not world.actions(ReplaceVolume)
+    assert "set spec.replicas to 3" in str(waits[-1])
+
+
+def test_a_lost_volume_that_was_deleted_without_its_pod_takes_the_pod_along() -> None:
+    """The operator ended between the two: the claim waits for its pod to go, which nobody would ever delete."""
+    world = running()
+    lost = next(o for o in world.pods if name(o) != world.raft.leader)
+    world.lose_volume(lost)
+    world.reconcile()
+    assert world.actions(RemoveMember) == [RemoveMember(name(lost))]
+    seen = world.observed()
+    half = replace(seen, claims=[replace(claim, terminating=claim.ordinal == lost) for claim in seen.claims])
+
+    made = plan(world.wanted, half)
+    assert isinstance(made.disruptive, RestartPod)
+    assert (made.disruptive.pod, made.disruptive.uid) == (name(lost), world.pods[lost].uid)
+    assert made.disruptive.bypass_budget, "no budget may keep it: it has lost its disk"
+
+    going = replace(half, pods=[replace(pod, terminating=pod.ordinal == lost) for pod in half.pods])
+    assert plan(world.wanted, going).disruptive is None
+
+
+def test_a_lost_volume_waits_while_nobody_leads() -> None:
+    world = running()
+    for ordinal in (0, 1):
+        world.lose_volume(ordinal)
+    world.rafts.step()
+
+    for _ in range(5):
+        world.reconcile()
+        world.rafts.step()
+    assert not world.actions(ReplaceVolume)
+
+
+def test_the_only_volume_of_a_cluster_of_one_is_never_replaced() -> None:
+    world = running(1)
+    world.lose_volume(0)
+    for _ in range(5):
+        world.reconcile()
+    assert not world.actions(ReplaceVolume)
+
+
+def test_volumes_grow_with_the_spec_and_the_statefulset_is_not_made_again() -> None:
+    world = running()
+    storage = world.wanted.cluster.spec.storage
+    world.change(storage=storage.model_copy(update={"size": "80Gi"}))
+    world.settle()
+
+    assert {claim.size for claim in world.claims.values()} == {"80Gi"}
+    size = dig(world.objects["StatefulSet", NAME], "spec", "volumeClaimTemplates", 0, "spec", "resources", "requests")
+    assert size == {"storage": "50Gi"}
+
+
+def test_a_leader_service_that_names_nobody_is_repaired_with_the_term() -> None:
+    world = running()
+    service = world.objects["Service", NAME]
+    spec = service["spec"]
+    assert isinstance(spec, dict)
+    spec["selector"] = {"statefulset.kubernetes.io/pod-name": "orders-9"}
+    made = world.reconcile()
+
+    (repair,) = made.actions
+    assert isinstance(repair, PointLeaderService)
+    assert (repair.pod, repair.term) == (world.raft.leader, world.raft.term)
+
+
+def test_a_leader_service_of_a_later_term_is_left_to_its_leader() -> None:
+    """The former leader was asked before it knew, and the new one has named itself meanwhile."""
+    world = running()
+    successor, later = next(p for p in world.raft.voters if p != world.raft.leader), world.raft.term + 1
+    world._point(successor, later)
+    seen = world.observed()
+    pods = [
+        replace(pod, node=replace(pod.node, term=later)) if pod.node is not None and pod.name == successor else pod
+        for pod in seen.pods
+    ]
+
+    made = plan(world.wanted, replace(seen, pods=pods))
+    assert not [a for a in made.actions if isinstance(a, PointLeaderService)]
+
+
+def test_a_leader_service_of_another_history_is_repaired() -> None:
+    """The pod that it names has never known that term: it is of a cluster that was there before."""
+    world = running()
+    metadata = world.objects["Service", NAME]["metadata"]
+    assert isinstance(metadata, dict)
+    metadata["annotations"]["kingbus.io/term"] = "57"
+
+    (repair,) = world.reconcile().actions
+    assert isinstance(repair, PointLeaderService)
+    assert (repair.pod, repair.term) == (world.raft.leader, world.raft.term)
+
+
+def test_labels_never_name_two_leaders() -> None:
+    world = running()
+    old = world.raft.leader
+    world.raft.leader, world.raft.term = next(p for p in world.raft.voters if p != old), world.raft.term + 1
+    labels = [a for a in world.reconcile().actions if isinstance(a, LabelPod)]
+    assert [label.role for label in labels] == ["follower", "leader"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "thing"), [("Service", f"{NAME}-replicas"), ("ConfigMap", f"{NAME}-config"), ("Role", NAME)]
+)
+def test_what_somebody_deletes_or_changes_is_put_back(kind: str, thing: str) -> None:
+    world = running()
+    before = world.objects.pop((kind, thing))
+    made = world.reconcile()
+    assert [(a.kind, a.name) for a in made.actions if isinstance(a, Apply)] == [(kind, thing)]
+    assert dig(world.objects[kind, thing], "data") == before.get("data")
+
+
+STRANGERS: Json = {"app": "shop"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "thing"),
+    [
+        ("Service", NAME),
+        ("Secret", f"{NAME}-tls"),
+        ("Role", NAME),
+        ("StatefulSet", NAME),
+        ("ConfigMap", f"{NAME}-config"),
+    ],
+)
+def test_what_belongs_to_somebody_else_is_neither_taken_over_nor_deleted_with_the_cluster(
+    kind: str, thing: str
+) -> None:
+    """A cluster may be named as the server that it reads from: its Service must go on leading there."""
+    world = Model(desired())
+    theirs: Json = {"kind": kind, "metadata": {"name": thing, "uid": "theirs", "labels": STRANGERS}}
+    world.objects[kind, thing] = theirs
+    made = world.reconcile()
+
+    assert made.actions == ()
+    (problem,) = made.problems
+    assert problem.reason == "NameTaken"
+    assert problem.message.startswith(f"{kind} {thing} already exists and belongs to another application")
+    assert world.objects == {(kind, thing): theirs}
+
+    del world.objects[kind, thing]
+    world.settle()
+    assert all(pod.ready for pod in world.pods.values())
+
+
+def test_a_claim_of_somebody_else_is_not_taken() -> None:
+    """Another chart has left the only copy of its data there; the StatefulSet would use it, and delete it some day."""
+    world = Model(desired())
+    theirs = ClaimView(f"data-{NAME}-0", 0, "theirs", "500Gi")
+    made = plan(world.wanted, replace(world.observed(), foreign_claims=[theirs]))
+    assert made.actions == ()
+    (problem,) = made.problems
+    assert problem.reason == "NameTaken"
+    assert problem.message.startswith(f"PersistentVolumeClaim data-{NAME}-0 already exists and belongs to another")
+
+    beyond = replace(theirs, name=f"data-{NAME}-3", ordinal=3)
+    assert plan(world.wanted, replace(world.observed(), foreign_claims=[beyond])).problems == ()
+
+
+def test_an_object_that_another_controller_owns_is_left_to_it() -> None:
+    """A second cluster, whose name makes the same names: `orders-replicas` beside `orders`."""
+    world = Model(desired())
+    other = {"kind": "BinlogCluster", "name": "orders", "uid": "of-the-other", "controller": True}
+    metadata: Json = {"name": f"{NAME}-nodes", "labels": labels(NAME), "ownerReferences": [{**other, "name": "others"}]}
+    world.objects["Service", f"{NAME}-nodes"] = {"metadata": metadata}
+    made = world.reconcile()
+    assert made.actions == ()
+    assert "belongs to BinlogCluster others" in made.problems[0].message
+
+    metadata["ownerReferences"] = [other]  # what a cluster of this very name has left goes by itself
+    made = world.reconcile()
+    assert (made.actions, made.problems) == ((), ())
+    assert made.progress == f"waiting for Service {NAME}-nodes of a previous BinlogCluster of this name to be deleted"
+
+
+def test_what_a_cluster_of_the_same_name_has_left_without_an_owner_is_taken_over() -> None:
+    """As `kubectl delete --cascade=orphan` leaves it: pods and their disks go on."""
+    world = running()
+    for body in world.objects.values():
+        metadata = body["metadata"]
+        assert isinstance(metadata, dict)
+        del metadata["ownerReferences"]
+    made = world.reconcile()
+    assert {(a.kind, a.name) for a in made.actions if isinstance(a, Apply)} == set(world.objects)
+    world.settle()
+    assert not world.actions(RestartPod)
+
+
+def test_a_statefulset_that_was_deleted_is_made_again_for_all_that_may_be_members() -> None:
+    world = running()
+    world.change(replicas=1)
+    del world.objects["StatefulSet", NAME]
+    world.reconcile()
+    assert world.replicas == 3, "the first members are known from the ConfigMap; shrinking comes later"
+    world.settle()
+    assert sorted(world.pods) == [0]
+
+
+def test_a_statefulset_that_was_deleted_on_the_way_to_fewer_pods_is_made_again_for_all_members() -> None:
+    world = running()
+    world.change(replicas=7)
+    world.settle()
+    world.change(replicas=3)
+    del world.objects["StatefulSet", NAME]
+    for ordinal in list(world.pods):
+        world.stop(ordinal)
+    world.reconcile()
+    assert world.replicas == 7, "three of the seven members would wait for a leader for ever"
+    world.settle()
+    assert sorted(world.pods) == [0, 1, 2]
+    assert world.raft.voters == {name(ordinal) for ordinal in range(3)}
+
+
+def test_a_deposed_leader_is_not_believed() -> None:
+    world = running()
+    observed = world.observed()
+    view = quorum(observed)
+    assert view is not None
+    assert view.leader == world.raft.leader
+    assert view.majority == 2
+
+
+MOVES = st.one_of(
+    st.tuples(st.just("operate"), st.just(0)),
+    st.tuples(st.just("killed"), st.integers(0, 3)),
+    st.tuples(st.just("controller"), st.just(0)),
+    st.tuples(st.just("consensus"), st.just(0)),
+    st.tuples(st.just("kubelet"), st.integers(0, 6)),
+    st.tuples(st.just("crash"), st.integers(0, 6)),
+    st.tuples(st.just("delete"), st.integers(0, 6)),
+    st.tuples(st.just("lose"), st.integers(0, 6)),
+    st.tuples(st.just("empty"), st.integers(0, 6)),
+    st.tuples(st.just("unclaim"), st.integers(0, 6)),
+    st.tuples(st.just("unback"), st.integers(0, 6)),
+    st.tuples(st.just("cut"), st.integers(0, 6)),
+    st.tuples(st.just("mend"), st.integers(0, 6)),
+    st.tuples(st.just("full"), st.integers(0, 6)),
+    st.tuples(st.just("room"), st.integers(0, 6)),
+    st.tuples(st.just("scale"), st.sampled_from([1, 3, 5, 7])),
+    st.tuples(st.just("remake"), st.sampled_from([1, 3, 5])),
+    st.tuples(st.just("image"), st.integers(1, 3)),
+)
+
+
+def _move(world: Model, what: str, number: int) -> None:
+    if what == "operate":
+        world.reconcile()
+    elif what == "killed":
+        world.reconcile(number)
+    elif what == "controller":
+        world.controller()
+    elif what == "consensus":
+        world.rafts.step()
+    elif what == "kubelet":
+        world.kubelet(number)
+    elif what == "scale":
+        world.change(replicas=number)
+    elif what == "remake":
+        world.recreate(number)
+    elif what == "image":
+        world.change(image=f"kingbus:{number}")
+    elif what == "mend":
+        world.partitioned.discard(name(number))
+    elif what == "full":
+        world.unschedulable.add(number)
+    elif what == "room":
+        world.unschedulable.discard(number)
+    elif number in world.pods and world.rafts.clusters:
+        # Bad luck strikes only where a majority survives it: the operator can't be blamed for what comes after.
+        fleeting = {name(ordinal) for ordinal, claim in world.claims.items() if claim.terminating or claim.lost}
+        rest = world.raft.voters & (world.rafts.live_members(world.raft) - {name(number)} - fleeting)
+        if len(rest) < len(world.raft.voters) // 2 + 1:
+            return
+        if what == "cut":
+            world.partitioned.add(name(number))
+        elif what == "crash":
+            world.crash(number)
+        elif what == "delete":
+            world.stop(number)
+        elif what == "unclaim":  # `kubectl delete pvc`, which waits for the pod
+            world.claims[number].terminating = True
+        elif what == "unback":  # the PersistentVolume is deleted, and still mounted
+            world.claims[number].lost = world.pods[number].alive
+        elif what == "empty":
+            world.empty_volume(number)
+        else:
+            world.lose_volume(number)
+        world.rafts.step()
+
+
+@pytest.mark.fuzz
+@given(st.sampled_from([1, 3, 5]), st.booleans(), st.lists(MOVES, max_size=60))
+def test_whatever_happens_in_between_there_is_one_cluster_with_a_quorum_and_it_settles(
+    size: int, born: bool, moves: list[tuple[str, int]]
+) -> None:
+    world = running(size) if born else Model(desired(replicas=size))
+    for what, number in moves:
+        _move(world, what, number)
+    world.partitioned.clear()
+    world.unschedulable.clear()
+    for pod in world.pods.values():
+        pod.unready = 0.0 if pod.alive else 120.0
+    for ordinal in [ordinal for ordinal, claim in world.claims.items() if claim.terminating]:
+        for _ in range(50):
+            world.step()
+        world.stop(ordinal)  # as people are told, when enough others have the log
+    world.settle()
+
+    wanted = {name(ordinal) for ordinal in range(world.wanted.cluster.spec.replicas)}
+    assert world.raft.voters == wanted
+    assert {name(ordinal) for ordinal in world.pods} == wanted
+    assert len({pod.template for pod in world.pods.values()}) == 1
+    service = world.objects["Service", NAME]
+    assert dig(service, "spec", "selector", "statefulset.kubernetes.io/pod-name") == world.raft.leader
+    assert [name(o) for o, pod in world.pods.items() if pod.label == "leader"] == [world.raft.leader]

@@ -1,0 +1,398 @@
+"""What people see: conditions with the usual meanings, and Events of what has changed, each once."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from unit.operator.model import Model, desired, name, running
+from unit.operator.statuses import LATER, NOW, condition, status_of
+
+from kingbus_operator.api.status import Status
+from kingbus_operator.api.types import Archive, Json
+from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.planning.actions import Problem
+from kingbus_operator.planning.observed import ArchiveView, NodeView, Observed, PodView, SourceView
+from kingbus_operator.planning.plan import Plan
+from kingbus_operator.planning.status import events, failure_status, status, without_volatile
+from kingbus_operator.shell.observe import pod_view
+
+AT = datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def with_source(world: Model, source: SourceView) -> Observed:
+    """The leader sees its source like this."""
+
+    def change(pod: PodView) -> PodView:
+        node = pod.node
+        return replace(pod, node=replace(node, source=source)) if isinstance(node, NodeView) else pod
+
+    seen = world.observed()
+    return replace(seen, pods=[change(pod) for pod in seen.pods])
+
+
+def test_a_settled_cluster_is_ready_and_nothing_else() -> None:
+    world = running()
+    found = status_of(world)
+    states = {one["type"]: one["status"] for one in found["conditions"]}  # type: ignore[attr-defined]
+    assert states == {
+        "Ready": "True",
+        "QuorumHealthy": "True",
+        "SourceConnected": "True",
+        "Progressing": "False",
+        "Degraded": "False",
+    }
+    assert (found["ready"], found["phase"], found["leader"]) == ("3/3", "Running", world.raft.leader)
+    Status.model_validate(found)
+
+
+def test_a_new_cluster_is_pending() -> None:
+    found = status_of(Model(desired()))
+    assert (found["ready"], found["phase"]) == ("0/3", "Pending")
+    assert condition(found, "SourceConnected")["status"] == "Unknown"
+
+
+def test_progress_is_told_in_words() -> None:
+    world = running()
+    world.change(image="kingbus:2")
+    world.reconcile()
+    world.controller()
+    found = status_of(world)
+    assert "restarting pod" in str(condition(found, "Progressing")["message"])
+    assert found["currentImage"] == "kingbus:1"
+    assert found["phase"] == "Progressing"
+
+
+def test_transition_times_move_with_the_status_only() -> None:
+    world = running()
+    first = status_of(world)
+    again = status_of(world, present=first, now=LATER)
+    assert again == first
+    world.raft.leader = None
+    lost = status_of(world, present=first, now=LATER)
+    assert condition(lost, "QuorumHealthy")["lastTransitionTime"] == LATER
+    assert condition(lost, "Degraded")["lastTransitionTime"] == NOW
+    assert events(first, first) == []
+
+
+def test_a_lost_quorum_is_a_warning_and_its_return_is_none() -> None:
+    world = running()
+    first = status_of(world)
+    leader, world.raft.leader = world.raft.leader, None
+    lost = status_of(world, present=first)
+    assert [(n.type, n.reason) for n in events(first, lost) if "Quorum" in n.reason] == [
+        ("Warning", "QuorumHealthyFalse")
+    ]
+    world.raft.leader = leader
+    back = status_of(world, present=lost)
+    found = events(lost, back)
+    assert ("Normal", "QuorumHealthyTrue") in [(n.type, n.reason) for n in found]
+    assert "LeaderElected" in [n.reason for n in found]
+
+
+def test_a_source_that_lacks_transactions_is_told_with_them() -> None:
+    world = running()
+    source = SourceView("db:3306", "refused", "it lacks transactions", configured=("db:3306",), missing="uuid:7-9")
+    found = status_of(world, with_source(world, source))
+    connected = condition(found, "SourceConnected")
+    assert (connected["status"], connected["reason"]) == ("False", "SourceMissesTransactions")
+    assert "uuid:7-9" in str(connected["message"])
+    assert condition(found, "Degraded")["reason"] == "SourceRefused"
+
+
+def test_what_will_go_wrong_with_the_source_is_told_before() -> None:
+    world = running()
+    source = SourceView("db:3306", "connected", configured=("db:3306",), warnings=("db will ask for a key",))
+    connected = condition(status_of(world, with_source(world, source)), "SourceConnected")
+    assert (connected["status"], connected["message"]) == ("True", "replicating from db:3306. db will ask for a key")
+
+
+def with_archive(world: Model, archive: ArchiveView | None) -> Observed:
+    """The leader says this of its archive."""
+    if world.wanted.cluster.spec.archive is None:
+        world.change(archive=Archive(url="s3://binlogs/orders", interval="1h"))
+    seen = world.observed()
+    return replace(seen, pods=[replace(pod, node=pod.node and replace(pod.node, archive=archive)) for pod in seen.pods])
+
+
+@pytest.mark.parametrize(
+    ("archive", "said"),
+    [
+        (None, ("Unknown", "NoLeader")),
+        (ArchiveView(), ("Unknown", "Pending")),
+        (ArchiveView("s3://b"), ("Unknown", "Pending")),
+        (ArchiveView("s3://b", AT - timedelta(minutes=69)), ("True", "Stored")),
+        (ArchiveView("s3://b", AT - timedelta(minutes=71)), ("False", "Behind")),
+        (ArchiveView("s3://b", AT, "AccessDenied"), ("False", "NotStored")),
+    ],
+)
+def test_whether_binlogs_are_archived_is_told(archive: ArchiveView | None, said: tuple[str, str]) -> None:
+    world = running()
+    found = condition(status_of(world, with_archive(world, archive)), "Archived")
+    assert (found["status"], found["reason"]) == said
+    Status.model_validate(status_of(world))
+
+
+def test_the_moment_up_to_which_all_is_archived_stays_when_nobody_leads() -> None:
+    world = running()
+    seen = with_archive(world, ArchiveView("s3://b", AT))
+    found = status_of(world, seen)
+    assert found["lastRecoverableTime"] == NOW
+    assert status_of(world, replace(seen, pods=[]), present=found)["lastRecoverableTime"] == NOW
+    world.change(archive=None)
+    assert "lastRecoverableTime" not in status_of(world, seen, present=found)
+
+
+def test_a_moment_that_moves_and_how_long_an_error_took_are_not_worth_a_write() -> None:
+    world = running()
+    one, other, well = (
+        status_of(world, with_archive(world, ArchiveView("s3://b", AT + timedelta(seconds=seconds), trouble)))
+        for seconds, trouble in (
+            (0, "no answer in 107.02ms, after 2 retries"),
+            (9, "no answer in 1.1s, after 2 retries"),
+            (9, None),
+        )
+    )
+    assert one != other
+    assert without_volatile(one) == without_volatile(other)
+    assert without_volatile(one) != without_volatile(well)
+    assert [note.type for note in events(one, well)] == ["Normal"]
+
+
+def test_ready_pods_without_a_leader_are_said_to_lack_one() -> None:
+    world = running()
+
+    def leaderless(pod: PodView) -> PodView:
+        return replace(pod, node=replace(pod.node, role="follower")) if isinstance(pod.node, NodeView) else pod
+
+    seen = world.observed()
+    found = status_of(world, replace(seen, pods=[leaderless(pod) for pod in seen.pods]))
+
+    assert condition(found, "Ready")["message"] == "3 of 3 pods are ready; there is no leader"
+
+
+def test_a_new_leader_is_said_to_begin_with_its_source() -> None:
+    world = running()
+    found = status_of(world, with_source(world, SourceView(state="stopped", endpoint="mysql-0.mysql:3306")))
+    assert condition(found, "SourceConnected")["message"] == "the leader is not replicating from mysql-0.mysql:3306 yet"
+
+
+def test_a_secret_that_is_missing_explains_why_there_is_no_source() -> None:
+    world = running()
+    problem = Problem("SourceCredentialsKeyMissing", "Secret orders-source has no key password")
+    seen = with_source(world, SourceView("db:3306", "connecting", "access denied", configured=("db:3306",)))
+    found = status_of(world, replace(seen, problems=[problem]))
+    assert condition(found, "SourceConnected")["message"] == problem.message
+    assert condition(found, "Degraded")["reason"] == problem.reason
+    assert found["phase"] == "Degraded"
+
+
+def test_a_stuck_pod_is_named() -> None:
+    world = running()
+    seen = world.observed()
+    stuck = replace(
+        seen,
+        pods=[
+            replace(pod, ready=False, stuck="ImagePullBackOff: no") if pod.ordinal == 2 else pod for pod in seen.pods
+        ],
+    )
+    found = status_of(world, stuck)
+    assert condition(found, "Degraded")["message"] == f"pod {name(2)}: ImagePullBackOff: no"
+
+
+def test_nodes_that_the_operator_cannot_reach_are_a_problem_after_a_minute() -> None:
+    """Their kubelets hear them; a NetworkPolicy may forbid the rest. Nothing begins or heals then."""
+    seen = Model(desired()).observed()
+    pods = [PodView(name(ordinal), ordinal, "uid", started=True) for ordinal in range(3)]
+    silent = replace(seen, pods=pods)
+    first = status_of(running(), silent)
+    assert condition(first, "Degraded")["status"] == "False"
+    later = status_of(running(), silent, present=first, now=LATER)
+    assert condition(later, "Degraded")["reason"] == "NodesUnreachable"
+    starting = replace(seen, pods=[replace(pod, started=False) for pod in pods])
+    assert condition(status_of(running(), starting, present=first, now=LATER), "Degraded")["status"] == "False"
+
+
+def test_a_pod_that_waits_for_a_dead_machine_is_named_with_what_to_do() -> None:
+    world = running()
+    seen = world.observed()
+    pods = [replace(pod, terminating=True, overdue=True, node=None) if pod.ordinal == 2 else pod for pod in seen.pods]
+    degraded = condition(status_of(world, replace(seen, pods=pods)), "Degraded")
+    assert degraded["reason"] == "PodDoesNotEnd"
+    assert "`kubectl delete pod orders-2 --force`" in str(degraded["message"])
+
+
+def test_a_paused_cluster_says_so() -> None:
+    world = running()
+    world.change(paused=True)
+    found = status(world.wanted, world.observed(), Plan(), {}, NOW)
+    assert found["phase"] == "Paused"
+    assert condition(found, "Progressing")["reason"] == "Paused"
+
+
+def test_the_verdict_is_what_the_nodes_say_and_what_only_the_operator_knows() -> None:
+    world = running()
+    assert status_of(world)["verdict"] == "Healthy: all is well"
+    seen = world.observed()
+    away = replace(
+        seen,
+        pods=[
+            replace(pod, node=pod.node and replace(pod.node, health=("degraded", "orders-1 is away: 12 s")))
+            for pod in seen.pods
+        ],
+    )
+    said = status_of(world, away)
+    assert said["verdict"] == "Degraded: orders-1 is away: 12 s"
+    assert without_volatile(said) == without_volatile({**said, "verdict": "Degraded: orders-1 is away: 13 s"})
+    stuck = replace(seen, pods=[replace(pod, stuck="ImagePullBackOff: no") for pod in seen.pods[:1]] + [*seen.pods[1:]])
+    assert str(status_of(world, stuck)["verdict"]).startswith("Degraded: pod orders-0: ImagePullBackOff")
+    assert str(status_of(world, replace(seen, pods=[]))["verdict"]).startswith("Down: no pod reports being a leader")
+
+
+def test_numbers_that_always_move_are_not_worth_a_write() -> None:
+    world = running()
+    one = status_of(world)
+    source, members = one["source"], one["members"]
+    assert isinstance(source, dict)
+    assert isinstance(members, list)
+    other = {
+        **one,
+        "gtid": {"executed": "0-1-9"},
+        "source": {**source, "lagSeconds": 3.5},
+        "members": [{**member, "index": 12345} for member in members],
+    }
+    assert without_volatile(one) == without_volatile(other)
+    assert without_volatile(one) != without_volatile({**one, "leader": "another"})
+
+
+def test_very_long_gtid_sets_are_cut() -> None:
+    world = running()
+    seen = world.observed()
+    pods = [replace(pod, node=replace(pod.node, executed="x" * 100_000)) for pod in seen.pods if pod.node is not None]
+    gtid = status_of(world, replace(seen, pods=pods))["gtid"]
+    assert isinstance(gtid, dict)
+    assert len(gtid["executed"]) < 5000
+
+
+def test_what_a_node_says_is_read() -> None:
+    view = node_view(
+        {
+            "role": "leader",
+            "term": 5,
+            "leader": "orders-1",
+            "quorum": True,
+            "ready": False,
+            "reasons": ["no quorum"],
+            "members": [{"name": "orders-1", "role": "leader", "connected": True, "match_index": 9}],
+            "source": {"endpoint": "db:1", "state": "connected", "semi_sync": True, "lag_seconds": 0, "error": None},
+            "gtid": {"executed": "a", "purged": ""},
+            "replicas": [{}, {}],
+        },
+        {
+            "settings": {"endpoints": ["db:1", "db:2"]},
+            "missing": None,
+            "warnings": ["Copy its public_key.pem and name the copy in source.public_key_file"],
+        },
+    )
+    assert (view.role, view.term, view.quorum, view.reasons, view.replicas) == ("leader", 5, True, ("no quorum",), 2)
+    assert view.source.configured == ("db:1", "db:2")
+    assert view.source.warnings == ("Copy its public_key.pem and put it into the Secret of the account as publicKey",)
+    assert view.members[0].index == 9
+    assert node_view({"role": "follower"}, {}).source.configured is None
+
+
+@pytest.mark.parametrize(
+    ("recoverable", "known"),
+    [(AT.timestamp() + 0.9, AT), (None, None), (1e300, None), (float("nan"), None), ("", None)],
+)
+def test_what_a_leader_says_of_its_archive_is_read(recoverable: object, known: datetime | None) -> None:
+    said: Json = {"url": "s3://b", "recoverable": recoverable, "trouble": "", "parcels": 3, "bytes": 7}
+    assert node_view({"role": "leader", "archive": said}, {}).archive == ArchiveView("s3://b", known)
+    assert node_view({"role": "follower", "archive": None}, {}).archive is None
+
+
+def _body(**state: object) -> Json:
+    return {"metadata": {"name": "orders-0", "uid": "u", "creationTimestamp": NOW}, "status": state}
+
+
+def test_pods_that_cannot_start_are_known_as_stuck() -> None:
+    now = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=90)
+    waiting: Json = {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off"}}
+    crash = pod_view(_body(containerStatuses=[{"name": "kingbus", "state": waiting}]), 0, now)
+    assert crash.stuck == "CrashLoopBackOff: back-off"
+    assert crash.unready_seconds == 90
+    starting: Json = {"waiting": {"reason": "ContainerCreating"}}
+    assert pod_view(_body(containerStatuses=[{"name": "kingbus", "state": starting}]), 0, now).stuck is None
+    nowhere: Json = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "0/1 nodes"}
+    assert "0/1 nodes" in str(pod_view(_body(conditions=[nowhere]), 0, now).stuck)
+    ready: Json = {"type": "Ready", "status": "True", "lastTransitionTime": NOW}
+    assert pod_view(_body(conditions=[ready]), 0, now).ready
+
+
+def stood_still(world: Model) -> Json:
+    """What the status says after a while in which nobody could do anything."""
+    for _ in range(10):
+        world.step()
+    return condition(status_of(world, present=status_of(world), now=LATER), "Degraded")
+
+
+def test_a_cluster_that_is_on_a_volume_which_is_away_says_so_and_not_how_to_begin_another() -> None:
+    """Two volumes are lost, the third one is whole, and its machine is off."""
+    world = running()
+    world.unschedulable = {2}
+    world.crash(2)
+    for ordinal in (0, 1):
+        world.stop(ordinal)
+        del world.claims[ordinal]
+    degraded = stood_still(world)
+    assert degraded["reason"] == "PodStuck"
+    needs = f"{world.raft.id} has no leader, because too few of its pods respond: the volumes of orders-2 are needed"
+    assert needs in str(degraded["message"])
+    assert "kingbus init" not in str(status_of(world))
+
+    # As it says, if it is gone for good. What to do next stands there then.
+    world.claims[2].terminating = True
+    world.stop(2)
+    world.unschedulable.clear()
+    assert str(stood_still(world)["message"]).startswith(f"all volumes of cluster {world.raft.id} are lost")
+    assert len(world.rafts.clusters) == 1
+
+
+def test_a_majority_that_depends_on_a_silent_pod_is_a_problem_after_a_minute() -> None:
+    """One volume is lost, one pod does not answer, and Kubernetes does not say that it is stuck."""
+    world = running()
+    world.empty_volume(0)
+    world.kubelet(0)
+    world.crash(1)
+    world.rafts.step()
+    seen = world.observed()
+    first = status_of(world, seen)
+    assert condition(first, "Degraded")["status"] == "False", "it may be on its way"
+    later = condition(status_of(world, seen, present=first, now=LATER), "Degraded")
+    assert later["reason"] == "VolumesAway"
+    assert "permanently lost, run `kubectl delete pvc data-orders-1 --wait=false; kubectl delete pod" in str(
+        later["message"]
+    )
+
+
+def test_a_round_that_fails_does_not_leave_the_status_as_if_all_were_well() -> None:
+    first = status_of(running())
+    failed = failure_status(first, 2, "it fails", LATER)
+    assert (condition(failed, "Degraded")["message"], failed["phase"]) == ("it fails", "Degraded")
+    assert condition(failed, "Progressing")["status"] == "Unknown"
+    assert condition(failed, "Ready") == condition(first, "Ready")
+    assert failure_status(failed, 2, "it fails", "2026-01-01T00:09:00Z") == failed, "it is written once"
+
+
+def test_a_node_that_has_no_room_is_named_with_what_to_do() -> None:
+    """A learner never catches up then, and nobody else would say so."""
+    full: Json = {"role": "learner", "suspended": "the disk is full"}
+    seen = running().observed()
+    pods = [replace(pod, node=node_view(full, {})) if pod.ordinal == 2 else pod for pod in seen.pods]
+    degraded = condition(status_of(running(), replace(seen, pods=pods)), "Degraded")
+    assert degraded["reason"] == "NodeSuspended"
+    assert "pod orders-2 has stopped storing binlogs: the disk is full. For more free space, raise" in str(
+        degraded["message"]
+    )
+    assert node_view({**full, "copying": {"done_bytes": 5}}, {}).suspended is None, "that is how it gets the log"

@@ -1,0 +1,224 @@
+"""For any log and target, point-in-time recovery stops where a linear scan of the transactions would."""
+
+from __future__ import annotations
+
+from contextlib import closing
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from unit.restore.histories import BEGIN, MINUTE, SOURCE_UUID, archived, gtids_up_to, restored_gtids
+from unit.store.samples import examples
+
+from kingbus_node.archive.format import ObjectMetadata
+from kingbus_node.archive.verify import Verification, format_time
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.restore.select_archive import open_archive
+from kingbus_node.restore.server import Restore
+from kingbus_node.restore.target import RestoreError, RestoreTarget, TargetResolver
+from kingbus_node.source.settings import accepted_missing
+
+
+@pytest.mark.fuzz
+@examples(5)
+@given(
+    st.sampled_from(Flavor),
+    st.lists(
+        st.sampled_from(["one", "slow", "three", "long", "cancelled", "file", "quiet", "store", "store"]), max_size=14
+    ),
+    st.data(),
+)
+def test_a_restore_ends_where_a_plain_look_says(flavor: Flavor, plan: list[str], data: st.DataObject) -> None:
+    with archived(flavor, ["one", *plan]) as (settings, source, directory):
+        number = data.draw(st.integers(1, len(source.commits)))
+        gtid, at = source.commits[number - 1]
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=gtid)) == gtids_up_to(source, number)
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=gtid, before=True)) == gtids_up_to(
+            source, number - 1
+        )
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=at + MINUTE // 2)) == gtids_up_to(
+            source, number
+        )
+        assert restored_gtids(settings, directory, RestoreTarget()) == gtids_up_to(source, len(source.commits))
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_an_end_that_is_nowhere_is_refused(flavor: Flavor) -> None:
+    with archived(flavor, ["one", "store", "three"]) as (settings, _, directory):
+        unknown = "0-2-2" if flavor is Flavor.MARIADB else f"{SOURCE_UUID}:99"
+        for before in (True, False):
+            with pytest.raises(RestoreError, match="no transaction"):
+                restored_gtids(settings, directory, RestoreTarget(gtid=unknown, before=before))
+
+
+def test_what_the_oldest_objects_held_is_not_needed() -> None:
+    with archived(Flavor.MYSQL, ["one", "store", "file", "one", "store", "file", "one", "store", "one"]) as (
+        settings,
+        source,
+        directory,
+    ):
+        oldest = min((directory / "bucket" / "a").iterdir())
+        oldest.unlink()
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[2][0])) == gtids_up_to(source, 3)
+
+
+def test_a_long_transaction_of_a_mariadb_counts_from_its_end() -> None:
+    with archived(Flavor.MARIADB, ["one", "slow"]) as (settings, _, directory):
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
+    with (
+        archived(flavor, ["one"]) as (settings, _, directory),
+        pytest.raises(RestoreError, match="begins after that time"),
+    ):
+        restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN - 1))
+
+
+@pytest.mark.parametrize("left", [None, 0, 10, -10], ids=["missing", "empty", "head", "entries"])
+@pytest.mark.parametrize("flavor", Flavor)
+def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None) -> None:
+    with archived(flavor, ["one", "store", *["file", "one", "store"] * 4]) as (settings, source, directory):
+        third = sorted((directory / "bucket" / "a").iterdir())[2]
+        if left is None:
+            third.unlink()
+        else:
+            third.write_bytes(third.read_bytes()[:left])
+        gtid, at = source.commits[2]
+        for until in (RestoreTarget(gtid=gtid), RestoreTarget(timestamp=at), RestoreTarget(timestamp=at - 1)):
+            with pytest.raises(RestoreError, match="lists the gaps"):
+                restored_gtids(settings, directory, until)
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[1][0])) == gtids_up_to(source, 2)
+        for number in (1, 4, 5):
+            assert restored_gtids(
+                settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])
+            ) == gtids_up_to(source, number)
+        before, problem, missing, behind = Verification().run(open_archive(settings))
+        assert f"up to {gtids_up_to(source, 2)} (2026-" in before
+        assert problem.startswith("Problem")
+        assert gtid in missing
+        assert f"a backup with {gtids_up_to(source, 3)} " in behind
+        assert f"up to {gtids_up_to(source, 5)} " in behind
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: pytest.MonkeyPatch) -> None:
+    with archived(flavor, ["one", "store"] * 40) as (settings, source, _):
+        parcels = open_archive(settings)
+        entries, read = parcels.entries, []
+
+        def noted(index: int) -> tuple[ObjectMetadata, bytes] | None:
+            read.append(index)
+            return entries(index)
+
+        monkeypatch.setattr(parcels, "entries", noted)
+        gtid, at = source.commits[8]
+        for until in (RestoreTarget(gtid=gtid), RestoreTarget(timestamp=at)):
+            assert TargetResolver(parcels, flavor, 42).find(until) == (12, None)
+        assert set(read) <= {10, 11, 12, 13}
+
+
+@pytest.mark.parametrize(("flavor", "doubt"), [(Flavor.MARIADB, "unnoted"), (Flavor.MYSQL, "slow clock")])
+def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
+    with archived(flavor, [*["one", "store"] * 3, "one", doubt, *["store", "one"] * 3]) as (
+        settings,
+        source,
+        directory,
+    ):
+        with pytest.raises(
+            RestoreError, match=f"cannot tell whether {source.commits[3][0]} was committed by that time"
+        ):
+            restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
+        for number in (1, 2, 5, 7):
+            assert restored_gtids(
+                settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])
+            ) == gtids_up_to(source, number)
+
+
+@pytest.mark.parametrize("apart", [[], ["store"]])
+@pytest.mark.parametrize("flavor", Flavor)
+def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
+    with archived(flavor, [*["one", *apart] * 5, "anew", *[*apart, "one"] * 2]) as (settings, source, directory):
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + 4 * MINUTE + 1)) == gtids_up_to(
+            source, 5
+        )
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[1][1])) == gtids_up_to(
+            source, 2
+        )
+        assert restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[0][0][:-1] + "4")) == gtids_up_to(
+            source, 4
+        )
+        with pytest.raises(RestoreError, match="used more than once"):
+            restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[2][0]))
+        assert [line.split()[0] for line in Verification().run(open_archive(settings))] == ["Can", "Break:", "Can"]
+
+
+def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
+    with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, directory):
+        min((directory / "bucket" / "a").iterdir()).unlink()
+        check = Verification()
+        assert "FLUSH BINARY LOGS" in "".join(check.run(open_archive(settings)))
+        assert check.problems == 1
+
+
+def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it_is_found() -> None:
+    with archived(Flavor.MYSQL, ["three", "gap", "three"]) as (settings, source, directory):
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[4][1])) == gtids_up_to(
+            source, 5
+        )
+        with pytest.raises(RestoreError, match="transactions that the new source had purged"):
+            restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[3][1] - 1))
+
+
+@pytest.mark.parametrize("count", range(2, 7))
+def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
+    with archived(Flavor.MYSQL, [*["one", "store"] * count, "errant", "store", "one"]) as (settings, source, directory):
+        for number in range(1, count):
+            assert restored_gtids(
+                settings, directory, RestoreTarget(timestamp=source.commits[number - 1][1])
+            ) == gtids_up_to(source, number)
+        assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[-1][1])) == gtids_up_to(
+            source, count + 2
+        )
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+@pytest.mark.parametrize("behind", [[], ["one"]])
+def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: list[str]) -> None:
+    with archived(flavor, ["one", "one", "force", *behind]) as (settings, source, directory):
+        lost, at = source.commits[1]
+        for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
+            with closing(
+                Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget(timestamp=moment))
+            ) as found:
+                assert accepted_missing(found.state.metadata) == given_up
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+@pytest.mark.parametrize("apart", [[], ["store"]])
+def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str]) -> None:
+    with archived(flavor, ["one", "one", *apart, "force", *apart, "one"]) as (settings, source, _):
+        check = Verification()
+        before, switch, after = check.run(open_archive(settings))
+        assert f"any backup, up to {gtids_up_to(source, 2)} (" in before
+        assert switch.startswith("Break: at 2026-")
+        assert f"a forced source switch gave up {source.commits[1][0]}," in switch
+        assert f"a backup with {gtids_up_to(source, 2)} (" in after
+        assert check.problems == 0
+
+
+@pytest.mark.parametrize("came", [[], ["late"]])
+def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list[str]) -> None:
+    with archived(Flavor.MYSQL, ["one", *came]) as (settings, source, directory):
+        with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
+            told = found.describe_end()
+        written = source.now // 1000  # the events of a batch have the time at which the next one begins
+        assert told.startswith(format_time(written if came else source.commits[-1][1] // 1000))
+
+
+@pytest.mark.parametrize("apart", [[], ["store"]])
+def test_a_range_ends_when_its_last_binlog_came_and_not_with_a_later_election(apart: list[str]) -> None:
+    with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):
+        (told,) = Verification().run(open_archive(settings))
+        assert told.endswith(f"up to 0-1-1 ({format_time(source.commits[0][1] // 1000)})")
