@@ -9,10 +9,9 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
 
-from simulation.seeded_run import SeededRun
-
 from .checks import ViolationError
 from .mutations import MUTATIONS
+from .seeded_run import SeededRun
 from .world import Rules
 
 
@@ -43,8 +42,8 @@ def run_seed(seed: int, mutation: str | None = None) -> SeedResult:
 
 def run_stories(core: str) -> int:
     """Print every story as it runs on the given Raft core, and return how many have a violation."""
-    from simulation.pysyncobj_runner import PysyncobjRunner  # a development-only dependency
-    from simulation.story_runner import STORIES, StoryRunner
+    from .pysyncobj_runner import PysyncobjRunner  # a development-only dependency
+    from .story_runner import STORIES, StoryRunner
 
     broken = 0
     for story in STORIES:

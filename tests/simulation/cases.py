@@ -9,9 +9,10 @@ from collections.abc import Callable
 
 from kingbus_node.raft.configuration import Member
 from kingbus_node.raft.settings import Settings
-from simulation.disk import Image
-from simulation.network import Profile
-from simulation.world import DiskProfile, Node, Rules, World
+
+from .disk import Image
+from .network import Profile
+from .world import DiskProfile, Node, Rules, World
 
 
 class ScriptedWorld(World):

@@ -15,10 +15,11 @@ from itertools import combinations
 from typing import TYPE_CHECKING
 
 from kingbus_node.raft.configuration import Configuration, MemberRole
-from simulation.disk import Disk, Image, bytes_of
+
+from .disk import Disk, Image, bytes_of
 
 if TYPE_CHECKING:
-    from simulation.world import Node, World
+    from .world import Node, World
 
 
 class DiskFaults:

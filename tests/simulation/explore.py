@@ -30,9 +30,9 @@ from kingbus_node.raft.progress import Progress
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity, Snapshot
 from kingbus_node.store.durable import HardState
-from simulation.disk_faults import next_configurations
 
 from .disk import Text, bytes_of
+from .disk_faults import next_configurations
 
 T = TypeVar("T")
 

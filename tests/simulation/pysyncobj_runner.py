@@ -23,7 +23,7 @@ from pysyncobj import SyncObj, SyncObjConf, replicated
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from simulation.story_runner import parse_story
+from .story_runner import parse_story
 
 _TICK: Final = 0.02
 _STEP_SECONDS: Final = 1.0

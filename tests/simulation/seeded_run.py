@@ -14,12 +14,13 @@ from dataclasses import replace
 
 from kingbus_node.raft.configuration import MemberRole
 from kingbus_node.raft.settings import Settings
-from simulation.checks import ViolationError
-from simulation.disk import Disk, Image
-from simulation.journaled import JournaledDisk
-from simulation.network import Profile
-from simulation.source import Source
-from simulation.world import DiskProfile, Node, Rules, World
+
+from .checks import ViolationError
+from .disk import Disk, Image
+from .journaled import JournaledDisk
+from .network import Profile
+from .source import Source
+from .world import DiskProfile, Node, Rules, World
 
 FAULT_SECONDS = 25.0
 MAX_NODES = 7

@@ -38,9 +38,10 @@ from kingbus_node.raft.messages import (
     Vote,
     VoteReply,
 )
-from simulation.cases import ScriptedWorld
-from simulation.disk import Image, bytes_of
-from simulation.world import Node, Rules, role_of
+
+from .cases import ScriptedWorld
+from .disk import Image, bytes_of
+from .world import Node, Rules, role_of
 
 STORIES = sorted((Path(__file__).parent / "stories").glob("*.txt"))
 _STEP_SECONDS = 0.5

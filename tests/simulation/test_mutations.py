@@ -12,11 +12,11 @@ import kingbus_node.raft
 from kingbus_node.cluster import leader_term
 from kingbus_node.ingest import manager as leader
 from kingbus_node.serve import read_lease
-from simulation.cases import CASES
-from simulation.seeded_run import SeededRun
 
+from .cases import CASES
 from .checks import ViolationError
 from .mutations import MUTATIONS, SAFETY, Mutation
+from .seeded_run import SeededRun
 
 DECISION = ROOT / "docs" / "decisions" / "0010-own-raft-core.md"
 RAFT = Path(kingbus_node.raft.__file__).parent

@@ -9,10 +9,9 @@ import sys
 import pytest
 from support.paths import ROOT
 
-from simulation.cases import CASES
-from simulation.seeded_run import SeededRun
-
 from .__main__ import run_seed
+from .cases import CASES
+from .seeded_run import SeededRun
 from .world import Rules
 
 

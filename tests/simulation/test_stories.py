@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support import golden
 
-from simulation.story_runner import STORIES, StoryRunner
+from .story_runner import STORIES, StoryRunner
 
 
 @pytest.mark.parametrize("story", STORIES, ids=lambda story: story.stem)

@@ -22,10 +22,10 @@ from kingbus_node.raft.messages import Append, Message
 from kingbus_node.raft.settings import Settings
 from kingbus_node.raft.storage import Identity
 from kingbus_node.serve.read_lease import ReadLease
-from simulation.disk_faults import DiskFaults
 
 from .checks import Ledger, ViolationError
 from .disk import Disk, Text
+from .disk_faults import DiskFaults
 from .network import Network, Profile
 from .source import Reader
 

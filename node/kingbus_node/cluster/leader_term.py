@@ -214,7 +214,7 @@ class LeaderTerm:
         lost.
 
         After the term has ended, the core's commit index proves nothing: the next leader may have committed a different
-        entry at that index. Simulation: ``believe-the-index``, seed 7.
+        entry at that index. Simulation: ``commit-by-index``, seed 7.
         """
         is_certain = not self.ended or index <= self._leadership.committed
         if is_certain and self._terms.commit_index >= index:

@@ -31,7 +31,7 @@ The driver must guarantee that:
 - When ``disk.label`` changes, all connections are closed and their pending messages dropped, so that every peer gets a
   new ``greeting``.
 
-"Simulation" in a docstring names the mutation in ``tests/simulation`` that disables the rule, and the seed or plot that
+"Simulation" in a docstring names the mutation in ``tests/simulation`` that disables the rule, and the seed or case that
 then fails. ``docs/decisions/0010-own-raft-core.md`` lists them all, and explains why no library is used.
 """
 
@@ -183,7 +183,7 @@ class Raft:
         A new leader does not know the commit index until its no-op entry is committed. A restarted sole voter has no
         peer to learn it from. Both must assume that everything already in their log is committed.
 
-        Simulation: ``serve-what-is-known``, seed 5.
+        Simulation: ``serve-before-commit``, seed 5.
         """
         if self.leadership is not None:
             return max(self.commit_index, self.leadership.noop_index)
@@ -214,7 +214,7 @@ class Raft:
     def _is_sole_voter(self) -> bool:
         """Whether this node is the sole voter, and not a follower that passes an old configuration in which it was.
 
-        Simulation: ``alone-in-the-past``, plot copied-past.
+        Simulation: ``stale-sole-voter``, case slow-copy.
         """
         is_sole = self.data_dir.admitted and self.configuration.voters == (self.address,)
         return is_sole and self.leader in (None, self.address)
@@ -241,7 +241,7 @@ class Raft:
         history before it meets its peers. That history reuses their indexes and terms, so only membership can expose
         it: a log that is committed up to `both_vote_by` must list the peer as a current or retired voter. A sole voter
         commits without limit, so its log is tested whatever its length.
-        Simulation: ``believe-in-length``, plot second-history.
+        Simulation: ``diverge-by-index``, case diverged-log.
         """
         index, members = greeting.history.both_voters_index, self.configuration
         if not index or self.data_dir.identity.outdated or members.is_or_was_voter(peer, greeting.incarnation):
@@ -262,7 +262,7 @@ class Raft:
         """Return the greeting to send first on a new connection to `peer`.
 
         It covers all remembered incarnations of the peer, which may have been restored from a backup of an earlier one.
-        Simulation: ``tell-of-the-last-disk``, plot backup-of-the-disk-before.
+        Simulation: ``report-last-disk-only``, case backup-of-previous-disk.
         """
         if self.leadership is not None and (progress := self.leadership.durable_progress(peer)) is not None:
             self.record_progress(peer, progress)
@@ -307,7 +307,7 @@ class Raft:
         acknowledgements. A node that is asked for its vote skips this check: its own configuration may be the older
         one, and then no candidate could win.
 
-        Simulation: ``take-any-disk``, plot exchanged-disk.
+        Simulation: ``any-disk-vote``, case exchanged-disk.
         """
         greeting = self._greetings.get(peer)
         return greeting is not None and self.configuration.has_incarnation(peer, greeting.incarnation)
@@ -343,7 +343,7 @@ class Raft:
         Responses from older terms are ignored (3.3). Otherwise a node that leads again could count an acknowledgement
         from its earlier term, for entries that the follower has since truncated.
 
-        Simulation: ``believe-old-answers``, plot old-answer.
+        Simulation: ``count-old-responses``, case old-answer.
 
         :raises ProtocolError: the peer violated the protocol
         :raises DivergedError: the logs conflict at or below the commit index
@@ -466,7 +466,7 @@ class Raft:
         """Bootstrap `cluster` with this node as its sole voter. Durable on return; the node campaigns at once.
 
         `expected_voters`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only
-        a command does. Simulation: ``found-when-empty``, seed 3.
+        a command does. Simulation: ``auto-bootstrap``, seed 3.
         """
         self._advance(now)
         self.check_new()
@@ -504,7 +504,7 @@ class Raft:
         """Raise ChangeRefusedError if a node of an existing cluster is connected: it lists this node as a member.
 
         Otherwise a member that has lost its disk could create a second cluster when the bootstrap command is repeated.
-        The caller has given the members time to connect. Simulation: ``found-although-claimed``, seed 6.
+        The caller has given the members time to connect. Simulation: ``bootstrap-when-claimed``, seed 6.
         """
         for peer, greeting in sorted(self._greetings.items()):
             if greeting.cluster:
@@ -542,7 +542,7 @@ class Raft:
         self.skip_election_delay()
 
     def skip_election_delay(self) -> None:
-        """Skip `STARTUP_DELAY`, and campaign at the next tick. Simulation: ``lead-at-once``, plot first-days.
+        """Skip `STARTUP_DELAY`, and campaign at the next tick. Simulation: ``lead-at-once``, case solo-disk.
 
         An ordinary start must wait, and a sole voter waits longest. Its data directory may be a backup from before the
         cluster grew: needing no other vote, it would start a second history before any peer could object.
@@ -598,7 +598,7 @@ class Raft:
 
     @property
     def _may_vote(self) -> bool:
-        """Whether this node may vote. Simulation: ``vote-at-once``, plot told-too-late.
+        """Whether this node may vote. Simulation: ``vote-at-once``, case late-report.
 
         After a start it waits up to `STARTUP_DELAY` for the other voters, who may know this directory to be an old
         copy.
@@ -615,7 +615,7 @@ class Raft:
         counting its own vote (4.2.2). Otherwise a cluster of two can stay leaderless forever: the leader appends its
         own removal and crashes, the other node cannot win against the longer log, and the old leader never campaigns.
 
-        Simulation: ``sit-out-when-removed``, plot removed-leader.
+        Simulation: ``sit-out-when-removed``, case removed-leader.
         """
         if not self._may_vote or self.suspended is not None:
             return False
@@ -627,7 +627,7 @@ class Raft:
     def _start_pre_vote(self) -> None:
         """Start a Pre-Vote (9.6): ask whether this node could win, without incrementing its term.
 
-        Otherwise a node back from a partition would depose a healthy leader. Simulation: ``stand-at-once``, seed 2.
+        Otherwise a node back from a partition would depose a healthy leader. Simulation: ``skip-pre-vote``, seed 2.
         """
         self._campaign(Role.PRE_CANDIDATE)
 
@@ -678,7 +678,7 @@ class Raft:
             self.step_down()
 
     def _has_leader(self) -> bool:
-        """Return whether a live leader is known (4.2.3). Simulation: ``help-anybody``, seed 3."""
+        """Return whether a live leader is known (4.2.3). Simulation: ``always-vote``, seed 3."""
         if self.leadership is not None:
             return not self.leadership.quorum_lost()
         return self.now - self._leader_contact < self.settings.election_timeout
@@ -722,14 +722,14 @@ class Raft:
     def _record_vote(self, peer: str, granted: bool) -> None:
         """Record a vote. The voter's incarnation is checked on arrival: later it may be disconnected or replaced.
 
-        Simulation: ``count-whoever-left``, plot vote-of-a-stranger.
+        Simulation: ``count-disconnected``, case replaced-disk-vote.
         """
         if self._has_right_incarnation(peer):
             self._votes[peer] = granted
             self._count_votes()
 
     def _on_timeout_now(self, peer: str) -> None:
-        """Campaign without a Pre-Vote, at the leader's request (3.10). Simulation: ``ask-to-take-over``, seed 0."""
+        """Campaign without a Pre-Vote, at the leader's request (3.10). Simulation: ``transfer-prevote``, seed 0."""
         if peer == self.leader and self._may_campaign():
             self._become_candidate(transferred=True)
 

@@ -110,7 +110,7 @@ def descends_from(cluster: str, ancestor: str) -> bool:
 
 
 class DataDirectory:
-    """The identity of the data directory of the node at `address`. Simulation: ``nobody-forgets``, seed 7."""
+    """The identity of the data directory of the node at `address`. Simulation: ``no-reincarnate``, seed 7."""
 
     def __init__(self, address: str, storage: Storage) -> None:
         self._address = address
@@ -121,7 +121,7 @@ class DataDirectory:
     def label(self) -> tuple[int, str]:
         """The incarnation and cluster id that greetings carry. When they change, all peers must be greeted again.
 
-        Simulation: ``greet-once``, plot second-order.
+        Simulation: ``greet-once``, case second-init.
         """
         return self.identity.incarnation, self.identity.cluster
 
@@ -150,7 +150,7 @@ class DataDirectory:
         )
 
     def set_cluster_id(self, cluster: str) -> None:
-        """Persist the id of a joined or forced cluster. Simulation: ``keep-the-old-id``, plot majority-lost."""
+        """Persist the id of a joined or forced cluster. Simulation: ``keep-the-old-id``, case majority-lost."""
         self._save(replace(self.identity, cluster=cluster))
         logger.info("%s: this data directory now has cluster id %s", node_label(self._address), cluster)
 
@@ -168,7 +168,7 @@ class DataDirectory:
     def is_rolled_back(self, history: PeerHistory, term: int) -> bool:
         """Return whether this incarnation once had more progress than it has now. `term` is its current term.
 
-        Simulation: ``believe-restored-disks``, plot restored-disk.
+        Simulation: ``ignore-rollback``, case restored-disk.
         """
         last, incarnation = self._storage.last_index, self.identity.incarnation
         return any(
@@ -180,7 +180,7 @@ class DataDirectory:
     def is_retired(self, history: PeerHistory) -> bool:
         """Return whether this incarnation has lost its vote, because it was removed or replaced.
 
-        Simulation: ``ignore-successors``, plot removed-majority; ``believe-any-log``, plot second-history.
+        Simulation: ``ignore-successors``, case removed-majority; ``retire-unknown``, case diverged-log.
         """
         return self.identity.incarnation in history.retired
 

@@ -160,7 +160,7 @@ class Leadership:
         """Return whether too few reachable voters have free space to commit new entries from the source.
 
         Disks of equal size fill up together, and a leader must still serve replicas and commit a purge. So full
-        followers still get the existing entries, and short new ones. Simulation: ``spare-the-full``, plot all-full.
+        followers still get the existing entries, and short new ones. Simulation: ``skip-low-space``, case all-full.
         """
         raft = self._raft
         if not self._storage.low_on_space and not any(progress.full for progress in self.progress.values()):
@@ -242,7 +242,7 @@ class Leadership:
                 self._step_down_removed()
 
     def _is_of_this_term(self, index: int) -> bool:
-        """Return whether counting replicas may commit `index`. Simulation: ``commit-older-terms``, plot older-term."""
+        """Return whether counting replicas may commit `index`. Simulation: ``commit-older-terms``, case older-term."""
         return self._storage.term_at(index) == self._raft.term
 
     def _match(self, voter: str) -> int:
@@ -368,7 +368,7 @@ class Leadership:
         `sent` on its clock and arrived at `arrived` on ours, so the result can only be too early. A new leader reports
         no contact until it knows the commit index, or a follower could wrongly consider itself caught up.
 
-        Simulation: ``believe-new-leaders``, seed 47.
+        Simulation: ``trust-new-leaders``, seed 47.
         """
         contact = 0.0
         if progress.last_response is not None and self.ready:
@@ -403,8 +403,8 @@ class Leadership:
         majority need not overlap then, so the leader replicates the entry only once it is durable locally
         (``Raft.has_unsynced_growth``). Until then the new voters cannot act; from then on the leader cannot act alone.
 
-        Simulation: ``change-any-time``, plot changes-at-once; ``change-before-commit``, plot two-changes;
-        ``tell-of-the-third-at-once``, plot one-to-three.
+        Simulation: ``change-any-time``, case changes-at-once; ``change-before-commit``, case two-changes;
+        ``send-unsynced-promotion``, case one-to-three.
         """
         raft = self._raft
         if not self.ready:

@@ -67,7 +67,7 @@ class Progress:
     def connect(self, last_index: int) -> None:
         """Start probing on a new connection. The follower may have lost the entries that it had not synced.
 
-        Simulation: ``keep-what-was-received``, plot forgotten-memory.
+        Simulation: ``keep-what-was-received``, case unsynced-lost.
         """
         self.received = self.match
         self._probe(self.match + 1 if self.match else last_index + 1)
