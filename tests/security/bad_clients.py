@@ -56,7 +56,7 @@ class BadClient:
                 sock.settimeout(1)
                 return sock
 
-    def random_bytes(self, max_size: int) -> random_bytes:
+    def random_bytes(self, max_size: int) -> bytes:
         return self.random.randbytes(self.random.randint(0, max_size))
 
 
