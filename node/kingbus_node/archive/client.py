@@ -50,7 +50,9 @@ class ArchiveState:
 
 
 class ArchiveClient:
-    """The client of the archive process, and an `RemoteSegments`. Thread-safe. Call `start` and `stop` once."""
+    """The client of the archive process, which implements `RemoteSegments`. Thread-safe. Call `start` and `stop`
+    once.
+    """
 
     def __init__(
         self,

@@ -35,7 +35,7 @@ STANDALONE = Address(NO_ADDRESS.partition(":")[0], 0)
 
 @dataclass(frozen=True, slots=True)
 class NewCluster:
-    """The result of a bootstrap: the cluster id, and in `disk` the incarnation of the bootstrapping node."""
+    """The result of a bootstrap: the cluster id, and the incarnation of the bootstrapping node."""
 
     cluster_id: str
     disk: int

@@ -60,7 +60,7 @@ def run_preflight(
     end: LogEnd | None = None,
 ) -> Preflight:
     """Check the first endpoint that responds. `flavor`, `log_gtids`: the log's flavor and GTIDs; None if it is empty.
-    `deleted`: see `missing_gtids`. `unlogged`: see `never_logged`. `end`: the end of the log.
+    `deleted`: see `missing_gtids`. `unlogged`: see `unlogged_gtids`. `end`: the end of the log.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
     failures: list[str] = []

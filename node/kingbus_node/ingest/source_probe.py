@@ -218,7 +218,7 @@ def _purged(connection: SourceConnection) -> GtidSet:
 
 def _missing_domains(state: LogState, connection: SourceConnection) -> Json:
     """Return ``unlogged_gtids_index`` with newly missing domains added. None is removed: a replica that may omit a
-    domain once may also omit it after a source switch. `still_untold` is the exception.
+    domain once may also omit it after a source switch. `unlogged_after_switch` is the exception.
     """
     known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)
     missing = dict(known) if isinstance(known, dict) else {}

@@ -239,8 +239,8 @@ class Raft:
 
         A data directory restored from the time when its node was the sole voter can lead alone, and may write a second
         history before it meets its peers. That history reuses their indexes and terms, so only membership can expose
-        it: a log that is committed up to `both_vote_by` must list the peer as a current or retired voter. A sole voter
-        commits without limit, so its log is tested whatever its length.
+        it: a log that is committed up to `both_voters_index` must list the peer as a current or retired voter. A sole
+        voter commits without limit, so its log is tested whatever its length.
         Simulation: ``diverge-by-index``, case diverged-log.
         """
         index, members = greeting.history.both_voters_index, self.configuration

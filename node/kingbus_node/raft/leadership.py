@@ -581,7 +581,7 @@ class Leadership:
             self._transfer_by_priority()
 
     def _transfer_by_priority(self) -> None:
-        """Transfer leadership to a voter of higher priority that has kept up for `priority_patience` timeouts."""
+        """Transfer leadership to a voter of higher priority that has kept up for `priority_timeouts` timeouts."""
         raft = self._raft
         own = raft.configuration.get(raft.address)
         better = [

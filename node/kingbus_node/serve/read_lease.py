@@ -8,8 +8,8 @@ entries, and would tell a replica that was served elsewhere that its position do
 as of a quorum contact once it has committed every entry that it then knew to be committed.
 
 The lease runs from that contact, not from when this thread noticed it. So despite any network delay or pause, a
-partitioned node serves for at most `isolation` seconds. The lease is stored in the watermark file, which the serve
-processes check by themselves (`serve.worker`). It also decides whether the node is ready.
+partitioned node serves for at most ``raft.isolation`` seconds. The lease is stored in the watermark file, which the
+serve processes check by themselves (`serve.worker`). It also decides whether the node is ready.
 
 Simulation: ``serve-while-behind``, seed 3; ``count-from-now``, seed 40.
 """

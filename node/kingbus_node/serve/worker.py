@@ -480,7 +480,7 @@ def _progress_message(dump: Dump) -> Message:
 
 
 class _ArchiveFetcher:
-    """An `RemoteSegments` that asks the core to fetch binlogs from the archive."""
+    """A `RemoteSegments` that asks the core to fetch binlogs from the archive."""
 
     def __init__(self, directory: Path, worker: Worker) -> None:
         self.directory = directory

@@ -117,8 +117,8 @@ class Script:
 class ManagedServer(ABC):
     """An admin connection to a managed server. Not thread-safe. Call `close` once.
 
-    Methods raise Disconnected, Refused or QueryError. Those that take `until`, a `time.monotonic` deadline or None for
-    no deadline, also raise DeadlineMissedError.
+    Methods raise Disconnected, Refused or QueryError. Those that take `deadline`, a `time.monotonic` deadline or None
+    for no deadline, also raise DeadlineMissedError.
     """
 
     flavor: ClassVar[Flavor]

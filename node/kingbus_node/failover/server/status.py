@@ -121,7 +121,7 @@ class ServerStatus:
         return (self.executed.last_sequence(gtid.domain, gtid.server) or 0) >= gtid.sequence
 
     def errant(self, log_gtids: ExecutedSet, unlogged: GtidSet) -> str:
-        """Return the errant transactions (those not in `log_gtids`), as text. For `unlogged`, see `never_logged`."""
+        """Return the errant transactions (those not in `log_gtids`), as text. For `unlogged`, see `unlogged_gtids`."""
         if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
             return str((self.executed | self.committing) - log_gtids - unlogged)
         assert isinstance(log_gtids, MariadbState)
