@@ -1,1 +1,1 @@
-"""The binlog archive in object storage. The leader writes it; every node and `kingbus restore` read it."""
+"""The binlog archive in object storage. Start at `worker`, which runs `uploader` (writing) and `cache` (reading)."""

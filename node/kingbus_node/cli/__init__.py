@@ -1,4 +1,4 @@
-"""The ``kingbus`` command line, which runs a node, administers a cluster, and runs the demo.
+"""The ``kingbus`` command line, which runs a node, administers a cluster, and runs the demo. Start at `app`.
 
 Importing this package is fast and does not need the ``node`` extra. Each command imports its dependencies when it runs.
 """

@@ -1,1 +1,1 @@
-"""Switchover and failover: promotes another database server to be the source."""
+"""Switchover and failover: promotes another server to be the source. Start at `controller`, then `promotion`."""

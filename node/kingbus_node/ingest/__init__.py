@@ -1,1 +1,1 @@
-"""Ingest: the leader replicates from the source, or switches to another source."""
+"""Ingest: the leader replicates from the source (start at `manager`), or switches to another one (`switch`)."""

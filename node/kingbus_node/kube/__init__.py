@@ -1,3 +1,1 @@
-"""The node's Kubernetes integration. It needs no Kubernetes package, and works while the operator is down."""
-
-from __future__ import annotations
+"""Updates Services from the pod (start at `leader_service`), without the operator or a Kubernetes package."""

@@ -1,1 +1,1 @@
-"""Point-in-time recovery and disaster recovery: everything that starts from an archive."""
+"""Recovery from an archive: to a point in time (start at `server` and `target`), or as a new cluster (`bootstrap`)."""

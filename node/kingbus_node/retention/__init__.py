@@ -1,1 +1,1 @@
-"""Retention: decides which binlogs may be purged, and purges them."""
+"""Retention: decides which binlogs may be purged (start at `policy`), and purges them (`controller`)."""

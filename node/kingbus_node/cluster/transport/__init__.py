@@ -1,1 +1,1 @@
-"""The connections between nodes: TLS, handshake, framing and links."""
+"""The connections between nodes: TLS, handshake, framing and links. Start at `transport`."""
