@@ -1,4 +1,4 @@
-"""Dumps that catch up read a few at a time, and none waits for one that hangs."""
+"""The catch-up limiter: only a few dumps read at a time, and a hung dump blocks no other."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from contextlib import ExitStack
 from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
 
 
-def test_four_have_their_turn_at_a_time_and_all_get_one() -> None:
+def test_four_dumps_read_at_a_time_and_all_get_a_slot() -> None:
     turns, together = CatchUpLimiter(slot_seconds=60), threading.Barrier(4, timeout=60)
     inside: set[int] = set()
 
@@ -26,7 +26,7 @@ def test_four_have_their_turn_at_a_time_and_all_get_one() -> None:
         assert list(readers.map(read, range(40))) == [4] * 40
 
 
-def test_a_turn_that_does_not_end_is_over_all_the_same() -> None:
+def test_slot_expires_when_its_holder_hangs() -> None:
     turns = CatchUpLimiter(slot_seconds=0.01)
     with ExitStack() as hanging:
         assert len([hanging.enter_context(turns.slot()) for _ in range(20)]) == 20

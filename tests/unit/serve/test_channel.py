@@ -1,4 +1,4 @@
-"""A connection's socket: large sends, slow and vanishing peers, TLS, and what is left unread."""
+"""A client connection's socket: large sends, slow and disconnected peers, TLS, and unread input."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from kingbus_node.wire.errors import ErrorCode, MalformedError
 
 @contextlib.contextmanager
 def connected(timeout: float | None = 5.0) -> Iterator[tuple[Channel, socket.socket]]:
-    """A channel and the socket of its peer."""
+    """Yield a channel and its peer's socket."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         peer = socket.create_connection(server.getsockname())
         ours, _ = server.accept()
@@ -45,7 +45,7 @@ def read_exactly(sock: socket.socket, size: int) -> bytes:
     return bytes(data)
 
 
-def test_packets_carry_on_the_sequence() -> None:
+def test_sequence_number_continues_until_a_new_command() -> None:
     with connected() as (channel, peer):
         channel.send_packets([b"a", b"", b"bc"])
         assert read_exactly(peer, 15) == b"\x01\0\0\0a\0\0\0\x01\x02\0\0\x02bc"
@@ -80,18 +80,18 @@ def test_write_timeout_may_be_longer_than_the_default() -> None:
         assert time.monotonic() - started >= 0.6
 
 
-def test_a_peer_that_takes_nothing_is_given_up() -> None:
+def test_send_times_out_when_peer_does_not_read() -> None:
     with connected(timeout=0.2) as (channel, _), pytest.raises(PeerTimeoutError):
         channel.send([bytes(50_000_000)])
 
 
-def test_a_peer_that_says_nothing_is_given_up() -> None:
+def test_receive_times_out_when_peer_sends_nothing() -> None:
     with connected(timeout=0.1) as (channel, _), pytest.raises(PeerTimeoutError):
         channel.recv_packet(100)
 
 
-def test_a_deadline_holds_however_busy_the_peer_is() -> None:
-    """One byte now and then keeps a timeout from firing, not a deadline."""
+def test_deadline_expires_while_peer_trickles_bytes() -> None:
+    """Each byte restarts the socket timeout, but not the deadline."""
     with connected(timeout=5) as (channel, peer):
         stop = threading.Event()
 
@@ -112,7 +112,7 @@ def test_a_deadline_holds_however_busy_the_peer_is() -> None:
         thread.join(5)
 
 
-def test_a_peer_that_goes_away_is_noticed() -> None:
+def test_peer_disconnect_in_a_packet_is_detected() -> None:
     with connected() as (channel, peer):
         peer.sendall(b"\x05\0")
         peer.close()
@@ -130,8 +130,8 @@ def test_abort_ends_a_blocked_send_from_another_thread() -> None:
         channel.abort()
 
 
-def test_many_packets_in_one_piece_cost_no_more_than_as_many_pieces() -> None:
-    """A few KiB make millions of commands: what is left of them must not be copied with each."""
+def test_reading_a_packet_does_not_copy_the_decompressed_buffer() -> None:
+    """A few compressed KiB can hold millions of commands, so the remainder must not be copied for each one."""
     packets = b"\x01\0\0\0\x0e" * 3_000_000
     body = zlib.compress(packets)
     piece = len(body).to_bytes(3, "little") + b"\0" + len(packets).to_bytes(3, "little") + body
@@ -147,7 +147,7 @@ def test_many_packets_in_one_piece_cost_no_more_than_as_many_pieces() -> None:
             tracemalloc.stop()
 
 
-def test_a_packet_beyond_the_limit_is_refused() -> None:
+def test_oversized_packet_is_refused() -> None:
     with connected() as (channel, peer):
         peer.sendall(b"\xff\xff\xff\0")
         with pytest.raises(MalformedError) as caught:
@@ -156,7 +156,7 @@ def test_a_packet_beyond_the_limit_is_refused() -> None:
 
 
 def received(channel: Channel) -> bytes:
-    """All that the peer sends, taken as it comes, until it closes."""
+    """Return everything that the peer sends until it closes the connection."""
     data = b""
     ends = time.monotonic() + 60
     with contextlib.suppress(DisconnectedError):
@@ -166,18 +166,18 @@ def received(channel: Channel) -> bytes:
     return data
 
 
-def test_input_is_taken_without_waiting_until_the_peer_closes() -> None:
+def test_recv_pending_does_not_block_and_detects_close() -> None:
     with connected() as (channel, peer):
         assert list(channel.recv_pending()) == []
         peer.sendall(b"whatever")
-        select.select([channel], [], [], 60)  # loopback may deliver a moment after it has taken the data
+        select.select([channel], [], [], 60)  # loopback may deliver shortly after sendall returns
         assert list(channel.recv_pending()) == [b"whatever"]
         peer.sendall(b"more")
         peer.shutdown(socket.SHUT_WR)
         assert received(channel) == b"more"
 
 
-def test_last_words_arrive_although_input_was_left_unread() -> None:
+def test_final_error_packet_arrives_despite_unread_input() -> None:
     with connected() as (channel, peer):
         peer.sendall(bytes(200_000))
         channel.send_packet(b"\xffgoodbye")
@@ -204,7 +204,7 @@ def client_context() -> ssl.SSLContext:
     return context
 
 
-def test_everything_works_over_tls(context: ssl.SSLContext) -> None:
+def test_send_and_receive_over_tls(context: ssl.SSLContext) -> None:
     with connected() as (channel, peer):
         big = bytes(range(256)) * 20_000
         seen: list[bytes] = []
@@ -227,8 +227,8 @@ def test_everything_works_over_tls(context: ssl.SSLContext) -> None:
         assert seen == [b"abcdef" + big + b"x" * 300]
 
 
-def test_bytes_behind_a_request_for_tls_are_not_taken_for_plain_ones(context: ssl.SSLContext) -> None:
-    """Reading takes no byte too many: the TLS handshake may already be behind the packet in the socket."""
+def test_client_hello_right_after_ssl_request_is_not_consumed(context: ssl.SSLContext) -> None:
+    """The channel must not read past the packet: the TLS ClientHello may already be in the socket buffer."""
     with connected() as (channel, peer):
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         secure = client_context().wrap_bio(incoming, outgoing)
@@ -250,14 +250,14 @@ def test_bytes_behind_a_request_for_tls_are_not_taken_for_plain_ones(context: ss
         assert channel.tls_version
 
 
-def test_a_peer_that_speaks_no_tls_is_told_from_one_that_does(context: ssl.SSLContext) -> None:
+def test_non_tls_bytes_fail_the_tls_handshake(context: ssl.SSLContext) -> None:
     with connected() as (channel, peer):
         peer.sendall(b"this is no ClientHello, by no means at all")
         with pytest.raises(DisconnectedError, match="TLS handshake failed"):
             channel.start_tls(context)
 
 
-def test_a_peer_that_stalls_in_the_tls_handshake_is_given_up(context: ssl.SSLContext) -> None:
+def test_stalled_tls_handshake_times_out(context: ssl.SSLContext) -> None:
     with connected() as (channel, _):
         channel.set_deadline(0.2)
         with pytest.raises(PeerTimeoutError):
@@ -280,13 +280,13 @@ def test_abort_ends_a_tls_handshake_from_another_thread(context: ssl.SSLContext)
         with pytest.raises(ssl.SSLWantReadError):
             client_context().wrap_bio(incoming, outgoing).do_handshake()
         peer.sendall(outgoing.read())
-        assert peer.recv(1)  # it waits for our answer now
+        assert peer.recv(1)  # the channel now waits for the client's reply
         channel.abort()
         thread.join(30)
         assert [type(error) for error in ended] == [DisconnectedError]
 
 
-def test_a_peer_that_is_gone_without_a_word_is_noticed_in_time() -> None:
+def test_tcp_keepalive_detects_dead_peer_within_two_minutes() -> None:
     with connected(timeout=None) as (channel, _):
         twin = socket.socket(fileno=os.dup(channel.fileno()))
         with twin:

@@ -1,4 +1,4 @@
-"""The supervisor's table of connections, and the messages that fill it."""
+"""The supervisor's connection table, and the control messages that update it."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from kingbus_node.util.control import ControlClosedError, ControlSocket, Message
 
 
 def dumping(table: ConnectionTable, worker: int, *, uuid: str = "", server_id: int = 0) -> int:
-    """A new connection of `worker` that dumps."""
+    """Open a connection on `worker`, start a dump on it and return its ID."""
     number = table.open(worker, "10.0.0.1", 5000)
     table.apply_message(worker, {"op": "login", "id": number, "user": "repl"})
     table.apply_message(worker, {"op": "dump", "id": number, "uuid": uuid, "server_id": server_id, "registered": True})
     return number
 
 
-def test_the_next_connection_goes_to_the_worker_with_the_fewest_dumps() -> None:
+def test_least_loaded_worker_has_the_fewest_dumps() -> None:
     table = ConnectionTable()
     assert table.least_loaded([0, 1]) == 0
     dumping(table, 0)
@@ -49,7 +49,7 @@ def test_ids_are_unique_and_wrap_at_32_bits() -> None:
     assert table.open(0, "h", 1) == 3
 
 
-def test_who_opens_many_connections_without_a_login_sends_away_his_own() -> None:
+def test_eviction_prefers_host_with_most_unauthenticated_connections() -> None:
     table = ConnectionTable()
     replica = table.open(0, "10.0.0.2", 5000)
     his = [table.open(0, "10.0.0.1", port) for port in range(3)]
@@ -58,7 +58,7 @@ def test_who_opens_many_connections_without_a_login_sends_away_his_own() -> None
 
 
 @pytest.mark.parametrize("addresses", [1, 5])
-def test_who_opens_more_connections_than_can_be_ended_leaves_room_for_others(addresses: int) -> None:
+def test_connection_flood_does_not_lock_out_other_hosts(addresses: int) -> None:
     table, most = ConnectionTable(), 100
 
     def let_in(host: str) -> bool:
@@ -93,7 +93,7 @@ def test_a_dump_is_reported_with_its_progress() -> None:
     assert table.sent_bytes_ended == 12
 
 
-def test_the_same_replica_is_found_in_other_workers() -> None:
+def test_duplicate_replica_is_found_in_other_workers() -> None:
     table = ConnectionTable()
     first, second = dumping(table, 0, uuid="u"), dumping(table, 1, uuid="u")
     assert table.workers_with_replica("u", 0, second) == {0}
@@ -104,7 +104,7 @@ def test_the_same_replica_is_found_in_other_workers() -> None:
     assert table.workers_with_replica("", 0, 0) == set()
 
 
-def test_a_worker_that_is_gone_takes_its_connections_with_it() -> None:
+def test_removing_a_worker_removes_its_connections() -> None:
     table = ConnectionTable()
     gone, stays = dumping(table, 0), dumping(table, 1)
     table.apply_message(0, {"op": "progress", "id": gone, "sent": 50})
@@ -115,7 +115,7 @@ def test_a_worker_that_is_gone_takes_its_connections_with_it() -> None:
     assert len(table) == 1
 
 
-def test_messages_about_connections_of_others_change_nothing() -> None:
+def test_foreign_and_unknown_messages_are_ignored() -> None:
     table = ConnectionTable()
     number = dumping(table, 0)
     table.apply_message(1, {"op": "closed", "id": number})
@@ -126,14 +126,14 @@ def test_messages_about_connections_of_others_change_nothing() -> None:
     assert len(table) == 0
 
 
-def test_processes_tell_what_is_known() -> None:
+def test_process_list_shows_each_connections_command() -> None:
     table = ConnectionTable()
     table.open(0, "h", 1)
     dumping(table, 0)
     assert [process.command for process in table.processes()] == ["Connect", "Binlog Dump"]
 
 
-def test_rows_of_answers_come_back() -> None:
+def test_replica_and_process_json_round_trip() -> None:
     replica = ConnectedReplica(1, 2, "h", 3, "u")
     assert replica_from_json(replica_to_json(replica)) == replica
     assert replica_from_json([1, 2]) is None
@@ -151,7 +151,7 @@ def pair() -> tuple[ControlSocket, ControlSocket]:
     return ControlSocket(ours), ControlSocket(theirs)
 
 
-def test_messages_keep_their_boundaries_and_sockets_go_along() -> None:
+def test_control_socket_keeps_message_boundaries_and_passes_sockets() -> None:
     ours, theirs = pair()
     read, write = socket.socketpair()
     ours.send({"op": "a", "n": 1})
@@ -175,7 +175,7 @@ def test_messages_keep_their_boundaries_and_sockets_go_along() -> None:
     assert (text_of(message, "op"), text_of(message, "n"), number_of(message, "op")) == ("b", "", 0)
 
 
-def test_what_does_not_fit_is_queued_in_order() -> None:
+def test_control_socket_queues_in_order_when_full() -> None:
     ours, theirs = pair()
     assert ours.receive() is None
     count = 0
@@ -199,7 +199,7 @@ def test_what_does_not_fit_is_queued_in_order() -> None:
     theirs.close()
 
 
-def test_closing_closes_what_was_not_handed_over() -> None:
+def test_closing_control_socket_closes_queued_sockets() -> None:
     ours, theirs = pair()
     while not ours.queued:
         ours.send({"text": "x" * 10_000})
@@ -217,7 +217,7 @@ def progress(table: ConnectionTable, worker: int, number: int, sent: int) -> Non
     table.apply_message(worker, {"op": "progress", "id": number, "file": "b", "position": 4, "index": 1, "sent": sent})
 
 
-def test_what_a_replica_was_sent_is_not_forgotten_when_it_comes_back_elsewhere() -> None:
+def test_sent_bytes_survive_reconnect_to_another_worker() -> None:
     table = ConnectionTable()
     first = dumping(table, 0, uuid="u", server_id=7)
     progress(table, 0, first, 1000)
@@ -229,7 +229,7 @@ def test_what_a_replica_was_sent_is_not_forgotten_when_it_comes_back_elsewhere()
     assert table.sent_bytes() == 1010
 
 
-def test_a_replica_without_uuid_is_known_by_its_server_id_and_a_client_without_either_by_nothing() -> None:
+def test_replica_identity_falls_back_to_server_id_then_empty() -> None:
     table = ConnectionTable()
     for server_id in (7, 0):
         number = dumping(table, 0, server_id=server_id)
@@ -239,7 +239,7 @@ def test_a_replica_without_uuid_is_known_by_its_server_id_and_a_client_without_e
     assert table.sent_bytes() == 10
 
 
-def test_only_so_many_replicas_that_are_gone_are_remembered() -> None:
+def test_disconnected_replica_history_is_bounded() -> None:
     table = ConnectionTable()
     for server_id in range(1, 1102):
         number = dumping(table, 0, server_id=server_id)
@@ -255,7 +255,7 @@ def leave(table: ConnectionTable, number: int, error: str = "") -> None:
     table.apply_message(0, {"op": "closed", "id": number})
 
 
-def test_a_replica_that_left_is_remembered_until_it_is_back_and_why_it_was_refused() -> None:
+def test_disconnected_replica_keeps_position_or_error_until_reconnect() -> None:
     table = ConnectionTable()
     first = dumping(table, 0, uuid="u", server_id=7)
     table.apply_message(0, {"op": "progress", "id": first, "file": "b.1", "position": 99, "gtid_sent": "u:1-5"})
@@ -274,7 +274,7 @@ def test_a_replica_that_left_is_remembered_until_it_is_back_and_why_it_was_refus
     assert left.error == ("purged" * 1000)[:512]
 
 
-def test_what_others_tell_of_replicas_counts_only_if_it_is_newer() -> None:
+def test_merged_replica_history_applies_only_if_newer() -> None:
     table, other = ConnectionTable(), ConnectionTable()
     leave(other, dumping(other, 0, uuid="u", server_id=7))
     (told,) = other.disconnected()
@@ -293,7 +293,7 @@ def test_what_others_tell_of_replicas_counts_only_if_it_is_newer() -> None:
     assert [left.identity for left in table.disconnected()] == ["u"], "it has come back"
 
 
-def test_who_reads_once_or_under_ever_new_names_drives_no_replica_out() -> None:
+def test_one_shot_and_churning_clients_evict_no_replica_history() -> None:
     table = ConnectionTable()
     replica = table.open(0, "10.0.0.9", 5000)
     table.apply_message(0, {"op": "dump", "id": replica, "uuid": "u", "server_id": 1})
@@ -308,7 +308,7 @@ def test_who_reads_once_or_under_ever_new_names_drives_no_replica_out() -> None:
     assert len(table.disconnected()) == 1000
 
 
-def test_a_message_may_be_of_any_size() -> None:
+def test_control_message_may_be_of_any_size() -> None:
     ours, theirs = pair()
     read, write = socket.socketpair()
     long: Message = {"op": "a", "text": "ü" * 200_000}

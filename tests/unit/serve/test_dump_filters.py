@@ -1,4 +1,4 @@
-"""What a replica has is left out exactly as the servers leave it out, whatever it has, and however the log is cut."""
+"""GTID filtering: a dump skips the replica's transactions as a real source does, for any entry and block size."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ cuts = st.tuples(st.sampled_from([1, 150, 400, 1 << 20]), st.sampled_from([65536
 
 @contextmanager
 def served(flavor: Flavor, files: list[File], target: int, block: int) -> Iterator[ServedLog]:
-    """A log of these files."""
+    """Yield a served log that contains `files`."""
     with tempfile.TemporaryDirectory() as directory, ServedLog(Path(directory), flavor, target=target) as log:
         for file in files:
             log.importer.events(file.name, file.events)
@@ -56,7 +56,7 @@ def description(version: str, created: int) -> bytes:
 
 
 def mysql_group(uuid: bytes, number: int, tag: str, kind: int) -> list[bytes]:
-    """A transaction of one of several forms."""
+    """Return the events of a transaction; `kind` selects its form."""
     gtid = MAKER.tagged_gtid(number, tag, uuid) if tag else MAKER.gtid(number, uuid)
     if kind == 0:
         return [gtid, MAKER.query(b"DROP TABLE t")]
@@ -66,7 +66,7 @@ def mysql_group(uuid: bytes, number: int, tag: str, kind: int) -> list[bytes]:
 
 @st.composite
 def mysql_files(draw: st.DrawFn) -> list[File]:
-    """Some files of transactions of several sources, numbered in any order, each GTID once."""
+    """Generate binlog files with transactions from several sources, in any order and with unique GTIDs."""
     gtids = [(uuid, number, tag) for uuid in UUIDS for number in range(1, NUMBERS + 1) for tag in ("", "t")]
     chosen = draw(st.permutations(gtids))[: draw(st.integers(0, 20))]
     files = []
@@ -98,7 +98,7 @@ def gtid_sets(draw: st.DrawFn) -> GtidSet:
 
 @given(files=mysql_files(), held=gtid_sets(), cut=cuts, flags=st.sampled_from([1, 3]), data=st.data())
 @pytest.mark.fuzz
-def test_mysql_groups_that_the_replica_has_are_left_out(
+def test_mysql_dump_skips_transactions_the_replica_has(
     files: list[File], held: GtidSet, cut: tuple[int, int], flags: int, data: st.DataObject
 ) -> None:
     name = data.draw(st.sampled_from(["", *(file.name for file in files)]))
@@ -130,7 +130,7 @@ def test_an_anonymous_transaction_ends_a_gtid_dump(tmp_path: Path) -> None:
 
 
 def mariadb_group(gtid: MariadbGtid, kind: int) -> list[bytes]:
-    """A transaction of one of several forms."""
+    """Return the events of a transaction; `kind` selects its form."""
     head = MAKER.mariadb_gtid(gtid.domain, gtid.server, gtid.sequence, GTID_FLAGS_STANDALONE if kind == 0 else 0)
     if kind == 0:
         return [head, MAKER.event(_T.INTVAR, bytes(9)), MAKER.query(b"DROP TABLE t")]
@@ -140,7 +140,7 @@ def mariadb_group(gtid: MariadbGtid, kind: int) -> list[bytes]:
 
 @st.composite
 def mariadb_gtids(draw: st.DrawFn) -> list[MariadbGtid]:
-    """GTIDs in the order of a log: sequence numbers rise in each domain, with holes."""
+    """Generate GTIDs in log order: sequence numbers increase within each domain, with gaps."""
     out = []
     numbers = dict.fromkeys(range(DOMAINS), 0)
     for _ in range(draw(st.integers(0, 16))):
@@ -188,7 +188,7 @@ positions = st.dictionaries(
     cut=cuts,
 )
 @pytest.mark.fuzz
-def test_mariadb_groups_that_the_replica_has_are_left_out(
+def test_mariadb_dump_skips_transactions_the_replica_has(
     files: list[File],
     start: dict[int, MariadbGtid],
     until: dict[int, MariadbGtid] | None,
@@ -207,7 +207,7 @@ def test_mariadb_groups_that_the_replica_has_are_left_out(
     if until is not None:
         variables["slave_until_gtid"] = ",".join(map(str, until.values())).encode()
     with served(Flavor.MARIADB, files, *cut) as log:
-        # File and position are for nobody when there is a GTID position.
+        # File and position are ignored when there is a GTID position.
         answer = log.run(from_file(99, "no such file", flags), variables)
     expected, refused = MariadbDump(
         files, dict(start), None if until is None else dict(until), strict, ignore, annotate
@@ -222,7 +222,7 @@ def test_mariadb_groups_that_the_replica_has_are_left_out(
     assert answer.sequences == [number % 256 for number in range(1, len(answer.sequences) + 1)]
 
 
-def test_what_is_wrong_behind_the_end_that_was_asked_for_is_nobodys_business(tmp_path: Path) -> None:
+def test_strict_mode_ignores_gap_after_until_gtid(tmp_path: Path) -> None:
     head = [description("10.11.19-MariaDB", 0), MAKER.event(_T.GTID_LIST, MariadbState().encode() + bytes(2))]
     wanted, unwanted = mariadb_group(MariadbGtid(1, 1, 1), 0), mariadb_group(MariadbGtid(2, 1, 5), 0)
     with ServedLog(tmp_path, Flavor.MARIADB) as log:
@@ -232,8 +232,8 @@ def test_what_is_wrong_behind_the_end_that_was_asked_for_is_nobodys_business(tmp
         assert log.run(from_file(), {**hole, "slave_until_gtid": b"1-1-1"}).error is None
 
 
-def test_a_domain_that_is_on_its_way_stops_nobody_for_good(tmp_path: Path) -> None:
-    """A replica comes from the source, and has more of a new domain than this node, which has nothing of it yet."""
+def test_replica_ahead_in_a_new_domain_gets_retryable_error(tmp_path: Path) -> None:
+    """The replica comes from the source with GTIDs of a new domain that this node has not received yet."""
     head = [description("10.11.19-MariaDB", 0), MAKER.event(_T.GTID_LIST, MariadbState().encode() + bytes(2))]
     first = with_positions([*head, *mariadb_group(MariadbGtid(0, 1, 1), 0)])
     with ServedLog(tmp_path, Flavor.MARIADB) as log:

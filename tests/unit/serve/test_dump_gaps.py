@@ -1,4 +1,4 @@
-"""Files that a source has sent with gaps, as it does after it took another's place: nobody who counts bytes is lost."""
+"""Binlog files with gaps, as a source sends them after a failover: file/position replicas must stay in step."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def transactions(first: int, count: int) -> list[bytes]:
 
 
 class Gap:
-    """A file with transactions 1 and 2, a gap, and 3 to 5. `edge`: where 2 ends; `behind`: where 3 begins."""
+    """A file with transactions 1 and 2, a gap, and 3 to 5. `edge`: the end of 2; `behind`: the start of 3."""
 
     def __init__(self, directory: Path, target: int, *, filled: bool = True) -> None:
         self.served = ServedLog(directory, Flavor.MYSQL, target=target)
@@ -58,16 +58,16 @@ def gap(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Gap]:
         yield made
 
 
-def test_a_replica_is_carried_over_a_gap_and_events_stay_as_they_are(gap: Gap) -> None:
+def test_replica_skips_gap_by_rotate_and_events_are_unchanged(gap: Gap) -> None:
     answer = gap.served.run(by_position(), replica=True)
     assert answer.events == [rotate(4), *gap.before, rotate(gap.behind), gap.format, *gap.after]
 
 
-def test_whoever_copies_a_file_gets_its_head_only_once(gap: Gap) -> None:
+def test_non_replica_client_gets_format_description_only_once(gap: Gap) -> None:
     assert gap.served.run(by_position()).events == [rotate(4), *gap.before, rotate(gap.behind), *gap.after]
 
 
-def test_a_replica_that_stands_at_the_edge_goes_on_behind_the_gap(gap: Gap) -> None:
+def test_dump_from_either_edge_of_gap_continues_after_it(gap: Gap) -> None:
     answer = gap.served.run(by_position(gap.edge, FILE), replica=True)
     assert answer.events == [rotate(gap.edge), gap.format, rotate(gap.behind), gap.format, *gap.after]
     answer = gap.served.run(by_position(gap.behind, FILE), replica=True)
@@ -75,13 +75,13 @@ def test_a_replica_that_stands_at_the_edge_goes_on_behind_the_gap(gap: Gap) -> N
 
 
 @pytest.mark.parametrize("into", [1, GAP - 1])
-def test_a_position_inside_a_gap_is_refused_with_what_to_do(gap: Gap, into: int) -> None:
+def test_position_inside_gap_is_refused_with_a_hint(gap: Gap, into: int) -> None:
     message = gap.served.run(by_position(gap.edge + into, FILE), replica=True).message
     assert message.startswith(f"Position {gap.edge + into} of {FILE} is not available")
     assert "SOURCE_AUTO_POSITION = 1" in message
 
 
-def test_a_replica_that_waits_at_the_edge_is_carried_over_when_something_comes(tmp_path: Path) -> None:
+def test_replica_waiting_at_gap_continues_when_events_arrive(tmp_path: Path) -> None:
     gap = Gap(tmp_path, 1, filled=False)
     with gap.served, gap.served.start(by_position(gap.edge, FILE, flags=0), replica=True) as client:
         assert client.events(2) == [rotate(gap.edge), gap.format]
@@ -91,7 +91,7 @@ def test_a_replica_that_waits_at_the_edge_is_carried_over_when_something_comes(t
 
 
 @pytest.mark.parametrize("held", [2, 4])
-def test_a_replica_by_gtid_is_never_told_of_a_place_that_it_has_passed(gap: Gap, held: int) -> None:
+def test_heartbeats_after_gap_never_move_position_back(gap: Gap, held: int) -> None:
     answer = gap.served.run(by_gtid(f"{format_uuid(UUID)}:1-{held}"), replica=True)
     leap = answer.events.index(rotate(gap.behind))
     later = answer.events[leap + 1 :]
@@ -102,8 +102,8 @@ def test_a_replica_by_gtid_is_never_told_of_a_place_that_it_has_passed(gap: Gap,
 
 
 @pytest.mark.parametrize("follows", [False, True])
-def test_a_replica_that_was_sent_to_a_file_that_never_came_goes_on_with_the_next(tmp_path: Path, follows: bool) -> None:
-    """The source ended between its ROTATE and the next file, and another one took its place."""
+def test_dump_from_announced_but_missing_file_continues_with_next(tmp_path: Path, follows: bool) -> None:
+    """The source failed between its ROTATE and the next file, and another server was promoted."""
     end = rotate_event("binlog.000008", server_id=1, checksum=True, position=4)
     first = with_positions([MAKER.format_description(), *transactions(1, 1), end])
     after = with_positions([MAKER.format_description(), *transactions(2, 1)])
@@ -120,8 +120,8 @@ def test_a_replica_that_was_sent_to_a_file_that_never_came_goes_on_with_the_next
 
 
 @pytest.mark.parametrize("held", ["", f"{format_uuid(UUID)}:1"])
-def test_a_rotate_that_calls_the_next_file_by_its_sources_name_is_not_sent(tmp_path: Path, held: str) -> None:
-    """A replica that is cut off behind it would go on in that file: after a change of the source, an old one."""
+def test_rotate_with_source_name_of_renamed_file_is_not_sent(tmp_path: Path, held: str) -> None:
+    """A replica that disconnects after it would resume in the named file, which after a source switch is an old one."""
 
     def file(following: int) -> list[bytes]:
         end = rotate_event(f"binlog.{following:06}", server_id=1, checksum=True, position=4)

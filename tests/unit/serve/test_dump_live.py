@@ -1,4 +1,4 @@
-"""A dump at the end of the log: what wakes it, what it says while nothing happens, and what ends it."""
+"""A dump at the end of the log: wake-ups, heartbeats while idle, and the ways in which it ends."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def log(tmp_path: Path) -> Iterator[GrowingLog]:
 
 
 def caught_up(log: GrowingLog, client: Client, count: int) -> list[bytes]:
-    """The next events, after which the dump waits."""
+    """Return the next `count` events, once the dump has reached the end of the log."""
     taken = client.events(count)
     wait_for_rest(log, client)
     return taken
@@ -74,8 +74,8 @@ def test_transactions_and_files_are_sent_as_they_are_committed(log: GrowingLog) 
         assert client.dump.gtid_sent() == f"{GtidSet.parse(gtid_range(1, end + 1))}"
 
 
-def test_another_cluster_is_sent_away_when_the_data_comes_another_way(log: GrowingLog) -> None:
-    """It asks again then whether it reads in a circle. Who has not asked is left alone."""
+def test_downstream_cluster_is_disconnected_when_upstream_changes(log: GrowingLog) -> None:
+    """On reconnecting, the cluster checks again for a replication loop. Ordinary replicas stay connected."""
     told = dict(CRC32, kingbus_clusters=b"")
     with (
         log.served.start(by_position(flags=0)) as replica,
@@ -92,14 +92,14 @@ def test_another_cluster_is_sent_away_when_the_data_comes_another_way(log: Growi
         assert error.code == ErrorCode.SERVER_SHUTDOWN
 
 
-def test_without_a_period_there_are_no_heartbeats(log: GrowingLog) -> None:
+def test_no_heartbeats_without_a_period(log: GrowingLog) -> None:
     with log.served.start(by_position(flags=0)) as client:
         client.events(3)
         assert client.is_quiet(0.5)
 
 
 def three_in_time(client: Client, heartbeat: bytes) -> bool:
-    """Whether they take no longer than ten times their time; now and then the machine stands still."""
+    """Return whether three heartbeats arrive within ten times their nominal time; the machine sometimes stalls."""
     start = time.monotonic()
     assert client.events(3) == [heartbeat] * 3
     return time.monotonic() - start < 3
@@ -119,14 +119,14 @@ def test_heartbeats_come_every_period_with_the_position(log: GrowingLog, version
         heartbeat = _T.HEARTBEAT_V2 if version == 2 else _T.HEARTBEAT
         taken: list[bytes] = []
         while len(taken) < len(made):
-            if (event := client.event())[4] != heartbeat:  # some may have been on their way
+            if (event := client.event())[4] != heartbeat:  # heartbeats may already be in flight
                 taken.append(event)
         assert taken == made
         assert client.event() == log.heartbeat(version)
 
 
-def test_heartbeats_come_once_in_a_millisecond_at_most(log: GrowingLog) -> None:
-    """A replica cannot be told a shorter period; without that limit one client would take a whole serve process."""
+def test_heartbeat_period_is_at_least_one_millisecond(log: GrowingLog) -> None:
+    """A real replica cannot set a shorter period. Without the limit, one client could saturate a serve process."""
     start = time.monotonic()
     with log.served.start(by_position(flags=0), {**CRC32, "source_heartbeat_period": 1}) as client:
         client.events(303)
@@ -134,8 +134,8 @@ def test_heartbeats_come_once_in_a_millisecond_at_most(log: GrowingLog) -> None:
 
 
 @pytest.mark.parametrize("period", [4_294_967_000_000_000, 10**60])
-def test_a_period_may_be_as_long_as_a_replica_can_be_told(log: GrowingLog, period: int) -> None:
-    """SOURCE_HEARTBEAT_PERIOD may be 4294967 s, which is more milliseconds than poll takes."""
+def test_maximum_heartbeat_period_is_accepted(log: GrowingLog, period: int) -> None:
+    """SOURCE_HEARTBEAT_PERIOD may be 4294967 s, which overflows poll's timeout in milliseconds."""
     with log.served.start(by_position(flags=0), {**CRC32, "source_heartbeat_period": period}) as client:
         client.events(3)
         for _ in range(2):
@@ -144,21 +144,21 @@ def test_a_period_may_be_as_long_as_a_replica_can_be_told(log: GrowingLog, perio
             wait_for_rest(log, client)
 
 
-def test_the_newer_name_of_the_period_counts(log: GrowingLog) -> None:
+def test_source_heartbeat_period_overrides_master_heartbeat_period(log: GrowingLog) -> None:
     both = {**CRC32, "source_heartbeat_period": 3_600_000_000_000, "master_heartbeat_period": 50_000_000}
     with log.served.start(by_position(flags=0), both) as client:
         client.events(3)
         assert client.is_quiet(0.4)
 
 
-def test_what_is_held_moves_the_replicas_position(log: GrowingLog) -> None:
+def test_skipped_transaction_advances_position_by_heartbeat(log: GrowingLog) -> None:
     log.transaction()
     with log.served.start(by_gtid(gtid_range(1, 3), flags=0)) as client:
         assert caught_up(log, client, 4)[3] == log.heartbeat()
         log.transaction()
         assert client.event() == log.heartbeat()
         wait_for_rest(log, client)
-        # What is in no group is sent, although the group before it was not.
+        # An event outside any transaction is sent, although the transaction before it was skipped.
         stop = log.append([MAKER.event(_T.IGNORABLE)])
         assert client.events(1) == stop
 
@@ -181,7 +181,7 @@ def test_a_long_skip_is_interrupted_by_heartbeats(tmp_path: Path) -> None:
     assert positions[-1] == log.position
 
 
-def test_a_client_that_leaves_ends_its_dump_at_once(log: GrowingLog) -> None:
+def test_client_disconnect_ends_its_dump(log: GrowingLog) -> None:
     client = log.served.start(by_position(flags=0))
     client.events(3)
     client.disconnect()
@@ -190,7 +190,7 @@ def test_a_client_that_leaves_ends_its_dump_at_once(log: GrowingLog) -> None:
 
 
 @pytest.mark.parametrize(("reason", "code"), [(StopReason.DUPLICATE, 1236), (StopReason.NOT_SERVING, 1053)])
-def test_a_dump_that_is_stopped_says_why(log: GrowingLog, reason: StopReason, code: int) -> None:
+def test_stopped_dump_reports_the_reason(log: GrowingLog, reason: StopReason, code: int) -> None:
     log.transaction()
     with log.served.start(by_position(file=log.name, flags=0)) as client:
         caught_up(log, client, 5)
@@ -206,7 +206,7 @@ def test_a_dump_that_is_stopped_says_why(log: GrowingLog, reason: StopReason, co
         )
 
 
-def test_mariadb_names_a_second_connection_by_another_number(tmp_path: Path) -> None:
+def test_mariadb_duplicate_replica_gets_error_4052(tmp_path: Path) -> None:
     with ServedLog(tmp_path, Flavor.MARIADB) as served:
         served.importer.events("binlog.000001", events(MARIADB[0]))
         wanted = DumpFlag.MARIADB_ANNOTATE_ROWS
@@ -225,7 +225,7 @@ def test_mariadb_names_a_second_connection_by_another_number(tmp_path: Path) -> 
     )
 
 
-def test_the_same_replicas_second_connection_ends_the_first(log: GrowingLog) -> None:
+def test_second_connection_of_a_replica_ends_the_first(log: GrowingLog) -> None:
     variables = {**CRC32, "replica_uuid": b"3091a0af-e696-11f1-9062-02fc00000001"}
     with log.served.start(by_position(flags=0), variables) as first:
         first.events(3)
@@ -235,7 +235,7 @@ def test_the_same_replicas_second_connection_ends_the_first(log: GrowingLog) -> 
             assert log.transaction() == second.events(2)
 
 
-def test_a_shutdown_is_an_eof(log: GrowingLog) -> None:
+def test_shutdown_ends_dump_with_eof(log: GrowingLog) -> None:
     with log.served.start(by_position(flags=0)) as client:
         client.events(3)
         log.served.registry.stop_all(StopReason.SHUTDOWN, closing=True)
@@ -244,9 +244,7 @@ def test_a_shutdown_is_an_eof(log: GrowingLog) -> None:
         assert client.wait_end() is None
 
 
-def test_a_stop_that_comes_just_before_the_dump_rests_is_not_slept_through(
-    log: GrowingLog, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stop_just_before_dump_waits_is_not_missed(log: GrowingLog, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(LiveLoop, "join", lambda *_: False)  # the race is in the dump's own thread
     clear = Wakeup.clear
 
@@ -264,7 +262,7 @@ def test_a_stop_that_comes_just_before_the_dump_rests_is_not_slept_through(
         assert client.packet() is None
 
 
-def test_a_kill_cuts_a_dump_whose_client_does_not_read(log: GrowingLog) -> None:
+def test_kill_ends_dump_whose_client_does_not_read(log: GrowingLog) -> None:
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
     client = log.served.start(by_position(flags=0))
     client.events(3)
@@ -293,7 +291,7 @@ def test_stalled_dump_ends_after_net_write_timeout_or_when_it_is_stopped(log, de
         assert isinstance(dump.exception(TIMEOUT), PeerTimeoutError)
 
 
-def test_a_client_that_does_not_read_holds_up_nobody_else(log: GrowingLog) -> None:
+def test_stalled_client_does_not_block_other_dumps(log: GrowingLog) -> None:
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
     with log.served.start(by_position(flags=0)) as slow:
         slow.event()
@@ -301,7 +299,7 @@ def test_a_client_that_does_not_read_holds_up_nobody_else(log: GrowingLog) -> No
         assert slow.thread.is_alive()
 
 
-def test_a_position_that_is_on_its_way_is_waited_for(log: GrowingLog) -> None:
+def test_dump_waits_for_position_or_file_not_yet_in_the_log(log: GrowingLog) -> None:
     log.served.settings = replace(log.served.settings, late_timeout=TIMEOUT)
     group = with_positions([MAKER.gtid(1), MAKER.query(b"DROP TABLE t")], log.position)
     later = log.position + sum(map(len, group))
@@ -316,7 +314,7 @@ def test_a_position_that_is_on_its_way_is_waited_for(log: GrowingLog) -> None:
         client.disconnect()
 
 
-def test_a_client_that_leaves_is_not_waited_for(log: GrowingLog) -> None:
+def test_disconnect_ends_the_wait_for_a_future_position(log: GrowingLog) -> None:
     log.served.settings = replace(log.served.settings, late_timeout=TIMEOUT)
     client = log.served.start(by_position(1 << 20, log.name))
     start = time.monotonic()
@@ -343,10 +341,8 @@ def test_many_dumps_follow_a_log_that_grows(log: GrowingLog) -> None:
         client.disconnect()
 
 
-def test_a_log_that_is_being_replaced_for_long_is_no_reason_to_give_up_for_good(
-    log: GrowingLog, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """For 1236 a replica stops until somebody comes; for 1053 it connects again, to another node perhaps."""
+def test_slow_log_replacement_gives_retryable_error(log: GrowingLog, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Error 1236 stops a replica until an administrator acts; after 1053 it reconnects, perhaps to another node."""
     monkeypatch.setattr(segments, "_REPLACE_TIMEOUT", 0.1)
     with log.served.start(by_position(flags=0)) as client:
         client.events(3)

@@ -1,4 +1,4 @@
-"""The order of a dump's packets: what comes first, what between files, which bytes are changed and which never."""
+"""The order of a dump's packets: what comes first, what comes between files, and which bytes are changed."""
 
 from __future__ import annotations
 
@@ -32,20 +32,20 @@ EOF = b"\xfe\0\0\x02\0"
 
 
 def rotate(file: str, position: int = 4, *, checksum: bool = True) -> bytes:
-    """The artificial event that names a file."""
+    """Return the artificial ROTATE event for a file."""
     return ArtificialEvents(SERVER_ID, 1, checksum, file).rotate(position)
 
 
 @pytest.fixture
 def mysql(tmp_path: Path) -> Iterator[ServedLog]:
-    """All captured MySQL files but that of anonymous transactions."""
+    """Serve the captured MySQL files, except the one with anonymous transactions."""
     with ServedLog(tmp_path, Flavor.MYSQL) as served:
         for name in ("mysql-9.7.4-000001", "mysql-9.7.4-000013"):
             served.importer.events(name, events(name))
         yield served
 
 
-def test_invented_events_are_those_that_were_captured() -> None:
+def test_artificial_events_match_captured_bytes() -> None:
     mysql = ArtificialEvents(1, 2, True, "binlog.000001")
     assert mysql.rotate(4).hex() == (
         "0000000004010000002c000000000000002000040000000000000062696e6c6f672e303030303031e9d2ca6e"
@@ -60,7 +60,7 @@ def test_invented_events_are_those_that_were_captured() -> None:
     assert mariadb.heartbeat(609).hex() == "000000001b0b0000002400000061020000000062696e6c6f672e303030303032244ce075"
 
 
-def test_every_file_begins_with_an_artificial_rotate_and_is_otherwise_as_the_source_wrote_it(mysql: ServedLog) -> None:
+def test_each_file_is_sent_unchanged_after_an_artificial_rotate(mysql: ServedLog) -> None:
     answer = mysql.run(by_position())
     one, two = "mysql-9.7.4-000001", "mysql-9.7.4-000013"
     assert answer.events == [rotate(one), *events(one), rotate(two), *events(two)]
@@ -70,9 +70,7 @@ def test_every_file_begins_with_an_artificial_rotate_and_is_otherwise_as_the_sou
 @pytest.mark.parametrize("block", [65536, 1 << 20])
 @pytest.mark.parametrize("target", [1, 300, 1 << 20])
 @pytest.mark.parametrize("name", MYSQL + MARIADB)
-def test_what_a_file_holds_does_not_depend_on_entries_and_blocks(
-    name: str, target: int, block: int, tmp_path: Path
-) -> None:
+def test_events_do_not_depend_on_entry_or_block_size(name: str, target: int, block: int, tmp_path: Path) -> None:
     flavor = Flavor.MYSQL if name in MYSQL else Flavor.MARIADB
     with ServedLog(tmp_path, flavor, target=target) as served:
         served.importer.events(name, events(name))
@@ -89,7 +87,7 @@ def test_sequence_numbers_start_at_one_and_wrap(tmp_path: Path) -> None:
     assert sequences == [(1 + number) % 256 for number in range(1 + 701 + 1)]
 
 
-def test_a_dump_from_the_middle_sends_the_format_description_without_position_and_creation_time(
+def test_mid_file_dump_zeroes_format_description_position_and_time(
     mysql: ServedLog,
 ) -> None:
     name = "mysql-9.7.4-000001"
@@ -107,7 +105,7 @@ def test_a_dump_from_the_middle_sends_the_format_description_without_position_an
     assert _T.PREVIOUS_GTIDS not in answer.types[: len(file) - 2]
 
 
-def test_a_gtid_dump_from_the_middle_leaves_the_format_description_as_it_is(mysql: ServedLog) -> None:
+def test_mid_file_gtid_dump_keeps_format_description_unchanged(mysql: ServedLog) -> None:
     name = "mysql-9.7.4-000001"
     file = events(name)
     position = sum(map(len, file[:3])) + 4
@@ -116,14 +114,14 @@ def test_a_gtid_dump_from_the_middle_leaves_the_format_description_as_it_is(mysq
     assert answer.events[2] == file[3]
 
 
-def test_at_the_end_of_a_file_the_next_one_follows_at_once(mysql: ServedLog) -> None:
+def test_dump_from_end_of_file_continues_with_next_file(mysql: ServedLog) -> None:
     name = "mysql-9.7.4-000001"
     answer = mysql.run(by_position(sum(map(len, events(name))) + 4, name))
     assert answer.types[:4] == [_T.ROTATE, _T.FORMAT_DESCRIPTION, _T.ROTATE, _T.FORMAT_DESCRIPTION]
     assert answer.events[2] == rotate("mysql-9.7.4-000013")
 
 
-def test_the_format_description_is_never_sent_as_in_use(tmp_path: Path) -> None:
+def test_format_description_in_use_flag_is_cleared(tmp_path: Path) -> None:
     maker = Maker()
     first = bytearray(with_positions([maker.format_description()])[0])
     first[17] |= 1
@@ -132,13 +130,13 @@ def test_the_format_description_is_never_sent_as_in_use(tmp_path: Path) -> None:
         assert served.run(by_position()).events[1][17] == 0
 
 
-def test_only_the_first_event_goes_without_checksum_to_a_client_that_wants_none(mysql: ServedLog) -> None:
+def test_checksum_none_affects_only_the_first_rotate(mysql: ServedLog) -> None:
     answer = mysql.run(by_position(), NONE)
     one, two = "mysql-9.7.4-000001", "mysql-9.7.4-000013"
     assert answer.events == [rotate(one, checksum=False), *events(one), rotate(two), *events(two)]
 
 
-def test_files_without_checksums_get_invented_events_without_checksums(tmp_path: Path) -> None:
+def test_artificial_rotate_follows_checksum_of_previous_file(tmp_path: Path) -> None:
     with ServedLog(tmp_path, Flavor.MYSQL) as served:
         for name in ("mysql-9.7.4-000003", "mysql-9.7.4-000001"):
             served.importer.events(name, events(name))
@@ -149,15 +147,13 @@ def test_files_without_checksums_get_invented_events_without_checksums(tmp_path:
     rotates = [event for event in answer.events if event[4] == _T.ROTATE and event[17] == 0x20]
     assert rotates == [
         rotate("mysql-9.7.4-000003"),  # as the client asked, before anything is known of the file
-        rotate("mysql-9.7.4-000001", checksum=False),  # as the file before
+        rotate("mysql-9.7.4-000001", checksum=False),  # follows the previous file
         rotate("mysql-9.7.4-000004"),
     ]
 
 
 @pytest.mark.parametrize("variables", [{}, {"source_binlog_checksum": None}])
-def test_a_client_that_knows_no_checksums_is_refused_a_file_that_has_them(
-    mysql: ServedLog, variables: dict[str, None]
-) -> None:
+def test_checksum_unaware_client_is_refused_checksummed_file(mysql: ServedLog, variables: dict[str, None]) -> None:
     answer = mysql.run(by_position(file="mysql-9.7.4-000001"), dict(variables))
     assert answer.events == [rotate("mysql-9.7.4-000001", checksum=False)]
     assert answer.message == (
@@ -167,7 +163,7 @@ def test_a_client_that_knows_no_checksums_is_refused_a_file_that_has_them(
     )
 
 
-def test_mariadb_refuses_it_in_its_own_words(tmp_path: Path) -> None:
+def test_checksum_unaware_client_gets_mariadb_error_text(tmp_path: Path) -> None:
     with ServedLog(tmp_path, Flavor.MARIADB) as served:
         served.importer.events("binlog.000001", events(MARIADB[0]))
         answer = served.run(by_position(), {"mariadb_slave_capability": 4})
@@ -177,7 +173,7 @@ def test_mariadb_refuses_it_in_its_own_words(tmp_path: Path) -> None:
     )
 
 
-def test_annotations_go_to_who_asks_for_them(tmp_path: Path) -> None:
+def test_annotate_rows_events_are_sent_only_on_request(tmp_path: Path) -> None:
     file = events(MARIADB[0])
     with ServedLog(tmp_path, Flavor.MARIADB) as served:
         served.importer.events("binlog.000001", file)
@@ -190,7 +186,7 @@ def test_annotations_go_to_who_asks_for_them(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("size", [0xFFFFFE, 0xFFFFFF, 0x1000000, 2 * 0xFFFFFF - 1, 40_000_000])
-def test_events_of_many_packets_are_split_as_they_were_in_bounded_memory(size: int, tmp_path: Path) -> None:
+def test_multi_packet_events_are_sent_in_bounded_memory(size: int, tmp_path: Path) -> None:
     maker = Maker()
     row = maker.event(_T.WRITE_ROWS, bytes(size - 23))
     group = [maker.gtid(1), maker.query(b"BEGIN"), maker.event(_T.TABLE_MAP), row, maker.xid()]
@@ -215,7 +211,7 @@ def test_events_of_many_packets_are_split_as_they_were_in_bounded_memory(size: i
     assert peak < 2 << 20
 
 
-def test_a_file_that_is_all_held_says_only_its_head(tmp_path: Path) -> None:
+def test_fully_skipped_file_sends_only_its_header_events(tmp_path: Path) -> None:
     maker = Maker()
     files = [
         with_positions([maker.format_description(), maker.gtid(1), maker.query(b"DROP TABLE t"), maker.event(_T.STOP)]),
@@ -225,7 +221,7 @@ def test_a_file_that_is_all_held_says_only_its_head(tmp_path: Path) -> None:
         for name, file in zip(file_names(2), files, strict=True):
             served.importer.events(name, file)
         answer = served.run(by_gtid(f"{uuid()}:1", file="binlog.000001"))
-    # The STOP is left out with the group before it, and no heartbeat comes where the file ends.
+    # The STOP event is skipped with the transaction before it, and no heartbeat is sent at the end of the file.
     assert answer.events == [rotate(file_names(2)[0]), files[0][0], rotate(file_names(2)[1]), *files[1]]
 
 
@@ -237,7 +233,7 @@ def test_a_dump_of_server_id_zero_ends_at_the_end_of_the_log(mysql: ServedLog) -
     assert mysql.run(by_position(flags=0, server_id=0), CRC32).end == EOF
 
 
-def test_a_replica_older_than_gtids_gets_events_of_the_same_sizes(tmp_path: Path) -> None:
+def test_pre_gtid_mariadb_replica_gets_same_size_substitute_events(tmp_path: Path) -> None:
     file = events(MARIADB[0])
     xa = next(row for row, event in enumerate(file) if event[4] == _T.MARIADB_GTID and len(event) > 44)
     with ServedLog(tmp_path, Flavor.MARIADB) as served:
@@ -247,7 +243,7 @@ def test_a_replica_older_than_gtids_gets_events_of_the_same_sizes(tmp_path: Path
     assert [event[13:17] for event in answer.events[1:]] == [event[13:17] for event in file[:xa]]
     assert not {_T.MARIADB_GTID, _T.GTID_LIST, _T.ANNOTATE_ROWS, _T.BINLOG_CHECKPOINT} & set(answer.types)
     assert all(event == with_checksum(event[:-4]) for event in answer.events)
-    # There is no other form of a GTID with the id of an XA transaction.
+    # A GTID event with an XA transaction ID has no backward-compatible form.
     begin, end = (4 + sum(map(len, file[:row])) for row in (xa, xa + 1))
     assert answer.message == (
         "Failed to replace GTID event with backwards-compatible event: corrupt event.; the first event '.' at 4, the "

@@ -1,4 +1,4 @@
-"""What a dump tells others about how far its client is, and where it may end."""
+"""The progress that a dump reports, and how it ends in the middle of an event."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Stream:
         return self.registry.dumps()[0]
 
     def read_a_little(self) -> None:
-        """Until the dump has not moved for a while: its client has taken a little, and takes no more."""
+        """Read a little, then stop reading and wait until the dump stalls."""
         taken = 0
         while taken < 200_000:
             taken += len(self.client.recv(16384))
@@ -93,7 +93,7 @@ class Stream:
 def serve_in_thread(
     request: DumpRequest, reader: LogReader, registry: Registry
 ) -> tuple[threading.Thread, Channel, socket.socket]:
-    """A dump that a client reads, or does not; the error that ends it is sent as a session sends it."""
+    """Run a dump in a thread. An error that ends it is sent to the client, as a session would do."""
     ours, client = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     channel = Channel(ours, timeout=None)
@@ -105,7 +105,7 @@ def serve_in_thread(
         except DisconnectedError:
             pass
         except MySQLError as refusal:
-            with contextlib.suppress(DisconnectedError):  # the client may leave before it is told
+            with contextlib.suppress(DisconnectedError):  # the client may already be gone
                 channel.send_packet(err_packet(refusal))
         except StoreError as problem:
             with contextlib.suppress(DisconnectedError):
@@ -136,13 +136,13 @@ def stream(tmp_path: Path) -> Iterator[Stream]:
         log.close()
 
 
-def test_at_rest_it_is_where_the_log_ends_with_what_holds_no_events(stream: Stream) -> None:
+def test_idle_dump_index_includes_trailing_control_entries(stream: Stream) -> None:
     stream.drain()
     assert stream.dump.index == stream.log.last_index
     assert stream.dump.gtid_sent() == str(stream.log.state.executed)
 
 
-def test_a_slow_client_has_what_was_sent_to_it(stream: Stream) -> None:
+def test_gtid_sent_of_slow_client_matches_its_index(stream: Stream) -> None:
     stream.read_a_little()
     index = stream.dump.index
     assert index < stream.log.last_index
@@ -150,9 +150,9 @@ def test_a_slow_client_has_what_was_sent_to_it(stream: Stream) -> None:
     assert stream.dump.gtid_sent() == str(stream.reader.state_after(index).executed)
 
 
-def test_what_was_purged_under_a_slow_client_cannot_be_told(stream: Stream) -> None:
+def test_gtid_sent_is_empty_after_purge_passes_slow_client(stream: Stream) -> None:
     stream.read_a_little()
-    dump = stream.dump  # if it stood still before it read on, the purge ends it
+    dump = stream.dump  # fetch it now: the purge ends a dump that stalled before its next read
     entry = stream.log.purge_entry(FILES)
     stream.log.commit(append(stream.log, [entry], 1))
     assert stream.log.first_index > dump.index + 1
@@ -161,7 +161,7 @@ def test_what_was_purged_under_a_slow_client_cannot_be_told(stream: Stream) -> N
 
 @contextlib.contextmanager
 def streaming(directory: Path) -> Iterator[tuple[bytes, Registry, socket.socket, bytearray]]:
-    """A dump in the middle of an event of 20 MB, zero bytes behind its header; its client, and what that has got."""
+    """Stall a dump inside a 20 MB event with an all-zero body. Yield event, registry, client and received bytes."""
     log = Log.open(directory)
     importer = Importer(log, Flavor.MYSQL)
     importer.events("binlog.000001", events("mysql-9.7.4-000001")[:2])
@@ -194,7 +194,7 @@ def streaming(directory: Path) -> Iterator[tuple[bytes, Registry, socket.socket,
 
 
 def packets_of(received: bytearray) -> tuple[list[bytes], int]:
-    """The payloads, the last one as far as it is there, and how many bytes there would have to be."""
+    """Return the payloads, the last possibly incomplete, and the total length that their headers announce."""
     at = 0
     found: list[bytes] = []
     while at < len(received):
@@ -208,7 +208,7 @@ def packets_of(received: bytearray) -> tuple[list[bytes], int]:
     ("reason", "last"),
     [(StopReason.DUPLICATE, b"\xff\xd4\x04#HY000"), (StopReason.SHUTDOWN, b"\xfe\0\0"), (StopReason.NOT_SERVING, None)],
 )
-def test_nothing_is_said_in_the_middle_of_an_event(tmp_path: Path, reason: StopReason, last: bytes | None) -> None:
+def test_stop_never_sends_error_or_eof_inside_an_event(tmp_path: Path, reason: StopReason, last: bytes | None) -> None:
     with streaming(tmp_path) as (event, registry, client, received):
         for dump in registry.dumps():
             dump.request_stop(reason)
@@ -224,8 +224,8 @@ def test_nothing_is_said_in_the_middle_of_an_event(tmp_path: Path, reason: StopR
         assert found[-1].startswith(last)
 
 
-def test_a_disk_that_fails_in_the_middle_of_an_event_ends_the_connection_there(tmp_path: Path) -> None:
-    """What is wrong would be taken for a part of the event."""
+def test_read_failure_inside_an_event_closes_without_error_packet(tmp_path: Path) -> None:
+    """The client would read an error packet as part of the event."""
     with streaming(tmp_path) as (_, _, client, received):
         (segment,) = tmp_path.glob("*.log")
         os.truncate(segment, 10_000_000)

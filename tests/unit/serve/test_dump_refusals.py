@@ -1,6 +1,6 @@
-"""What cannot be served is refused with the error of the flavour that is served: number, text, and the events before.
+"""Refused dump requests match the served flavour: error code, message, and the events sent before the error.
 
-The texts are those that MySQL 9.7.4 and MariaDB 10.11.19 were seen to send for such a request.
+The messages were captured from MySQL 9.7.4 and MariaDB 10.11.19.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ MYSQL_FILE, MARIADB_FILE = "mysql-9.7.4-000001", "mariadb-10.11.19-000001"
 
 @pytest.fixture
 def mysql(tmp_path: Path) -> Iterator[ServedLog]:
-    """One file, after transactions 1 to 10 of a server that were purged before the log began."""
+    """Serve one file, with transactions 1 to 10 purged before the log began."""
     with ServedLog(tmp_path, Flavor.MYSQL, metadata={"purged": f"{UUID}:1-10", "cluster_uuid": UUID}) as served:
         served.importer.events(MYSQL_FILE, events(MYSQL_FILE))
         yield served
@@ -77,14 +77,14 @@ def test_mariadb_positions_outside_the_file(mariadb: ServedLog, position: int) -
 
 
 @pytest.mark.parametrize("name", ["binlog.000099", "other.000001", "x" * 300])
-def test_files_that_are_not_there(mysql: ServedLog, name: str) -> None:
+def test_unknown_file_is_refused(mysql: ServedLog, name: str) -> None:
     text = "Could not find first log file name in binary log index file"
     assert mysql.run(by_position(file=name)).message == text
     assert mysql.run(by_gtid("", file=name)).message == text
 
 
-def test_only_what_may_come_is_waited_for(tmp_path: Path) -> None:
-    """A file that is gone, and a place behind the end of one that is closed, are refused at once, whoever is away."""
+def test_only_files_and_positions_that_may_still_arrive_are_awaited(tmp_path: Path) -> None:
+    """A purged file, or a position past the end of a closed file, is refused without waiting for the source."""
     with ServedLog(tmp_path, Flavor.MYSQL, segment_bytes=4096) as served:
         for number in range(1, 5):
             served.importer.events(f"binlog.{number:06}", events("mysql-9.7.4-000013"))
@@ -109,7 +109,7 @@ def coordinates(name: str, position: int, before: int, last: int, path: str = ".
     )
 
 
-def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there(mysql: ServedLog) -> None:
+def test_position_inside_an_event_gets_mysql_error_text(mysql: ServedLog) -> None:
     data = b"\xfebin" + b"".join(events(MYSQL_FILE))
     starts, end = {4}, 4
     for event in events(MYSQL_FILE):
@@ -133,7 +133,7 @@ def test_a_position_inside_an_event_is_refused_by_the_length_that_is_found_there
         assert answer.message == what + coordinates(MYSQL_FILE, position, 127, last)
 
 
-def test_mariadb_says_so_in_other_words(mariadb: ServedLog) -> None:
+def test_position_inside_an_event_gets_mariadb_error_text(mariadb: ServedLog) -> None:
     answer = mariadb.run(by_position(size(MARIADB_FILE) - 5, MARIADB_FILE))
     place = size(MARIADB_FILE) - 5
     assert answer.message == (
@@ -161,8 +161,8 @@ def test_purged_transactions_are_named(mysql: ServedLog) -> None:
 
 
 @pytest.mark.parametrize(("length", "shown"), [(511, 511), (512, 511), (513, 395)])
-def test_gtids_are_named_where_mysql_has_room_for_them(length: int, shown: int) -> None:
-    """As MySQL 9.7.4 answered."""
+def test_purged_error_lists_gtids_only_within_mysql_length_limit(length: int, shown: int) -> None:
+    """The lengths were captured from MySQL 9.7.4."""
     missing = GtidSet.parse(f"{UUID}:2-5")
     more = length - len(purged(GtidSet.parse(f"{UUID}:1"), missing).message)
     threes, fours = next(
@@ -173,24 +173,24 @@ def test_gtids_are_named_where_mysql_has_room_for_them(length: int, shown: int) 
     assert len(purged(held, missing).message) == shown
 
 
-def test_purged_transactions_that_the_replica_names_a_file_for_are_its_own_business(mysql: ServedLog) -> None:
+def test_gtid_dump_with_file_name_skips_the_purged_check(mysql: ServedLog) -> None:
     assert mysql.run(by_gtid("", file=MYSQL_FILE)).error is None
 
 
-def test_a_replica_that_is_ahead_under_the_servers_own_uuid_is_refused_first(mysql: ServedLog) -> None:
+def test_replica_ahead_error_takes_precedence_over_purged_error(mysql: ServedLog) -> None:
     answer = mysql.run(by_gtid(f"{UUID}:2-900"))
     assert len(answer.message) == 511
     assert answer.message.startswith("Replica has more GTIDs than the source has, using the source's SERVER_UUID. This")
     assert answer.message.endswith("committed on source but are not included in GTID_EXECU")
 
 
-def test_gtids_of_servers_that_nobody_knows_are_accepted(mysql: ServedLog) -> None:
+def test_gtids_of_unknown_servers_are_accepted(mysql: ServedLog) -> None:
     held = f"{UUID}:1-10,aaaaaaaa-e696-11f1-9062-02fc00000001:1-9:tag:7"
     assert mysql.run(by_gtid(held)).events[1:] == events(MYSQL_FILE)
 
 
 @pytest.mark.parametrize("data", [b"", b"\1" + bytes(7) + b"abc", bytes.fromhex("0101000000000001") + b"x" * 20])
-def test_a_malformed_set_is_refused(mysql: ServedLog, data: bytes) -> None:
+def test_malformed_gtid_set_is_refused(mysql: ServedLog, data: bytes) -> None:
     answer = mysql.run(by_gtid(data))
     assert answer.message == "Malformed GTID set encoding."
     assert answer.error is not None
@@ -204,14 +204,14 @@ def test_a_malformed_set_is_refused(mysql: ServedLog, data: bytes) -> None:
         ("0-1-3,0-2-3", 1943, "GTID 0-2-3 and 0-1-3 conflict (duplicate domain id 0)"),
     ],
 )
-def test_a_malformed_position_is_refused(mariadb: ServedLog, state: str, code: int, text: str) -> None:
+def test_malformed_mariadb_gtid_position_is_refused(mariadb: ServedLog, state: str, code: int, text: str) -> None:
     answer = mariadb.run(by_position(), {**CAPABLE, "slave_connect_state": state.encode()})
     assert answer.message == text
     assert answer.error is not None
     assert answer.error.code == code
 
 
-def test_mariadb_does_not_know_mysqls_gtid_dump(mariadb: ServedLog) -> None:
+def test_mariadb_refuses_com_binlog_dump_gtid(mariadb: ServedLog) -> None:
     answer = mariadb.run(DumpRequest(DumpKind.GTID, DumpFlag.NON_BLOCK, 5, "", 4, bytes(8)))
     assert answer.error is not None
     assert answer.error.code == 1047
@@ -225,7 +225,7 @@ def test_a_log_without_files_is_not_ready(tmp_path: Path) -> None:
     assert answer.error.code == 1053
 
 
-def test_a_file_that_is_purged_while_it_is_read_is_the_end(tmp_path: Path) -> None:
+def test_file_purged_during_a_dump_is_refused_to_new_dumps(tmp_path: Path) -> None:
     name = "mysql-9.7.4-000013"
     with ServedLog(tmp_path, Flavor.MYSQL, segment_bytes=4096) as served:
         for number in range(1, 40):

@@ -1,4 +1,4 @@
-"""A replica that acknowledges gets the same events behind a prefix, and what it acknowledges is noted."""
+"""A semi-sync replica gets the same events with the semi-sync header, and its acknowledgements are recorded."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def wants(flavor: Flavor) -> dict[str, UserValue]:
 
 
 def stripped(payloads: list[bytes], sequences: list[int]) -> tuple[list[bytes], list[bytes]]:
-    """The events without prefix, and those of them that are to be acknowledged; checks prefixes and numbers."""
+    """Check headers and sequence numbers. Return the bare events, and those that request an acknowledgement."""
     out, asked = [], []
     numbers = iter(sequences)
     expected = 1
@@ -59,14 +59,14 @@ def ask(served: ServedLog) -> tuple[list[bytes], list[bytes]]:
         while (payload := client.packet()) is not None:
             payloads.append(payload)
         assert client.wait_end() is None
-    assert payloads[-1][0] == 0xFE  # without prefix
+    assert payloads[-1][0] == 0xFE  # EOF has no semi-sync header
     return stripped(payloads, client.sequences)
 
 
 @pytest.mark.parametrize("block", [65536, 1 << 20])
 @pytest.mark.parametrize("target", [1, 300, 1 << 20])
 @pytest.mark.parametrize("name", MYSQL + MARIADB)
-def test_the_events_are_the_same(name: str, target: int, block: int, tmp_path: Path) -> None:
+def test_semi_sync_dump_sends_the_same_events(name: str, target: int, block: int, tmp_path: Path) -> None:
     flavor = Flavor.MYSQL if name in MYSQL else Flavor.MARIADB
     with ServedLog(tmp_path, flavor, target=target) as served:
         served.importer.events(name, events(name))
@@ -79,8 +79,8 @@ def test_the_events_are_the_same(name: str, target: int, block: int, tmp_path: P
 
 @pytest.mark.parametrize("block", [pytest.param(65536, marks=pytest.mark.long), 1 << 20])
 @pytest.mark.parametrize("over", [-5, -4, -3, -2, -1, 0, 1, LIMIT - 4, LIMIT - 3, LIMIT - 2, LIMIT - 1, LIMIT])
-def test_events_near_the_limit_of_a_packet_are_split_with_their_prefix(over: int, block: int, tmp_path: Path) -> None:
-    """`over`: bytes by which the packet without prefix is longer than a packet can be."""
+def test_semi_sync_header_counts_when_splitting_large_events(over: int, block: int, tmp_path: Path) -> None:
+    """`over`: the bytes by which the payload, without the semi-sync header, exceeds the maximum packet size."""
     maker = Maker()
     row = maker.event(_T.WRITE_ROWS, b"r" * (LIMIT + over - 1 - 19 - 4))
     assert len(row) + 1 == LIMIT + over
@@ -94,7 +94,7 @@ def test_events_near_the_limit_of_a_packet_are_split_with_their_prefix(over: int
         assert found == served.run(by_position()).events
 
 
-def test_what_a_replica_has_is_left_out_and_the_rest_has_its_prefix(tmp_path: Path) -> None:
+def test_semi_sync_gtid_dump_skips_transactions_the_replica_has(tmp_path: Path) -> None:
     maker = Maker()
     groups = [event for number in range(1, 400) for event in (maker.gtid(number), maker.query(b"DROP TABLE t"))]
     gtids = ":".join(str(number) for number in range(2, 400, 2))
@@ -111,7 +111,7 @@ def test_what_a_replica_has_is_left_out_and_the_rest_has_its_prefix(tmp_path: Pa
         assert len(asked) == 1
 
 
-def test_acknowledgements_are_counted_and_say_how_far_the_replica_is(tmp_path: Path) -> None:
+def test_acknowledgement_updates_count_and_position(tmp_path: Path) -> None:
     maker = Maker()
     group = [maker.gtid(1), maker.query(b"DROP TABLE t")]
     with ServedLog(tmp_path, Flavor.MYSQL) as served:
@@ -122,7 +122,7 @@ def test_acknowledgements_are_counted_and_say_how_far_the_replica_is(tmp_path: P
             dump = client.dump
             packet = b"\xef" + struct.pack("<Q", 777) + b"binlog.000001"
             client.sock.sendall(len(packet).to_bytes(3, "little") + b"\0" + packet)
-            told = dump.acknowledged  # noted part by part, the count first
+            told = dump.acknowledged  # updated field by field, the count first
             wait_until(
                 lambda: (told.count, told.file, told.position) == (1, "binlog.000001", 777), 60, "the acknowledgement"
             )
@@ -133,7 +133,7 @@ def test_acknowledgements_are_counted_and_say_how_far_the_replica_is(tmp_path: P
 
 
 @pytest.mark.parametrize("flags", [0, int(DumpFlag.NON_BLOCK)])
-def test_what_is_no_acknowledgement_ends_the_dump(flags: int) -> None:
+def test_packet_that_is_not_an_acknowledgement_is_malformed(flags: int) -> None:
     told = Acknowledgements()
     good = b"\x0a\0\0\0\xef" + struct.pack("<Q", 4) + b"f"
     for byte in good * 3:

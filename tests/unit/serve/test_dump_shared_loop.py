@@ -123,7 +123,7 @@ def test_anonymous_transaction_is_refused_to_a_live_gtid_dump(log: GrowingLog) -
         assert client.packet() == b"\xff" + struct.pack("<H", 1236)
 
 
-def test_slow_reader_leaves_the_loop_delays_nobody_and_rejoins(log: GrowingLog) -> None:
+def test_slow_reader_leaves_loop_without_blocking_others_and_rejoins(log: GrowingLog) -> None:
     with log.served.start(by_position(flags=0)) as slow, log.served.start(by_position(flags=0, server_id=6)) as fast:
         slow.events(3)
         fast.events(3)

@@ -1,4 +1,4 @@
-"""Keys that are made at the first start: they work, they stay, and only their owner can read them."""
+"""Keys and certificates generated at first start: validity, persistence, permissions, repair and reload."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory
 
 
-def test_keys_are_made_once(keys: Path) -> None:
+def test_keys_are_generated_once(keys: Path) -> None:
     before = {path.name: path.read_bytes() for path in keys.iterdir()}
     ensure_keys(keys, certificate=True)
     assert {path.name: path.read_bytes() for path in keys.iterdir()} == before
 
 
-def test_private_keys_are_for_their_owner_only(keys: Path) -> None:
+def test_private_keys_are_readable_by_owner_only(keys: Path) -> None:
     for name in (PRIVATE_KEY, SERVER_KEY):
         assert stat.S_IMODE((keys / name).stat().st_mode) == 0o600
     assert stat.S_IMODE(keys.stat().st_mode) == 0o700
 
 
-def test_a_half_made_set_is_completed(keys: Path, tmp_path: Path) -> None:
+def test_missing_server_key_is_regenerated(keys: Path, tmp_path: Path) -> None:
     directory = tmp_path / "tls"
     shutil.copytree(keys, directory)
     (directory / SERVER_KEY).unlink()
@@ -58,8 +58,8 @@ def test_a_half_made_set_is_completed(keys: Path, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", [PRIVATE_KEY, PUBLIC_KEY, SERVER_CERTIFICATE, SERVER_KEY])
 @pytest.mark.parametrize("damage", ["gone", "empty", "zeroed", "another"])
-def test_what_is_damaged_is_made_anew(keys: Path, tmp_path: Path, name: str, damage: str) -> None:
-    """As a power failure or a bad disk leaves it. What is whole stays."""
+def test_corrupt_key_or_certificate_is_regenerated(keys: Path, tmp_path: Path, name: str, damage: str) -> None:
+    """A power failure or a bad disk can leave such files. The intact pair is kept."""
     directory = tmp_path / "tls"
     shutil.copytree(keys, directory)
     path = directory / name
@@ -92,7 +92,7 @@ def test_a_private_key_with_one_flipped_bit_is_refused(keys, tmp_path, number):
         RsaPair(tmp_path)
 
 
-def test_no_certificate_is_made_when_one_is_configured(tmp_path: Path) -> None:
+def test_no_certificate_is_generated_when_one_is_configured(tmp_path: Path) -> None:
     ensure_keys(tmp_path, certificate=False)
     assert not (tmp_path / SERVER_KEY).exists()
 
@@ -110,7 +110,7 @@ def test_the_rsa_pair_decrypts_what_its_public_key_encrypts(keys: Path) -> None:
 
 
 def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> str | None:
-    """The protocol that both ends come to."""
+    """Run a TLS handshake and return the negotiated protocol version."""
     ours, theirs = socket.socketpair()
 
     def serve() -> None:
@@ -126,12 +126,12 @@ def handshake(server: ssl.SSLContext, client: ssl.SSLContext) -> str | None:
         thread.join(10)
 
 
-def test_a_client_with_the_ca_verifies_the_made_certificate_and_its_host(keys: Path) -> None:
+def test_generated_certificate_verifies_against_ca_and_hostname(keys: Path) -> None:
     server = TlsContext(keys / SERVER_CERTIFICATE, keys / SERVER_KEY, None).get()
     assert handshake(server, ssl.create_default_context(cafile=str(keys / CA_CERTIFICATE))) == "TLSv1.3"
 
 
-def test_what_is_no_certificate_is_told_by_its_file(tmp_path: Path, keys: Path) -> None:
+def test_invalid_certificate_error_names_the_file(tmp_path: Path, keys: Path) -> None:
     (tmp_path / "bad.pem").write_text("nothing")
     with pytest.raises(TlsError, match=r"bad\.pem"):
         TlsContext(tmp_path / "bad.pem", keys / SERVER_KEY, None)
@@ -142,7 +142,7 @@ def test_what_is_no_certificate_is_told_by_its_file(tmp_path: Path, keys: Path) 
 
 
 def renewable(keys: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> tuple[Path, TlsContext]:
-    """A folder with a certificate of its own, and who follows that, with a look each time."""
+    """Return a copy of the key directory and a context that checks it for changes on every use."""
     monkeypatch.setattr(tls_module, "_CHECK_SECONDS", 0.0)
     directory = tmp_path / "tls"
     shutil.copytree(keys, directory)
@@ -165,10 +165,10 @@ def test_a_renewed_certificate_is_used_without_a_restart(
     assert context.get() is not first
 
 
-def test_a_certificate_that_could_not_be_read_at_first_is_tried_again(
+def test_unreadable_renewed_certificate_is_retried(
     keys: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Leave to read it comes after it: that changes neither its size nor its time."""
+    """Read permission may be granted later, which changes neither the file's size nor its mtime."""
     directory, context = renewable(keys, tmp_path, monkeypatch)
     first = context.get()
     shutil.copy(keys / SERVER_KEY, directory / "new")

@@ -1,4 +1,4 @@
-"""Tokens of SQL, as MySQL's manual has them, and that hostile statements cost little."""
+"""The SQL lexer: tokens as MySQL's manual defines them, and bounded cost for hostile statements."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def values(text: str, dialect: Dialect = MYSQL) -> list[str]:
     return [token.value for token in tokenize(text, dialect)[:-1]]
 
 
-def test_a_version_gives_the_number_of_executable_comments() -> None:
+def test_dialect_parses_version_for_executable_comments() -> None:
     assert (MYSQL.version, MARIADB.version) == (90704, 101119)
     assert Dialect.of("weird", mariadb=False).version == 0
 
@@ -42,11 +42,11 @@ def test_a_version_gives_the_number_of_executable_comments() -> None:
         ("5--1", ["5", "-", "-", "1"]),
     ],
 )
-def test_statements_are_cut_into_tokens(text: str, tokens: list[str]) -> None:
+def test_statements_are_split_into_tokens(text: str, tokens: list[str]) -> None:
     assert values(text) == tokens
 
 
-def test_kinds_are_told_apart() -> None:
+def test_token_kinds() -> None:
     kinds = [token.kind for token in tokenize("w `q` 's' 1 @u =", MYSQL)]
     assert kinds == [
         TokenKind.WORD,
@@ -71,19 +71,19 @@ def test_kinds_are_told_apart() -> None:
         ("/*!100100 SET x*/", [], ["SET", "x"]),
     ],
 )
-def test_executable_comments_are_for_those_whom_they_name(text: str, mysql: list[str], mariadb: list[str]) -> None:
+def test_executable_comments_depend_on_flavour_and_version(text: str, mysql: list[str], mariadb: list[str]) -> None:
     assert values(text) == mysql
     assert values(text, MARIADB) == mariadb
 
 
-def test_bytes_that_are_no_utf_8_survive() -> None:
+def test_invalid_utf8_bytes_are_preserved() -> None:
     raw = b"select '\xff\xfe'"
     token = tokenize(raw.decode("utf-8", "surrogateescape"), MYSQL)[1]
     assert token.value.encode("utf-8", "surrogateescape") == b"\xff\xfe"
 
 
 @pytest.mark.parametrize("text", ["'open", '"open', "`open", "/* open", "/*!40101 open", "*/", "\0"])
-def test_what_is_no_token_is_a_syntax_error_at_its_place(text: str) -> None:
+def test_invalid_token_is_a_syntax_error_with_line_number(text: str) -> None:
     with pytest.raises(MySQLError, match="You have an error in your SQL syntax") as caught:
         tokenize(f"select 1,\n{text}", MYSQL)
     assert caught.value.code == ErrorCode.PARSE
@@ -103,7 +103,7 @@ def test_what_is_no_token_is_a_syntax_error_at_its_place(text: str) -> None:
         "a," * 500_000,
     ],
 )
-def test_a_hostile_statement_costs_no_more_than_its_length(text: str) -> None:
+def test_hostile_statement_has_bounded_tokens_and_cpu_time(text: str) -> None:
     started = time.process_time()
     try:
         found = len(tokenize(text, MYSQL))

@@ -1,4 +1,4 @@
-"""What a client may ask for and leave behind: a limit, and the error that a real server has for it."""
+"""Limits on what a client may request or store, and the errors that a real server returns for them."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ def session(request: pytest.FixtureRequest) -> Connection:
     return Connection(mariadb=request.param == "mariadb")
 
 
-def test_a_select_has_as_many_columns_as_a_table_at_most(session: Connection) -> None:
+def test_select_column_count_is_limited(session: Connection) -> None:
     assert len(session.row("SELECT " + ",".join(["1"] * limits.COLUMNS))) == limits.COLUMNS
     refused = session.error("SELECT " + ",".join(["1"] * (limits.COLUMNS + 1)))
     assert (refused.code, refused.message) == (1117, "Too many columns")
 
 
 @pytest.mark.parametrize("asked", ["@a", "(SELECT @a)", "@@sql_mode, @a", "GTID_SUBSET(@a, '')"])
-def test_a_short_statement_does_not_read_a_long_variable_again_and_again(asked: str) -> None:
+def test_repeated_reads_of_a_large_variable_are_limited(asked: str) -> None:
     session = Connection()
     session.ok(f"SET @a = '{' ' * 1_000_000}'")
     session.row(f"SELECT {asked}")
@@ -33,8 +33,8 @@ def test_a_short_statement_does_not_read_a_long_variable_again_and_again(asked: 
     session.ok("SET @a = 1")
 
 
-def test_names_are_as_long_as_on_the_servers(session: Connection) -> None:
-    """As MySQL 9.7.4 and MariaDB 10.11.18 were seen to do it."""
+def test_identifier_length_limits_match_the_servers(session: Connection) -> None:
+    """The limits were observed on MySQL 9.7.4 and MariaDB 10.11.18."""
     mariadb = session.view.mariadb
     database = session.error(f"USE {LONG}")
     assert (database.code, database.sqlstate) == ((1102 if mariadb else 1059), "42000")
@@ -48,14 +48,14 @@ def test_names_are_as_long_as_on_the_servers(session: Connection) -> None:
         session.ok(f"SET @{'x' * 64} = 1")
 
 
-def test_an_error_does_not_keep_what_it_repeats(session: Connection) -> None:
+def test_error_message_truncates_the_quoted_value(session: Connection) -> None:
     assert len(session.error("SET sql_mode = '" + "x" * 1_000_000 + "'").message) <= 512
     (row,) = session.rows("SHOW WARNINGS")
     assert len(row[2] or "") <= 512
 
 
-def test_as_many_events_as_a_client_can_say_are_all_of_them(session: Connection) -> None:
-    """LIMIT 2, 18446744073709551615, as the manual has it."""
+def test_show_binlog_events_accepts_maximum_limit(session: Connection) -> None:
+    """MySQL's manual recommends LIMIT 2, 18446744073709551615 to get all remaining rows."""
     assert len(session.rows("SHOW BINLOG EVENTS LIMIT 0, 18446744073709551615")) == 1
     assert session.rows("SHOW BINLOG EVENTS LIMIT 1, 18446744073709551615") == []
     assert session.rows("SHOW BINLOG EVENTS LIMIT 18446744073709551615, 1") == []
@@ -64,14 +64,14 @@ def test_as_many_events_as_a_client_can_say_are_all_of_them(session: Connection)
 @pytest.mark.parametrize(
     "statement", ["SELECT 1", "SHOW BINARY LOGS", "SHOW BINLOG EVENTS LIMIT 5, 1", "SHOW VARIABLES"]
 )
-def test_kill_query_ends_a_statement_wherever_it_is(session: Connection, statement: str) -> None:
+def test_kill_query_interrupts_every_kind_of_statement(session: Connection, statement: str) -> None:
     session.info.interrupted = True
     with pytest.raises(Exception, match="Query execution was interrupted") as caught:
         session.rows(statement)
     assert getattr(caught.value, "code", None) == 1317
 
 
-def test_who_holds_little_is_never_refused_for_what_others_hold() -> None:
+def test_connection_allowance_is_available_when_budget_is_exhausted() -> None:
     memory = MemoryBudget(1 << 20)
     greedy, modest = ConnectionMemory(memory), ConnectionMemory(memory)
     greedy.retained = (1 << 20) + limits.CONNECTION_ALLOWANCE

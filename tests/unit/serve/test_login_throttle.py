@@ -1,4 +1,4 @@
-"""Who guesses passwords waits, and does not fill the log; who mistypes once notices nothing."""
+"""Login throttling: repeated failures are delayed and rarely logged; an occasional typo costs nothing."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ class Clock:
         return self.now
 
 
-def test_the_first_mistakes_are_answered_at_once_and_the_next_ever_more_slowly() -> None:
+def test_delay_grows_exponentially_after_the_free_failures() -> None:
     attempts = LoginThrottle(Clock())
     delays = [attempts.record_failure("10.0.0.1").delay for _ in range(FREE_FAILURES + 7)]
     assert delays == [0.0] * FREE_FAILURES + [0.25, 0.5, 1.0, 2.0, 4.0, 4.0, 4.0]
     assert attempts.record_failure("10.0.0.2").delay == 0
 
 
-def test_what_the_next_mistake_costs_is_known_before_it_counts() -> None:
+def test_next_delay_predicts_the_delay_of_the_next_failure() -> None:
     clock = Clock()
     attempts = LoginThrottle(clock)
     assert attempts.next_delay("a") == 0
@@ -30,7 +30,7 @@ def test_what_the_next_mistake_costs_is_known_before_it_counts() -> None:
     assert attempts.next_delay("a") == 0
 
 
-def test_a_success_and_time_make_good() -> None:
+def test_success_or_elapsed_time_resets_the_delay() -> None:
     clock = Clock()
     attempts = LoginThrottle(clock)
     for _ in range(FREE_FAILURES + 3):
@@ -42,7 +42,7 @@ def test_a_success_and_time_make_good() -> None:
     assert attempts.record_failure("b").delay == 0
 
 
-def test_an_address_is_logged_once_in_a_while_with_the_number_of_what_was_not() -> None:
+def test_failure_logging_is_rate_limited_and_counts_suppressed() -> None:
     clock = Clock()
     attempts = LoginThrottle(clock)
     assert attempts.record_failure("a").log
@@ -52,7 +52,7 @@ def test_an_address_is_logged_once_in_a_while_with_the_number_of_what_was_not() 
     assert (verdict.log, verdict.unlogged) == (True, 4)
 
 
-def test_addresses_without_number_are_not_kept() -> None:
+def test_number_of_tracked_hosts_is_bounded() -> None:
     attempts = LoginThrottle(Clock())
     for number in range(20_001):
         attempts.record_failure(str(number))

@@ -1,4 +1,4 @@
-"""The log as a server: what SQL tells of it, for binlogs that real servers wrote."""
+"""The view of the log that SQL statements use, tested on binlogs captured from real servers."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ UUID = "11111111-2222-3333-4444-555555555555"
 
 
 class Logs:
-    """Makes a log of captured files and shows it."""
+    """A factory of `LogView`s over logs built from captured files."""
 
     def __init__(self, directory: Path) -> None:
         self._folder = directory
@@ -59,7 +59,7 @@ def logs(tmp_path: Path) -> Iterator[Logs]:
     made.close()
 
 
-def test_a_view_is_what_sql_wants(logs: Logs) -> None:
+def test_view_of_an_empty_log(logs: Logs) -> None:
     view: ServerView = logs.view(Flavor.MYSQL)
     assert (view.mariadb, view.version, view.server_uuid, view.server_id) == (False, "9.7.4-2", UUID, 101)
     assert (view.checksum, view.executed(), view.purged()) == ("CRC32", "", "")
@@ -68,7 +68,7 @@ def test_a_view_is_what_sql_wants(logs: Logs) -> None:
     assert list(view.events(None, 4)) == []
 
 
-def test_what_is_missing_before_replicas_can_be_served_is_told(logs: Logs) -> None:
+def test_unready_reason_names_what_is_missing(logs: Logs) -> None:
     assert logs.view(Flavor.MYSQL).unready_reason() is None
     assert logs.view(Flavor.MYSQL, facts={}).unready_reason() == "no source has been reached yet"
     assert logs.view(Flavor.MYSQL, facts={"source": SOURCE}).unready_reason() == "the cluster has no server_uuid yet"
@@ -76,13 +76,13 @@ def test_what_is_missing_before_replicas_can_be_served_is_told(logs: Logs) -> No
     assert logs.view(Flavor.MARIADB, facts={}).version.startswith("10.")
 
 
-def test_what_the_source_is_set_to_is_what_clients_are_told(logs: Logs) -> None:
+def test_checksum_and_row_metadata_come_from_the_source(logs: Logs) -> None:
     view = logs.view(Flavor.MYSQL, facts={"source": SOURCE | {"checksum": "NONE", "row_metadata": "FULL"}})
     assert (view.checksum, view.row_metadata) == ("NONE", "FULL")
     assert (logs.view(Flavor.MYSQL).row_metadata, logs.view(Flavor.MARIADB).row_metadata) == ("MINIMAL", "NO_LOG")
 
 
-def test_an_advertised_version_takes_the_place_of_the_sources(logs: Logs) -> None:
+def test_advertised_version_overrides_the_source_version(logs: Logs) -> None:
     view = logs.view(Flavor.MYSQL)
     view._version = "8.4.0"
     assert view.version == "8.4.0"
@@ -102,7 +102,7 @@ def test_the_events_of_a_file_are_listed_without_a_gap(logs: Logs, flavor: Flavo
     assert list(view.events("binlog.000001", listed[3].position)) == listed[3:]
 
 
-def test_events_that_do_not_say_where_they_end_are_listed_with_their_positions(logs: Logs) -> None:
+def test_events_with_zero_log_pos_are_listed_with_positions(logs: Logs) -> None:
     """MariaDB since 11.8 leaves log_pos at 0 within transactions."""
     stated = events("mariadb-10.11.19-000001")
     edges = {
@@ -139,7 +139,7 @@ def test_events_are_described_as_mariadb_does(logs: Logs) -> None:
     assert described["Binlog_checkpoint"].startswith("binlog.")
 
 
-def test_events_of_no_file_and_of_no_position_are_refused_as_mysql_does(logs: Logs) -> None:
+def test_unknown_file_and_bad_position_are_handled_like_mysql(logs: Logs) -> None:
     view = logs.view(Flavor.MYSQL, "mysql-9.7.4-000001")
     with pytest.raises(MySQLError, match="SHOW BINLOG EVENTS: Could not find target log"):
         list(view.events("nowhere", 4))
@@ -150,7 +150,7 @@ def test_events_of_no_file_and_of_no_position_are_refused_as_mysql_does(logs: Lo
     assert list(view.events(None, 1 << 40)) == []
 
 
-def test_a_place_without_an_event_is_refused_as_mariadb_does(logs: Logs) -> None:
+def test_bad_position_is_refused_like_mariadb(logs: Logs) -> None:
     view = logs.view(Flavor.MARIADB, "mariadb-10.11.19-000001")
     assert list(view.events(None, 0)) == list(view.events(None, 4))
     with pytest.raises(MySQLError, match="SHOW BINLOG EVENTS: Wrong offset or I/O error"):
@@ -159,7 +159,7 @@ def test_a_place_without_an_event_is_refused_as_mariadb_does(logs: Logs) -> None
         list(view.events(None, 99999999))
 
 
-def test_a_place_in_a_mariadb_file_has_the_gtids_before_it(logs: Logs) -> None:
+def test_gtid_position_at_returns_the_preceding_gtids(logs: Logs) -> None:
     view = logs.view(Flavor.MARIADB, "mariadb-10.11.19-000001", "mariadb-10.11.19-000005")
     listed = list(view.events("binlog.000001", 4))
     assert view.gtid_position_at("binlog.000001", 4) == ""
@@ -177,7 +177,7 @@ def test_a_place_in_a_mariadb_file_has_the_gtids_before_it(logs: Logs) -> None:
     assert view.binlog_state()
 
 
-def test_no_place_has_no_gtid(logs: Logs) -> None:
+def test_gtid_position_at_invalid_position_is_none(logs: Logs) -> None:
     view = logs.view(Flavor.MARIADB, "mariadb-10.11.19-000001")
     assert view.gtid_position_at("nowhere", 4) is None
     assert view.gtid_position_at("binlog.000001", 1 << 40) is None
@@ -185,5 +185,5 @@ def test_no_place_has_no_gtid(logs: Logs) -> None:
 
 
 def test_uptime_counts_from_when_the_node_began_to_serve(logs: Logs) -> None:
-    """Not from when a connection began, or a serve process was started again."""
+    """It does not count from the start of the connection or from a restart of the serve process."""
     assert 3600 <= logs.view(Flavor.MYSQL, started=time.monotonic() - 3600.5).uptime() < 3660

@@ -17,7 +17,7 @@ def config(tmp_path, mode):
     return parse({"source": source | {"tls": {"mode": "required"}}}, tmp_path, {})
 
 
-def test_route_reaches_the_serve_process_with_the_readers_verification(tmp_path):
+def test_route_message_keeps_the_source_tls_and_key_settings(tmp_path):
     route = current_route(config(tmp_path, "manual"), METADATA, writable=True)
     received = Route.from_message(route.to_message())
     assert (received.destination, received.reserved_users) == (route.destination, ("kb", "kb_admin"))

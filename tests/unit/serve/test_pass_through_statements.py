@@ -64,7 +64,7 @@ def test_statement_is_classified_and_left_unchanged(kind, statements):
         ("SET @a = @@server_uuid", "SET @a = (7)"),
     ],
 )
-def test_node_values_are_put_in_and_columns_keep_their_names(statement, sent):
+def test_node_values_are_substituted_and_columns_keep_their_names(statement, sent):
     assert planned(statement).statement.decode() == sent
 
 

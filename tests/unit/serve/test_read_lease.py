@@ -47,14 +47,14 @@ def node() -> Node:
     return Node()
 
 
-def test_nothing_is_served_before_there_was_contact(node: Node) -> None:
+def test_node_does_not_serve_before_first_quorum_contact(node: Node) -> None:
     assert not node.serves(at=100.0)
     reason = node.fence.unready_reason()
     assert reason == "this node has not caught up with a quorum yet: nobody answers"
     assert node.leases == []
 
 
-def test_the_time_counts_from_the_last_contact_however_late_it_is_noticed(node: Node) -> None:
+def test_lease_counts_from_last_contact_not_from_renewal(node: Node) -> None:
     assert node.serves(at=102.0, contact=100.0)
     assert node.leases == [100_000_000_000]
     assert node.serves(at=102.9)
@@ -64,13 +64,13 @@ def test_the_time_counts_from_the_last_contact_however_late_it_is_noticed(node: 
     assert node.serves(at=104.0, contact=103.5)
 
 
-def test_a_leader_that_is_lost_takes_nothing_of_the_time_away(node: Node) -> None:
+def test_losing_the_leader_does_not_shorten_the_lease(node: Node) -> None:
     assert node.serves(at=100.0, contact=100.0)
     assert node.serves(at=102.0, contact=-math.inf)
     assert not node.serves(at=103.1)
 
 
-def test_a_node_that_is_far_behind_is_not_served_from_although_it_is_in_touch(node: Node) -> None:
+def test_lagging_node_does_not_serve_despite_quorum_contact(node: Node) -> None:
     node.known_commit_index = 100
     assert not node.serves(at=100.0, contact=100.0)
     assert "it is 95 entries behind" in (node.fence.unready_reason() or "")
@@ -79,7 +79,7 @@ def test_a_node_that_is_far_behind_is_not_served_from_although_it_is_in_touch(no
     assert node.serves(at=100.1)
 
 
-def test_a_node_is_level_with_what_it_had_heard_of_a_moment_ago(node: Node) -> None:
+def test_node_one_renewal_behind_counts_as_caught_up(node: Node) -> None:
     """Under load, some committed entries are always still on their way."""
     for tick in range(20):
         node.known_commit_index = 7 + tick
@@ -88,21 +88,21 @@ def test_a_node_is_level_with_what_it_had_heard_of_a_moment_ago(node: Node) -> N
     assert node.leases[-1] == 118_000_000_000
 
 
-def test_a_node_that_stays_behind_is_closed(node: Node) -> None:
+def test_lease_expires_when_node_stays_behind(node: Node) -> None:
     assert node.serves(at=100.0, contact=100.0)
     node.known_commit_index = 6
     assert node.serves(at=102.0, contact=102.0)
     assert not node.serves(at=104.0, contact=104.0)
 
 
-def test_a_node_that_comes_back_is_not_level_by_what_it_knew_before(node: Node) -> None:
+def test_reconnected_node_is_not_caught_up_by_stale_commit_index(node: Node) -> None:
     assert node.serves(at=100.0, contact=100.0)
     assert not node.serves(at=110.0)
     node.known_commit_index = 100
     assert not node.serves(at=111.0, contact=111.0)
 
 
-def test_who_is_barred_does_not_serve_from_that_moment_on(node: Node) -> None:
+def test_blocked_node_stops_serving_immediately(node: Node) -> None:
     why: list[str] = []
     node.fence = ReadLease(node, node, ISOLATION, lambda: node.now, blocked_reason=lambda: why[0] if why else None)
     assert node.serves(at=100.0, contact=100.0)

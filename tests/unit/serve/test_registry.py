@@ -1,4 +1,4 @@
-"""The dumps of a worker: who counts as the same replica, and that stopping and waking reaches them."""
+"""A worker's dump registry: detecting duplicate replicas, and stopping and waking dumps."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from kingbus_node.wire.commands import DumpKind, DumpRequest
 
 
 class Dumps:
-    """Makes dumps on sockets that nobody reads."""
+    """A factory of dumps on sockets that are never read."""
 
     def __init__(self) -> None:
         self._sockets: list[socket.socket] = []
@@ -54,7 +54,7 @@ def readable(wakeup: Wakeup) -> bool:
     return bool(select.select([wakeup], [], [], 0)[0])
 
 
-def test_signals_coalesce_until_they_are_cleared() -> None:
+def test_wakeups_coalesce_until_cleared() -> None:
     wakeup = Wakeup()
     assert not readable(wakeup)
     wakeup.set()
@@ -70,8 +70,8 @@ def test_signals_coalesce_until_they_are_cleared() -> None:
     wakeup.close()
 
 
-def test_no_signal_is_lost_between_two_threads() -> None:
-    """The waiter clears, looks, waits: after the last signal it has always seen the last value."""
+def test_no_wakeup_is_lost_between_two_threads() -> None:
+    """A waiter that clears, checks and then waits always sees the last value."""
     wakeup, values, seen = Wakeup(), [0], [0]
 
     def wait() -> None:
@@ -91,7 +91,7 @@ def test_no_signal_is_lost_between_two_threads() -> None:
     wakeup.close()
 
 
-def test_a_replica_that_comes_back_ends_its_older_dump(dumps: Dumps) -> None:
+def test_reconnecting_replica_stops_its_older_dump(dumps: Dumps) -> None:
     registry = Registry()
     old, other, new = dumps.make(uuid="A"), dumps.make(uuid="b"), dumps.make(uuid="a")
     for dump in (old, other, new):
@@ -102,7 +102,7 @@ def test_a_replica_that_comes_back_ends_its_older_dump(dumps: Dumps) -> None:
     assert registry.dumps() == [other, new]
 
 
-def test_without_a_uuid_the_server_id_counts_and_0_is_nobodys(dumps: Dumps) -> None:
+def test_duplicates_without_uuid_match_by_nonzero_server_id(dumps: Dumps) -> None:
     registry = Registry()
     made = [dumps.make(server_id=server_id) for server_id in (5, 0, 0, 5)]
     with_uuid = dumps.make(uuid="x", server_id=5)
@@ -112,7 +112,7 @@ def test_without_a_uuid_the_server_id_counts_and_0_is_nobodys(dumps: Dumps) -> N
     assert with_uuid.stop is None
 
 
-def test_all_are_woken(dumps: Dumps) -> None:
+def test_wake_all_wakes_every_dump(dumps: Dumps) -> None:
     registry = Registry()
     made = [dumps.make(server_id=number) for number in range(1, 4)]
     for dump in made:
@@ -121,16 +121,16 @@ def test_all_are_woken(dumps: Dumps) -> None:
     assert all(readable(dump.wakeup) for dump in made)
 
 
-def test_a_killed_dump_is_cut_even_while_it_sends(dumps: Dumps) -> None:
+def test_kill_aborts_connection_of_an_already_stopping_dump(dumps: Dumps) -> None:
     dump = dumps.make()
     dump.request_stop(StopReason.SHUTDOWN)
     dump.request_stop(StopReason.KILLED)
-    assert dump.stop is StopReason.SHUTDOWN  # the first reason counts, the connection is cut all the same
+    assert dump.stop is StopReason.SHUTDOWN  # the first reason is kept, but the connection is still aborted
     with pytest.raises(DisconnectedError):
         list(dump.channel.recv_pending())
 
 
-def test_a_closing_registry_stops_those_who_come_late(dumps: Dumps) -> None:
+def test_closing_registry_stops_dumps_added_later(dumps: Dumps) -> None:
     registry = Registry()
     early, late = dumps.make(), dumps.make()
     registry.add(early)
@@ -139,7 +139,7 @@ def test_a_closing_registry_stops_those_who_come_late(dumps: Dumps) -> None:
     assert (early.stop, late.stop) == (StopReason.SHUTDOWN, StopReason.SHUTDOWN)
 
 
-def test_others_are_told_of_what_begins_and_ends(dumps: Dumps) -> None:
+def test_add_and_remove_callbacks_run_once(dumps: Dumps) -> None:
     told: list[tuple[str, int]] = []
     registry = Registry(lambda dump: told.append(("add", dump.id)), lambda dump: told.append(("remove", dump.id)))
     dump = dumps.make()
@@ -153,14 +153,14 @@ VALUES = st.one_of(st.none(), st.binary(max_size=10), st.integers(), st.decimals
 
 
 @given(VALUES)
-def test_facts_are_numbers_or_texts_whatever_was_set(value: object) -> None:
+def test_any_user_variable_reads_as_number_and_text(value: object) -> None:
     facts = ConnectionInfo(1)
     facts.user_variables["x"] = value  # type: ignore[assignment]
     number, text = facts.number("x"), facts.text("x")
     assert (number is None) == (text is None) == (value is None)
 
 
-def test_the_newer_of_two_words_wins() -> None:
+def test_first_listed_variable_name_takes_precedence() -> None:
     facts = ConnectionInfo(1)
     facts.user_variables |= {"master_heartbeat_period": 1, "source_heartbeat_period": b"2000"}
     assert facts.number("source_heartbeat_period", "master_heartbeat_period") == 2000

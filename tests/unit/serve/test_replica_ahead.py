@@ -1,4 +1,4 @@
-"""Who asks for what is not here: waits, comes again, or is refused, and refused only when it can not come any more."""
+"""A replica ahead of the log waits or is asked to retry. It is refused only if the data can no longer arrive."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ LATE = MaybeLateError(replica_ahead())
 
 
 class Clock:
-    """Time that passes only when the test says so."""
+    """A clock that the test advances."""
 
     now = 100.0
 
@@ -23,7 +23,7 @@ class Clock:
 
 
 class Source:
-    """Says by which entry the log holds all that it has."""
+    """A fake source that reports the index at which the log has caught up with it."""
 
     def __init__(self, index: int | None) -> None:
         self.index = index
@@ -45,7 +45,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return clock
 
 
-def test_a_log_that_is_all_there_is_refuses_when_the_time_is_up(clock: Clock) -> None:
+def test_without_a_source_replica_is_refused_after_the_timeout(clock: Clock) -> None:
     waiting = ReplicaAheadPolicy(3.0, None)
     assert waiting.next_delay(LATE, 7) == 3.0
     clock.now += 3
@@ -53,7 +53,7 @@ def test_a_log_that_is_all_there_is_refuses_when_the_time_is_up(clock: Clock) ->
         waiting.next_delay(LATE, 7)
 
 
-def test_it_is_refused_when_the_log_has_come_to_where_the_source_was(clock: Clock) -> None:
+def test_replica_is_refused_once_log_has_caught_up_with_source(clock: Clock) -> None:
     waiting = ReplicaAheadPolicy(3.0, Source(9))
     step = waiting.next_delay(LATE, 7)
     assert step is not None
@@ -65,7 +65,7 @@ def test_it_is_refused_when_the_log_has_come_to_where_the_source_was(clock: Cloc
         waiting.next_delay(LATE, 9)
 
 
-def test_while_nobody_knows_it_is_told_to_come_again(clock: Clock) -> None:
+def test_replica_must_retry_while_source_position_is_unknown(clock: Clock) -> None:
     source = Source(None)
     waiting = ReplicaAheadPolicy(3.0, source)
     while (step := waiting.next_delay(LATE, 7)) is not None:

@@ -1,4 +1,4 @@
-"""The file that keeps which replicas there were."""
+"""The file that persists connected and disconnected replicas."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ REPLICA = ReplicaReport(
 
 @dataclass
 class Supervisor:
-    """Knows what a test put in."""
+    """A fake supervisor that returns the replicas that the test gives it."""
 
     here: list[ReplicaReport] = field(default_factory=list)
     left: list[ReplicaReport] = field(default_factory=list)
@@ -39,7 +39,7 @@ class Supervisor:
 
 
 def run(path: Path, supervisor: Supervisor) -> list[ReplicaReport]:
-    """A node begins and ends; what it remembered at the beginning."""
+    """Start and stop the history, and return the replicas that it loaded at start."""
     file = ReplicaHistory(path, supervisor)
     file.start()
     known = list(supervisor.left)
@@ -47,7 +47,7 @@ def run(path: Path, supervisor: Supervisor) -> list[ReplicaReport]:
     return known
 
 
-def test_who_was_connected_or_had_left_is_known_after_a_restart(tmp_path: Path) -> None:
+def test_replica_history_survives_a_restart(tmp_path: Path) -> None:
     left = replace(REPLICA, uuid="other", last_seen=1.0, error="purged")
     run(tmp_path / "replicas.json", Supervisor([REPLICA], [left]))
     first, second = run(tmp_path / "replicas.json", Supervisor())
@@ -55,14 +55,14 @@ def test_who_was_connected_or_had_left_is_known_after_a_restart(tmp_path: Path) 
     assert second.last_seen > 1e9
 
 
-def test_what_one_node_knows_another_one_remembers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its disk may be lost. Clocks differ, and what cannot be read is left out."""
+def test_replica_history_is_copied_between_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A node's disk may be lost. Clock skew is corrected, and malformed responses are ignored."""
     monkeypatch.setattr(replica_history, "_POLL_INTERVAL", 0.01)
     first = ReplicaHistory(tmp_path / "1", Supervisor([REPLICA], [replace(REPLICA, uuid="other", last_seen=5000.0)]))
 
     def told() -> list[object]:
         clock, replicas = json.loads(json.dumps(first.export()))
-        return [None, [1], [1, [{}]], [clock + 1000, replicas]]  # a clock that is ahead by so much
+        return [None, [1], [1, [{}]], [clock + 1000, replicas]]  # the peer's clock is 1000 s ahead
 
     other = Supervisor()
     second = ReplicaHistory(tmp_path / "2", other, told)
@@ -79,12 +79,12 @@ def test_what_one_node_knows_another_one_remembers(tmp_path: Path, monkeypatch: 
     "content",
     [b"", b"[{", b"\0" * 4096, b'{"a": 1}', b"[" * 100_000, b'[{"connection_id": 1}]', b"\xff"],
 )
-def test_a_damaged_file_is_no_error_and_is_written_anew(content: bytes, tmp_path: Path) -> None:
+def test_corrupt_history_file_is_ignored_and_rewritten(content: bytes, tmp_path: Path) -> None:
     path = tmp_path / "replicas.json"
     path.write_bytes(content)
     assert run(path, Supervisor([REPLICA])) == []
     assert len(run(path, Supervisor())) == 1
 
 
-def test_a_file_that_cannot_be_written_is_no_error(tmp_path: Path) -> None:
+def test_unwritable_history_file_is_not_an_error(tmp_path: Path) -> None:
     assert run(tmp_path / "nowhere" / "replicas.json", Supervisor([REPLICA])) == []

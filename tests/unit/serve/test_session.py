@@ -1,4 +1,4 @@
-"""Connections from the greeting to the end, with a real client library and with clients that break every rule."""
+"""Client sessions from greeting to close, with a real client library and with clients that violate the protocol."""
 
 from __future__ import annotations
 
@@ -63,11 +63,11 @@ def refusal(call: object) -> tuple[int, str]:
 @pytest.mark.parametrize("mariadb", [False, True])
 @pytest.mark.parametrize("user", ["repl", "native", "sha2", "stored"])
 @pytest.mark.parametrize("default_auth", [None, *PLUGINS])
-def test_every_way_to_prove_a_password_works(
+def test_login_works_with_every_plugin_and_account_type(
     keys: Keys, tls: bool, mariadb: bool, user: str, default_auth: str | None
 ) -> None:
     with TestServer(keys, mariadb=mariadb) as server:
-        for _ in range(2):  # the second time caching_sha2_password may be the fast one
+        for _ in range(2):  # the second login may use caching_sha2_password's fast path
             with server.connect(user, tls=tls, default_auth=default_auth) as connection:
                 assert one(connection, "SELECT USER()") == f"{user}@127.0.0.1"
                 assert bool(one(connection, "SELECT 1")) is True
@@ -77,7 +77,7 @@ def test_every_way_to_prove_a_password_works(
 @pytest.mark.parametrize("tls", [False, True])
 @pytest.mark.parametrize("user", ["repl", "native", "sha2", "stored", "nobody"])
 @pytest.mark.parametrize("default_auth", [None, *PLUGINS])
-def test_a_wrong_password_is_refused_with_the_servers_text(
+def test_wrong_password_is_refused_with_the_mysql_message(
     server: TestServer, tls: bool, user: str, default_auth: str | None
 ) -> None:
     refused = refusal(lambda: server.connect(user, "wrong", tls=tls, default_auth=default_auth))
@@ -85,7 +85,7 @@ def test_a_wrong_password_is_refused_with_the_servers_text(
     assert server.logins == []
 
 
-def test_no_password_is_refused_and_said_so(server: TestServer) -> None:
+def test_missing_password_is_refused_with_using_password_no(server: TestServer) -> None:
     refused = refusal(lambda: server.connect("repl", ""))
     assert refused == (1045, "Access denied for user 'repl'@'127.0.0.1' (using password: NO)")
 
@@ -97,10 +97,10 @@ def test_an_empty_password_works_where_it_is_set(server: TestServer, default_aut
     assert refusal(lambda: server.connect("empty", "x"))[0] == 1045
 
 
-def test_wrong_passwords_are_logged_once_in_a_while(
+def test_wrong_password_logging_is_rate_limited(
     server: TestServer, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(login_throttle, "_LOG_INTERVAL", 3600.0)  # no machine is as slow as that
+    monkeypatch.setattr(login_throttle, "_LOG_INTERVAL", 3600.0)  # longer than any test run
     with caplog.at_level(logging.INFO):
         for _ in range(4):
             refusal(lambda: server.connect("repl", "wrong"))
@@ -109,10 +109,10 @@ def test_wrong_passwords_are_logged_once_in_a_while(
     assert "wrong" not in caplog.text
 
 
-def test_who_leaves_when_a_password_is_doubted_has_guessed_one(
+def test_disconnect_after_full_auth_request_counts_as_failed_login(
     keys: Keys, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """What caching_sha2_password says to a wrong one is as good as the refusal that would follow."""
+    """caching_sha2_password's request for full authentication already reveals that the password is wrong."""
     monkeypatch.setattr(login_throttle, "_FIRST_DELAY", 0.2)
     took: dict[str, list[float]] = {"repl": [], "nobody": []}
     for user, seconds in took.items():
@@ -129,7 +129,7 @@ def test_who_leaves_when_a_password_is_doubted_has_guessed_one(
     assert [line.partition(": ")[2] for line in said] == [text.format(user) for user in took]
 
 
-def test_what_a_name_is_asked_for_does_not_tell_whether_it_is_somebodys(
+def test_auth_exchange_does_not_reveal_whether_a_user_exists(
     server: TestServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(login_throttle, "FREE_FAILURES", 1000)
@@ -146,7 +146,7 @@ def test_what_a_name_is_asked_for_does_not_tell_whether_it_is_somebodys(
 
 
 @pytest.mark.parametrize("said", [b"garbage", b""])
-def test_who_does_not_log_in_makes_one_line_of_the_log_in_a_while(
+def test_failed_handshake_logging_is_rate_limited(
     keys: Keys, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, said: bytes
 ) -> None:
     monkeypatch.setattr(login_throttle, "_LOG_INTERVAL", 3600.0)
@@ -165,7 +165,7 @@ def test_who_does_not_log_in_makes_one_line_of_the_log_in_a_while(
 
 @pytest.mark.parametrize("leaves", [True, False], ids=["leaves", "has to go"])
 @pytest.mark.parametrize("password", [b"wrong", b""])
-def test_a_guess_whose_answer_waits_takes_no_longer_than_its_connection(
+def test_login_delay_ends_when_the_connection_closes(
     keys: Keys, monkeypatch: pytest.MonkeyPatch, password: bytes, leaves: bool
 ) -> None:
     for name, value in (("FREE_FAILURES", 0), ("_FIRST_DELAY", 3600.0), ("_MAX_DELAY", 3600.0)):
@@ -183,13 +183,13 @@ def test_a_guess_whose_answer_waits_takes_no_longer_than_its_connection(
 
 
 def guess(client: RawClient, user: str) -> None:
-    """A wrong password for caching_sha2_password, up to what is said to it first."""
+    """Send a wrong caching_sha2_password response and read the request for full authentication."""
     prove(client, user, b"wrong")
     assert client.packet() == b"\x01\x04"
 
 
 def prove(client: RawClient, user: str, password: bytes) -> None:
-    """By caching_sha2_password; the answer is not read."""
+    """Send a caching_sha2_password handshake response without reading the reply."""
     rest = client.greeting.split(b"\0", 1)[1]
     scramble = rest[4:12] + rest[31:43]
     flags = int(Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH)
@@ -199,13 +199,13 @@ def prove(client: RawClient, user: str, password: bytes) -> None:
 
 
 def until_ended(server: TestServer) -> None:
-    """All connections have ended."""
+    """Wait until all connections have ended."""
     for thread in server.threads:
         thread.join(60)
         assert not thread.is_alive()
 
 
-def test_a_long_name_makes_no_long_line_of_the_log(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
+def test_long_user_name_is_truncated_in_the_log(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.DEBUG):
         assert refusal(lambda: server.connect("x" * 50_000, "wrong"))[0] == 1045
         until_ended(server)
@@ -214,7 +214,7 @@ def test_a_long_name_makes_no_long_line_of_the_log(server: TestServer, caplog: p
     assert max(map(len, said)) < 1000
 
 
-def test_nothing_secret_is_logged(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
+def test_passwords_are_not_logged(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.DEBUG):
         server.connect("repl").close()
         refusal(lambda: server.connect("repl", "wrong-s3cret"))
@@ -222,7 +222,7 @@ def test_nothing_secret_is_logged(server: TestServer, caplog: pytest.LogCaptureF
     assert "s3cret" not in caplog.text
 
 
-def test_the_greeting_is_the_flavours(keys: Keys) -> None:
+def test_greeting_matches_the_flavour(keys: Keys) -> None:
     with TestServer(keys) as mysql, mysql.connect() as connection:
         assert connection.version == "9.7.4-2"
     with TestServer(keys, mariadb=True) as mariadb, mariadb.connect() as connection:
@@ -230,7 +230,7 @@ def test_the_greeting_is_the_flavours(keys: Keys) -> None:
         assert connection.offered & Capability.LONG_PASSWORD == 0
 
 
-def test_tls_is_seen_by_sql(server: TestServer) -> None:
+def test_show_status_reports_tls_version_and_cipher(server: TestServer) -> None:
     with server.connect(tls=True) as connection:
         with connection.cursor() as cursor:
             cursor.execute("SHOW STATUS LIKE 'Ssl%'")
@@ -239,7 +239,7 @@ def test_tls_is_seen_by_sql(server: TestServer) -> None:
         assert status["Ssl_cipher"]
 
 
-def test_without_tls_on_offer_a_request_for_it_is_a_bad_handshake(keys: Keys) -> None:
+def test_ssl_request_without_tls_support_is_a_bad_handshake(keys: Keys) -> None:
     with TestServer(keys, tls=False) as server, server.raw() as client:
         client.send(struct.pack("<IIB23x", 0x99B8AA85, 1 << 24, 255), 1)
         assert client.packet() == b"\xff\x13\x04Bad handshake"
@@ -254,8 +254,8 @@ def test_tls_may_be_required(keys: Keys) -> None:
         server.connect(tls=True).close()
 
 
-def test_a_user_may_have_to_use_tls(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
-    """MySQL 9.7 says the same as to a wrong password (captured); why is for the log."""
+def test_per_user_require_tls_is_enforced(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
+    """MySQL 9.7 returns the same error as for a wrong password (captured). Only the log gives the reason."""
     with server.connect("encrypted", tls=True) as connection:
         connection.ping(reconnect=False)
     with caplog.at_level(logging.WARNING):
@@ -269,22 +269,22 @@ def test_a_user_may_have_to_use_tls(server: TestServer, caplog: pytest.LogCaptur
         change_user(connection, "encrypted", PLUGINS[1])
 
 
-def test_a_node_that_is_not_ready_says_so_instead_of_a_greeting(keys: Keys) -> None:
-    """With ER_SERVER_SHUTDOWN, after which replicas try again."""
+def test_unready_node_sends_an_error_instead_of_a_greeting(keys: Keys) -> None:
+    """The error is ER_SERVER_SHUTDOWN, after which replicas retry."""
     with TestServer(keys, unready="no source has been reached yet") as server, server.raw() as client:
         assert client.greeting == b"\xff\x1d\x04Server shutdown in progress (no source has been reached yet)"
         assert client.is_closed
 
 
-def test_a_client_that_stalls_in_the_login_is_told_and_cut(keys: Keys) -> None:
-    timeouts = Timeouts(connect=3, idle=30, write=5)  # in which the greeting must come, too
+def test_stalled_login_gets_timeout_error_and_is_closed(keys: Keys) -> None:
+    timeouts = Timeouts(connect=3, idle=30, write=5)  # the greeting must also arrive within `connect`
     with TestServer(keys, timeouts=timeouts) as server, server.raw() as client:
         assert client.packet().endswith(b"Got timeout reading communication packets")
         assert client.is_closed
 
 
-def test_an_idle_client_is_told_and_cut(keys: Keys) -> None:
-    # PyMySQL says more after its login, for which it may take too long, and reads more than it gives out.
+def test_idle_client_gets_timeout_error_and_is_closed(keys: Keys) -> None:
+    # Use a raw client: PyMySQL sends statements after login, which may miss the idle timeout, and it reads ahead.
     timeouts = Timeouts(connect=60, idle=0.2, write=60)
     with TestServer(keys, timeouts=timeouts) as server, server.raw() as client:
         log_in(client)
@@ -313,14 +313,14 @@ def test_the_shortest_wait_timeout_is_a_second(server: TestServer, seconds: int)
 # -- commands
 
 
-def test_statements_may_fail_and_the_connection_stays(server: TestServer) -> None:
+def test_connection_survives_failed_statements(server: TestServer) -> None:
     with server.connect() as connection:
         for statement in ("FROBNICATE", "SELECT @@nope", "", "UPDATE t SET a=1"):
             refusal(lambda statement=statement: connection.query(statement))
             assert one(connection, "SELECT @@server_id") == 101
 
 
-def test_trouble_with_the_log_is_the_statements_only(server: TestServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_store_error_fails_only_the_statement(server: TestServer, monkeypatch: pytest.MonkeyPatch) -> None:
     def purged() -> Iterator[LogFile]:
         yield LogFile("binlog.000001", 400)
         raise PurgedError("source file 2 was purged")
@@ -349,7 +349,7 @@ def test_simple_commands_are_answered(server: TestServer) -> None:
         assert connection.receive()[0] == 0xFE
 
 
-def test_a_database_that_can_be_none_ends_the_login(server: TestServer) -> None:
+def test_invalid_database_name_fails_the_login(server: TestServer) -> None:
     assert refusal(lambda: server.connect(database="x" * 65)) == (1059, f"Identifier name '{'x' * 65}' is too long")
 
 
@@ -360,14 +360,14 @@ def test_kill_query_leaves_an_idle_connection_alone(server: TestServer) -> None:
 
 
 @pytest.mark.parametrize("command", [0x00, 0x04, 0x16, 0x19, 0x1D, 0x7F, 0xFF])
-def test_an_unknown_command_gets_an_error_and_the_connection_stays(server: TestServer, command: int) -> None:
+def test_connection_survives_an_unknown_command(server: TestServer, command: int) -> None:
     with server.connect() as connection:
         connection.command(command, b"whatever")
         assert refusal(connection.receive) == (1047, "Unknown command")
         connection.ping(reconnect=False)
 
 
-def test_a_reset_connection_has_forgotten_what_was_set(server: TestServer) -> None:
+def test_reset_connection_clears_session_variables(server: TestServer) -> None:
     with server.connect() as connection:
         connection.query("SET @x = 1, wait_timeout = 99")
         connection.command(0x1F, b"")
@@ -377,7 +377,7 @@ def test_a_reset_connection_has_forgotten_what_was_set(server: TestServer) -> No
 
 
 @pytest.mark.parametrize("plugin", PLUGINS)
-def test_the_user_may_change(server: TestServer, plugin: str) -> None:
+def test_change_user_switches_user_and_clears_variables(server: TestServer, plugin: str) -> None:
     with server.connect("sha2") as connection:
         connection.query("SET @x = 1")
         assert change_user(connection, "repl", plugin)[0] == 0
@@ -385,7 +385,7 @@ def test_the_user_may_change(server: TestServer, plugin: str) -> None:
         assert one(connection, "SELECT @x") is None
 
 
-def test_a_refused_change_of_the_user_ends_the_connection(server: TestServer) -> None:
+def test_refused_change_user_closes_the_connection(server: TestServer) -> None:
     connection = server.connect("sha2")
     assert refusal(lambda: change_user(connection, "nobody", "mysql_native_password"))[0] == 1045
     with pytest.raises(pymysql.OperationalError):
@@ -393,19 +393,19 @@ def test_a_refused_change_of_the_user_ends_the_connection(server: TestServer) ->
 
 
 def change_user(connection: Client, user: str, plugin: str) -> bytes:
-    """COM_CHANGE_USER, which PyMySQL has no call for. Returns the last answer."""
+    """Send COM_CHANGE_USER, which PyMySQL has no method for, and return the last response."""
     connection.command(0x11, user.encode() + b"\0\0db\0\x2d\0" + plugin.encode() + b"\0")
     while (answer := connection.receive())[0] in (0xFE, 0x01):
         if answer[0] == 0xFE:
             name, rest = answer[1:].split(b"\0", 1)
             respond = native_response if name == b"mysql_native_password" else sha2_response
             connection.reply(respond(PASSWORD.encode(), rest[:20]))
-        elif answer == b"\x01\x04":  # it is doubted
+        elif answer == b"\x01\x04":  # full authentication is requested
             connection.reply(b"no password")
     return answer
 
 
-def test_results_end_as_the_client_expects(server: TestServer) -> None:
+def test_result_sets_are_terminated_correctly(server: TestServer) -> None:
     """Nothing is left over between two results."""
     with server.connect() as connection, connection.cursor() as cursor:
         for _ in range(3):
@@ -415,7 +415,7 @@ def test_results_end_as_the_client_expects(server: TestServer) -> None:
             assert len(cursor.fetchall()) > 50
 
 
-def test_deprecated_eof_is_left_out_when_it_is_agreed(server: TestServer) -> None:
+def test_eof_packet_is_omitted_with_deprecate_eof(server: TestServer) -> None:
     with server.raw() as client:
         log_in(client, extra=Capability.DEPRECATE_EOF | Capability.QUERY_ATTRIBUTES)
         client.send(b"\x03\0\x01SELECT 1", 0)
@@ -433,7 +433,7 @@ def test_the_status_flags_follow_autocommit(server: TestServer) -> None:
         assert connection.get_autocommit()
 
 
-def test_the_process_list_tells_what_a_connection_does(server: TestServer) -> None:
+def test_process_list_shows_an_idle_connection_as_sleep(server: TestServer) -> None:
     with server.connect() as connection:
         one(connection, "SELECT 1")
         ends = time.monotonic() + 60
@@ -449,10 +449,8 @@ def test_the_process_list_tells_what_a_connection_does(server: TestServer) -> No
         (b"\x02\xff\xc3\xa9", "\ufffdé"),
     ],
 )
-def test_the_process_list_is_told_whatever_a_client_calls_its_database(
-    server: TestServer, command: bytes, shown: str
-) -> None:
-    """Nobody hides the list by a name that cannot be sent, or is longer than a client takes."""
+def test_process_list_survives_invalid_utf8_database_name(server: TestServer, command: bytes, shown: str) -> None:
+    """A client must not be able to break the list for others with a name that cannot be encoded or is too long."""
     with server.connect() as odd, server.connect() as administrator:
         odd.command(command[0], command[1:])
         assert odd.receive()[0] == 0
@@ -466,7 +464,7 @@ def test_the_process_list_is_told_whatever_a_client_calls_its_database(
 # -- dumps
 
 
-def test_a_dump_gets_the_request_and_the_facts(server: TestServer) -> None:
+def test_dump_receives_the_request_and_connection_info(server: TestServer) -> None:
     with server.connect() as connection:
         connection.query("SET @replica_uuid = 'AAAA', @source_binlog_checksum = 'NONE'")
         connection.command(0x15, bytes.fromhex("02000000093132372e302e302e310000b3840000000000000000"))
@@ -482,7 +480,7 @@ def test_a_dump_gets_the_request_and_the_facts(server: TestServer) -> None:
     assert facts.client_version
 
 
-def test_a_refused_dump_is_told_and_ends_the_connection(keys: Keys) -> None:
+def test_refused_dump_sends_its_error_to_the_client(keys: Keys) -> None:
     def refuse(request: DumpRequest, facts: ConnectionInfo, channel: Channel) -> None:
         channel.send_packet(b"\0one event")
         raise error(1236, f"Could not find {request.file} for {facts.user}")
@@ -501,7 +499,7 @@ def test_a_refused_dump_is_told_and_ends_the_connection(keys: Keys) -> None:
         (0x15, "0c000000" + "000000" + "0000" + "00000000" + "00000000", 1045, "'watcher'@'%' (using password: YES)"),
     ],
 )
-def test_who_may_not_replicate_is_told_and_stays(
+def test_replication_without_privilege_is_refused_but_stays_connected(
     server: TestServer, command: int, arguments: str, code: int, text: str
 ) -> None:
     with server.connect("watcher") as connection:
@@ -516,8 +514,8 @@ def test_who_may_not_replicate_is_told_and_stays(
     assert server.dumps == []
 
 
-def test_who_may_only_replicate_ends_its_own_connections_only(server: TestServer) -> None:
-    """The fake neighbour 7 is repl's."""
+def test_replication_only_user_cannot_kill_others_or_purge(server: TestServer) -> None:
+    """The fake connection 7 belongs to the user `repl`."""
     with server.connect("replica") as connection:
         connection.command(0x0C, struct.pack("<I", 7))
         with pytest.raises(pymysql.err.OperationalError, match="You are not owner of thread 7") as refused:
@@ -531,7 +529,7 @@ def test_who_may_only_replicate_ends_its_own_connections_only(server: TestServer
     assert server.neighbours.purges == []
 
 
-def test_privileges_are_those_of_the_new_user_after_a_change(server: TestServer) -> None:
+def test_change_user_switches_privileges(server: TestServer) -> None:
     with server.connect() as connection, connection.cursor() as cursor:
         cursor.execute("SHOW BINARY LOGS")
         change_user(connection, "replica", PLUGINS[1])
@@ -539,9 +537,7 @@ def test_privileges_are_those_of_the_new_user_after_a_change(server: TestServer)
             cursor.execute("SHOW BINARY LOGS")
 
 
-def test_a_failure_of_ours_is_logged_told_and_ends_this_connection_only(
-    keys: Keys, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_internal_error_is_logged_and_affects_only_its_connection(keys: Keys, caplog: pytest.LogCaptureFixture) -> None:
     def fail(*_: object) -> None:
         raise RuntimeError("a mistake")
 
@@ -572,7 +568,7 @@ def test_abort_ends_a_dump(keys: Keys) -> None:
 
 
 def log_in(client: RawClient, extra: int = 0) -> None:
-    """As an old client would, with mysql_native_password."""
+    """Log in as an old client would, with mysql_native_password."""
     scramble = client.greeting.split(b"\0", 1)[1][4:12]
     rest = client.greeting.split(b"\0", 1)[1]
     scramble += rest[31:43]
@@ -584,7 +580,7 @@ def log_in(client: RawClient, extra: int = 0) -> None:
     assert client.packet()[0] == 0
 
 
-def test_a_client_of_before_plugins_logs_in(server: TestServer) -> None:
+def test_client_without_plugin_auth_logs_in(server: TestServer) -> None:
     with server.raw() as client:
         log_in(client)
         client.send(b"\x0e", 0)
@@ -601,7 +597,7 @@ def test_a_client_of_before_plugins_logs_in(server: TestServer) -> None:
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", b"Got packets out of order"),  # TLS without a request for it
     ],
 )
-def test_nonsense_instead_of_a_login_gets_a_clear_error(server: TestServer, data: bytes, answer: bytes) -> None:
+def test_malformed_login_gets_a_clear_error(server: TestServer, data: bytes, answer: bytes) -> None:
     with server.raw() as client:
         client.sock.sendall(data)
         assert answer in client.packet()
@@ -618,7 +614,7 @@ def test_nonsense_instead_of_a_login_gets_a_clear_error(server: TestServer, data
         (b"\x02\0\0\0\x0c\0", b"Malformed communication packet"),
     ],
 )
-def test_nonsense_instead_of_a_command_gets_a_clear_error(server: TestServer, data: bytes, answer: bytes) -> None:
+def test_malformed_command_gets_a_clear_error(server: TestServer, data: bytes, answer: bytes) -> None:
     with server.raw() as client:
         log_in(client)
         client.sock.sendall(data)
@@ -636,7 +632,7 @@ def test_nonsense_instead_of_a_command_gets_a_clear_error(server: TestServer, da
         ("replica", 0x1E, limits.DUMP_COMMAND),
     ],
 )
-def test_a_command_beyond_its_bounds_is_refused_before_it_is_read(
+def test_oversized_command_is_refused_before_it_is_read(
     server: TestServer, user: str, command: int, longest: int
 ) -> None:
     with server.connect(user) as client:
@@ -645,8 +641,8 @@ def test_a_command_beyond_its_bounds_is_refused_before_it_is_read(
         assert client.sock.recv(1) == b""
 
 
-def test_who_has_begun_a_command_has_to_go_on(keys: Keys) -> None:
-    """What has come of it takes memory."""
+def test_partly_sent_command_times_out(keys: Keys) -> None:
+    """The part already received holds memory."""
     with TestServer(keys, timeouts=Timeouts(60, 3600, 1)) as server, server.connect() as client:
         client.start_command(0x03, 100, b"SELECT")
         assert refusal(client.receive)[0] == 4031
@@ -661,7 +657,7 @@ def test_an_empty_command_gets_an_error(server: TestServer) -> None:
         assert client.packet()[0] == 0
 
 
-def test_vanishing_clients_leave_nothing_behind(server: TestServer) -> None:
+def test_server_survives_abrupt_client_disconnects(server: TestServer) -> None:
     for data in (b"", b"\x05", b"\x05\0\0\x01he"):
         with server.raw() as client:
             client.sock.sendall(data)
@@ -673,8 +669,8 @@ def test_vanishing_clients_leave_nothing_behind(server: TestServer) -> None:
 @pytest.mark.fuzz
 @settings(max_examples=40)
 @given(st.lists(st.binary(max_size=80), max_size=5), st.booleans(), st.booleans())
-def test_arbitrary_packets_end_in_a_clear_way(keys: Keys, packets: list[bytes], logged_in: bool, framed: bool) -> None:
-    # Who stops in the middle of a login or of a command is cut soon; the login that comes first here must succeed.
+def test_server_survives_arbitrary_packets(keys: Keys, packets: list[bytes], logged_in: bool, framed: bool) -> None:
+    # Time out quickly in the middle of a login or command, but leave enough time for a valid first login.
     timeouts = Timeouts(connect=10 if logged_in else 0.3, idle=0.3, write=2)
     with TestServer(keys, timeouts=timeouts) as server:
         try:
@@ -696,13 +692,13 @@ def test_arbitrary_packets_end_in_a_clear_way(keys: Keys, packets: list[bytes], 
             after.ping(reconnect=False)
 
 
-def test_errors_have_codes_of_mysql() -> None:
+def test_error_returns_a_mysql_error() -> None:
     assert isinstance(error(1045, "x"), MySQLError)
 
 
 @pytest.mark.parametrize("tls", [False, True])
-def test_a_client_that_reads_on_too_late_gets_nothing_behind_half_an_event(keys: Keys, tls: bool) -> None:
-    """An error behind it would be taken for the rest of the event."""
+def test_write_timeout_sends_no_error_after_a_partial_event(keys: Keys, tls: bool) -> None:
+    """The client would read an error packet as the rest of the event."""
     event = b"\0" + b"e" * 99
     given_up = threading.Event()
 

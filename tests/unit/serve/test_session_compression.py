@@ -1,4 +1,4 @@
-"""The compressed protocol, from the greeting on: what is offered, what is taken, and what is refused as MySQL does."""
+"""Protocol compression in a session: what is offered, what is negotiated, and what is refused as MySQL does."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def offered(client: RawClient) -> Capability:
 
 
 def log_in(client: RawClient, flags: Capability, level: bytes = b"") -> bytes:
-    """As the user `native`; the server's last answer. `level`: what follows the connect attributes."""
+    """Log in as `native` and return the last response. `level`: the bytes after the connect attributes."""
     rest = client.greeting.split(b"\0", 1)[1]
     scramble = rest[4:12] + rest[31:43]
     proof = native_response(PASSWORD.encode(), scramble)
@@ -92,7 +92,7 @@ ZSTD, ZLIB = Capability.ZSTD_COMPRESSION, Capability.COMPRESS
         (ZSTD | ZLIB, b"\x00", Algorithm.ZLIB),
     ],
 )
-def test_a_client_gets_what_it_asks_for_and_zlib_before_zstd(
+def test_requested_algorithm_is_used_and_zlib_wins_over_zstd(
     keys: Keys, flags: Capability, level: bytes, algorithm: Algorithm
 ) -> None:
     with TestServer(keys) as server, compressed(server, flags, level, algorithm) as client:
@@ -105,7 +105,7 @@ def test_a_client_gets_what_it_asks_for_and_zlib_before_zstd(
             assert client.packet()[:1] == b"\xfe"
 
 
-def test_a_dump_is_compressed_as_well(keys: Keys) -> None:
+def test_dump_is_compressed(keys: Keys) -> None:
     def many(_: DumpRequest, __: ConnectionInfo, channel: Channel) -> None:
         for number in range(300):
             channel.send_packet(b"\0" + b"%d" % number * 1000)
@@ -117,7 +117,7 @@ def test_a_dump_is_compressed_as_well(keys: Keys) -> None:
 
 
 @pytest.mark.parametrize("level", [b"", b"\x00", b"\x17", b"\xff"])
-def test_a_level_that_zstd_has_not_is_refused(keys: Keys, level: bytes) -> None:
+def test_invalid_zstd_level_is_refused(keys: Keys, level: bytes) -> None:
     with TestServer(keys) as server, server.raw() as client:
         answer = log_in(client, ZSTD, level)
         assert answer == b"\xff\x53\x0f#HY000Invalid zstd compression level for algorithm 'zstd'."
@@ -133,7 +133,7 @@ def test_a_level_that_zstd_has_not_is_refused(keys: Keys, level: bytes) -> None:
         (("uncompressed",), False, False),
     ],
 )
-def test_only_what_is_allowed_is_offered(keys: Keys, allowed: tuple[str, ...], zlib: bool, zstd: bool) -> None:
+def test_only_allowed_algorithms_are_offered(keys: Keys, allowed: tuple[str, ...], zlib: bool, zstd: bool) -> None:
     with TestServer(keys) as server:
         server.view.compression_algorithms = allowed
         with server.raw() as client:
@@ -143,15 +143,15 @@ def test_only_what_is_allowed_is_offered(keys: Keys, allowed: tuple[str, ...], z
             assert answer == refusal if "uncompressed" not in allowed else answer[:1] == b"\0"
 
 
-def test_a_server_of_mariadb_offers_no_zstd(keys: Keys) -> None:
+def test_mariadb_flavour_does_not_offer_zstd(keys: Keys) -> None:
     with TestServer(keys, mariadb=True) as server, server.raw() as client:
         assert offered(client) & ZLIB
         assert not offered(client) & ZSTD
 
 
 @pytest.mark.parametrize("algorithm", list(Algorithm))
-def test_a_command_that_grows_beyond_all_bounds_is_refused(keys: Keys, algorithm: Algorithm) -> None:
-    """Three pieces of 16 MiB in a few kilobytes: a command may have 32 MiB."""
+def test_command_that_decompresses_beyond_the_limit_is_refused(keys: Keys, algorithm: Algorithm) -> None:
+    """Three 16 MiB packets compress to a few kilobytes, and exceed the largest command size."""
     flags = ZSTD if algorithm is Algorithm.ZSTD else ZLIB
     with TestServer(keys) as server, server.raw() as client:
         assert log_in(client, flags, b"\x03")[:1] == b"\0"

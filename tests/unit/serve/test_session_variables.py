@@ -30,7 +30,7 @@ def client():
     return client
 
 
-def test_the_node_defines_exactly_the_variables_that_the_log_leaves_out():
+def test_node_variables_match_those_excluded_from_the_log():
     assert {variable.name for variable in OWN} == NODE_VARIABLES
     assert not {variable.name for variable in DEFAULTS} & NODE_VARIABLES
 
@@ -47,7 +47,7 @@ def test_a_log_without_variables_has_defaults_for_drivers(client):
     assert client.row("SELECT @@lower_case_table_names, @@binlog_row_image") == ("0", "FULL")
 
 
-def test_system_time_zone_is_the_sources(client):
+def test_system_time_zone_comes_from_the_source(client):
     client.ok("PURGE BINARY LOGS BEFORE '2026-01-02 09:00:00'")
     assert client.neighbours.purges == [(None, datetime.fromisoformat("2026-01-02T00:00:00+00:00").timestamp())]
     assert client.row("SELECT TIMEDIFF(NOW(), UTC_TIMESTAMP())") == ("09:00:00",)

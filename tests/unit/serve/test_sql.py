@@ -1,4 +1,4 @@
-"""Statements and their answers: what replicas and tools of both flavours say (captured), and what DBAs may."""
+"""SQL statements and their results: those captured from replicas and tools of both flavours, and those of DBAs."""
 
 from __future__ import annotations
 
@@ -42,10 +42,10 @@ def mariadb() -> Connection:
     return Connection(mariadb=True)
 
 
-# -- what replicas and tools say, in order
+# -- statements of replicas and tools, in the order sent
 
 
-def test_a_mysql_9_7_replica_gets_its_answers(mysql: Connection) -> None:
+def test_mysql_9_7_replica_setup_queries(mysql: Connection) -> None:
     assert mysql.types("SELECT UNIX_TIMESTAMP()") == [ColumnType.LONGLONG]
     before = time.time()
     assert int(before) <= int(mysql.row("SELECT UNIX_TIMESTAMP()")[0] or 0) <= time.time()
@@ -67,7 +67,7 @@ def test_a_mysql_9_7_replica_gets_its_answers(mysql: Connection) -> None:
     assert mysql.info.text("source_binlog_checksum") == "CRC32"
 
 
-def test_semi_sync_is_offered_in_both_vocabularies(mysql: Connection, mariadb: Connection) -> None:
+def test_semi_sync_is_offered_under_old_and_new_variable_names(mysql: Connection, mariadb: Connection) -> None:
     assert mysql.row("SELECT @@global.rpl_semi_sync_source_enabled") == ("1",)
     assert mysql.types("SELECT @@global.rpl_semi_sync_source_enabled") == [ColumnType.LONGLONG]
     mysql.ok("SET @rpl_semi_sync_replica = 1")
@@ -77,7 +77,7 @@ def test_semi_sync_is_offered_in_both_vocabularies(mysql: Connection, mariadb: C
         assert found == [("rpl_semi_sync_master_enabled", "ON")]
 
 
-def test_a_mysql_5_6_replica_gets_its_answers(mysql: Connection) -> None:
+def test_mysql_5_6_replica_setup_queries(mysql: Connection) -> None:
     assert mysql.rows("SHOW VARIABLES LIKE 'SERVER_ID'") == [("server_id", "101")]
     mysql.ok("SET @master_heartbeat_period= 1799999979520")
     mysql.ok("SET @master_binlog_checksum= @@global.binlog_checksum")
@@ -86,7 +86,7 @@ def test_a_mysql_5_6_replica_gets_its_answers(mysql: Connection) -> None:
     mysql.ok("SET @slave_uuid= 'u'")
 
 
-def test_a_mariadb_replica_gets_its_answers(mariadb: Connection) -> None:
+def test_mariadb_replica_setup_queries(mariadb: Connection) -> None:
     assert mariadb.row("SELECT UNIX_TIMESTAMP()")
     assert mariadb.names("SHOW VARIABLES LIKE 'SERVER_ID'") == ["Variable_name", "Value"]
     mariadb.ok("SET @master_heartbeat_period= 30000001024")
@@ -101,11 +101,11 @@ def test_a_mariadb_replica_gets_its_answers(mariadb: Connection) -> None:
     assert mariadb.info.number("mariadb_slave_capability") == 4
 
 
-def test_a_mariadb_replica_learns_that_a_mysql_source_has_no_mysql_gtids_for_it(mariadb: Connection) -> None:
+def test_gtid_mode_is_unknown_in_the_mariadb_flavour(mariadb: Connection) -> None:
     assert mariadb.error("SELECT @@GLOBAL.GTID_MODE").message == "Unknown system variable 'GTID_MODE'"
 
 
-def test_a_mariadb_replica_at_a_mysql_source_gets_an_error_that_it_tolerates(mysql: Connection) -> None:
+def test_mariadb_replica_gets_tolerated_errors_from_mysql_flavour(mysql: Connection) -> None:
     refused = mysql.error("SELECT binlog_gtid_pos('binlog.000001',4)")
     assert (refused.code, refused.sqlstate, refused.message) == (1046, "3D000", "No database selected")
     mysql.ok("USE t")
@@ -114,26 +114,26 @@ def test_a_mariadb_replica_at_a_mysql_source_gets_an_error_that_it_tolerates(mys
 
 
 @pytest.mark.parametrize("call", ["binlog_gtid_pos('binlog.000002',379)", "BINLOG_GTID_POS('binlog.000002', '379')"])
-def test_a_mariadb_position_is_turned_into_a_gtid(mariadb: Connection, call: str) -> None:
+def test_binlog_gtid_pos_converts_a_position_to_a_gtid(mariadb: Connection, call: str) -> None:
     assert mariadb.row(f"SELECT {call}") == ("0-11-379",)
     assert mariadb.types(f"SELECT {call}") == [ColumnType.LONG_BLOB]
     assert mariadb.names(f"SELECT {call}") == [call]
 
 
-def test_a_place_that_is_nowhere_has_no_gtid(mariadb: Connection) -> None:
+def test_binlog_gtid_pos_is_null_for_an_invalid_position(mariadb: Connection) -> None:
     assert mariadb.row("SELECT BINLOG_GTID_POS('nowhere', 4)") == (None,)
     assert mariadb.row("SELECT BINLOG_GTID_POS('binlog.000002', NULL)") == (None,)
     assert mariadb.row("SELECT BINLOG_GTID_POS('binlog.000002', 'x')") == (None,)
     assert mariadb.error("SELECT BINLOG_GTID_POS('binlog.000002')").code == ErrorCode.WRONG_PARAMCOUNT
 
 
-def test_mysqlbinlog_gets_its_answers(mysql: Connection) -> None:
+def test_mysqlbinlog_setup_queries(mysql: Connection) -> None:
     assert mysql.row("SELECT VERSION()") == ("9.7.4-2",)
     mysql.ok("SET @master_binlog_checksum = 'NONE', @source_binlog_checksum = 'NONE'")
     assert mysql.info.text("source_binlog_checksum", "master_binlog_checksum") == "NONE"
 
 
-def test_python_mysql_replication_gets_its_answers(mysql: Connection) -> None:
+def test_python_mysql_replication_setup_queries(mysql: Connection) -> None:
     mysql.ok("SET NAMES utf8")
     mysql.ok("SET AUTOCOMMIT = 0")
     assert not mysql.sql.autocommit
@@ -143,7 +143,7 @@ def test_python_mysql_replication_gets_its_answers(mysql: Connection) -> None:
     assert mysql.row("SHOW BINARY LOG STATUS")[:2] == ("binlog.000002", "1592")
 
 
-def test_the_command_line_clients_get_their_answers(mysql: Connection, mariadb: Connection) -> None:
+def test_command_line_client_setup_queries(mysql: Connection, mariadb: Connection) -> None:
     assert mysql.names("select @@version_comment limit 1") == ["@@version_comment"]
     refused = mysql.error("select $$")
     assert refused.code == ErrorCode.PARSE
@@ -153,7 +153,7 @@ def test_the_command_line_clients_get_their_answers(mysql: Connection, mariadb: 
     assert mysql.row("select current_user()") == ("repl@%",)
 
 
-def test_dump_tools_get_answers_to_what_concerns_the_binlog(mysql: Connection, mariadb: Connection) -> None:
+def test_mysqldump_and_mariadb_dump_setup_queries(mysql: Connection, mariadb: Connection) -> None:
     for statement in (
         "/*!40100 SET @@SQL_MODE='' */",
         "/*!40103 SET TIME_ZONE='+00:00' */",
@@ -174,7 +174,7 @@ def test_dump_tools_get_answers_to_what_concerns_the_binlog(mysql: Connection, m
     ]
 
 
-def test_a_driver_gets_all_that_it_asks_for_at_once(mysql: Connection) -> None:
+def test_connector_j_setup_query(mysql: Connection) -> None:
     """Connector/J 9's first statement."""
     names = CONNECTOR_J.split()
     items = ", ".join(f"@@{'session.' if number == 0 else ''}{name} AS {name}" for number, name in enumerate(names))
@@ -209,7 +209,7 @@ def test_one_bad_assignment_undoes_the_whole_set(mysql: Connection) -> None:
     assert mysql.row("SELECT @a") == (None,)
 
 
-def test_strings_come_back_byte_for_byte(mysql: Connection) -> None:
+def test_user_variable_strings_round_trip_byte_for_byte(mysql: Connection) -> None:
     mysql.sql.execute(b"SET @x = 'a\xff''b\\n\\\\'")
     answer = mysql.sql.execute(b"SELECT @x")
     assert isinstance(answer, ResultSet)
@@ -225,7 +225,7 @@ def test_the_memory_of_a_session_is_bounded(mysql: Connection) -> None:
     assert many.error("SET @one_more=1").code == ErrorCode.OUT_OF_RESOURCES
 
 
-def test_a_collation_that_is_no_text_can_be_asked_for(mysql: Connection) -> None:
+def test_collation_name_with_invalid_utf8_can_be_selected(mysql: Connection) -> None:
     assert isinstance(mysql.sql.execute(b"SET NAMES utf8mb4 COLLATE '\xff'"), Ok)
     assert mysql.row("SELECT @@collation_connection") == ("\ufffd",)
 
@@ -239,20 +239,20 @@ def test_session_variables_are_set_for_the_session_only(mysql: Connection) -> No
     assert mysql.row("SELECT @@sql_mode")[0] != "ANSI"
 
 
-def test_a_number_that_is_out_of_bounds_becomes_the_nearest(mysql: Connection) -> None:
+def test_out_of_range_number_is_clamped(mysql: Connection) -> None:
     mysql.ok(f"SET wait_timeout = 0, interactive_timeout = -5, lock_wait_timeout = -1, sql_select_limit = {10**30}")
     names = "@@wait_timeout, @@interactive_timeout, @@lock_wait_timeout, @@sql_select_limit"
     assert mysql.row(f"SELECT {names}") == ("1", "1", "0", "18446744073709551615")
 
 
-def test_a_session_keeps_no_long_texts_in_system_variables(mysql: Connection) -> None:
+def test_system_variable_value_length_is_limited(mysql: Connection) -> None:
     for name in ("sql_mode", "time_zone", "optimizer_switch"):
         refused = mysql.error(f"SET {name} = '{'x' * 100_000}'")
         assert (refused.code, refused.message) == (1231, f"Variable '{name}' can't be set to the value of '{'x' * 64}'")
         mysql.ok(f"SET {name} = '{'x' * 4096}'")
 
 
-def test_a_set_with_a_mistake_sets_nothing(mysql: Connection) -> None:
+def test_invalid_value_undoes_the_whole_set(mysql: Connection) -> None:
     for mistake in ("wait_timeout = 'x'", "sql_notes = 'perhaps'", "@@global.sql_notes = 1"):
         assert mysql.error(f"SET autocommit = 0, @x = 1, {mistake}").code in (1227, 1231, 1232)
     assert mysql.row("SELECT @@autocommit, @x") == ("1", None)
@@ -273,15 +273,13 @@ def test_a_set_with_a_mistake_sets_nothing(mysql: Connection) -> None:
         ("SET @x = DEFAULT", 1231, "has no DEFAULT"),
     ],
 )
-def test_what_may_not_be_set_is_refused_with_the_servers_error(
-    mysql: Connection, statement: str, code: int, text: str
-) -> None:
+def test_invalid_set_is_refused_with_the_mysql_error(mysql: Connection, statement: str, code: int, text: str) -> None:
     refused = mysql.error(statement)
     assert refused.code == code
     assert text in refused.message
 
 
-def test_a_subquery_for_a_value_is_taken(mysql: Connection) -> None:
+def test_set_accepts_a_scalar_subquery(mysql: Connection) -> None:
     mysql.ok("SET @x = (SELECT 1)")
     assert mysql.row("SELECT @x") == ("1",)
 
@@ -304,7 +302,7 @@ def test_columns_are_named_as_written(mysql: Connection) -> None:
     assert mysql.row(statement) == ("101", CLUSTER_UUID, "9.7.4-2", "abc", "5", "-7", "1.5", None)
 
 
-def test_adjacent_strings_are_one(mysql: Connection) -> None:
+def test_adjacent_strings_are_concatenated(mysql: Connection) -> None:
     assert mysql.row("SELECT 'a' 'b'") == ("ab",)
 
 
@@ -342,7 +340,7 @@ def test_from_dual_and_limit_0_are_understood(mysql: Connection) -> None:
         ("SELECT VERSION(1)", 1582, "42000", "Incorrect parameter count in the call to native function 'VERSION'"),
     ],
 )
-def test_what_cannot_be_answered_gets_the_servers_error(
+def test_invalid_or_unsupported_statement_gets_the_mysql_error(
     mysql: Connection, statement: str, code: int, state: str, text: str
 ) -> None:
     refused = mysql.error(statement)
@@ -350,7 +348,7 @@ def test_what_cannot_be_answered_gets_the_servers_error(
     assert text in refused.message
 
 
-def test_errors_name_the_product(mariadb: Connection) -> None:
+def test_syntax_error_names_the_flavour(mariadb: Connection) -> None:
     assert "MariaDB server version" in mariadb.error("FROBNICATE").message
 
 
@@ -358,16 +356,14 @@ def test_errors_name_the_product(mariadb: Connection) -> None:
 
 
 @pytest.mark.parametrize("statement", ["SHOW BINARY LOGS", "show master logs", "Show Binary /* all */ Logs;"])
-def test_binary_logs_are_listed_in_both_vocabularies(mysql: Connection, mariadb: Connection, statement: str) -> None:
+def test_show_binary_logs_in_old_and_new_syntax(mysql: Connection, mariadb: Connection, statement: str) -> None:
     assert mysql.names(statement) == ["Log_name", "File_size", "Encrypted"]
     assert mysql.rows(statement) == [("binlog.000001", "400", "No"), ("binlog.000002", "1592", "No")]
     assert mariadb.names(statement) == ["Log_name", "File_size"]
 
 
 @pytest.mark.parametrize("statement", ["SHOW BINARY LOG STATUS", "SHOW MASTER STATUS", "SHOW BINLOG STATUS"])
-def test_the_binlog_status_is_shown_in_both_vocabularies(
-    mysql: Connection, mariadb: Connection, statement: str
-) -> None:
+def test_show_binary_log_status_in_old_and_new_syntax(mysql: Connection, mariadb: Connection, statement: str) -> None:
     assert mysql.names(statement) == ["File", "Position", "Binlog_Do_DB", "Binlog_Ignore_DB", "Executed_Gtid_Set"]
     assert mysql.row(statement) == ("binlog.000002", "1592", "", "", f"{SOURCE_UUID}:1-8")
     assert mariadb.row(statement) == ("binlog.000002", "1592", "", "")
@@ -375,7 +371,7 @@ def test_the_binlog_status_is_shown_in_both_vocabularies(
     assert mysql.rows(statement) == []
 
 
-def test_replicas_are_shown_in_both_vocabularies(mysql: Connection, mariadb: Connection) -> None:
+def test_show_replicas_in_old_and_new_syntax(mysql: Connection, mariadb: Connection) -> None:
     uuid = "3473f1eb-e696-11f1-83d2-02fc00000001"
     assert mysql.names("SHOW REPLICAS") == ["Server_Id", "Host", "Port", "Source_Id", "Replica_UUID"]
     assert mysql.row("SHOW REPLICAS") == ("2", "127.0.0.1", "33971", "101", uuid)
@@ -383,7 +379,7 @@ def test_replicas_are_shown_in_both_vocabularies(mysql: Connection, mariadb: Con
     assert mariadb.names("SHOW SLAVE HOSTS") == ["Server_id", "Host", "Port", "Master_id"]
 
 
-def test_replica_status_is_shown_in_both_vocabularies(mysql: Connection, mariadb: Connection) -> None:
+def test_show_replica_status_in_old_and_new_syntax(mysql: Connection, mariadb: Connection) -> None:
     assert mysql.rows("SHOW REPLICA STATUS") == []
     status: dict[str, str | int | None] = {"io_running": "Yes", "host": "db", "position": 5, "lag_seconds": None}
     mysql.neighbours.status = mariadb.neighbours.status = status
@@ -401,7 +397,7 @@ def test_replica_status_is_shown_in_both_vocabularies(mysql: Connection, mariadb
     assert (every["Connection_name"], every["Slave_heartbeat_period"]) == ("", "0.000")
 
 
-def test_there_is_one_channel_without_a_name(mysql: Connection, mariadb: Connection) -> None:
+def test_only_the_default_replication_channel_exists(mysql: Connection, mariadb: Connection) -> None:
     assert mysql.rows("SHOW REPLICA STATUS FOR CHANNEL ''") == []
     assert mysql.error("SHOW REPLICA STATUS FOR CHANNEL 'x'").code == 3074
     assert mariadb.error("SHOW SLAVE STATUS FOR CHANNEL 'x'").code == 1617
@@ -412,7 +408,7 @@ def test_a_comment_is_a_statement_that_does_nothing(mysql: Connection) -> None:
     mysql.ok("-- nothing")
 
 
-def test_the_counts_of_warnings_leave_them_where_they_are(mysql: Connection) -> None:
+def test_selecting_warning_counts_does_not_clear_them(mysql: Connection) -> None:
     mysql.error("SELECT nope")
     assert mysql.row("SELECT @@error_count, @@session.warning_count") == ("1", "1")
     assert mysql.row("SELECT @@error_count") == ("1",)
@@ -437,7 +433,7 @@ def test_variables_are_filtered(mysql: Connection, condition: str, names: list[s
     assert [row[0] for row in mysql.rows(f"SHOW VARIABLES {condition}")] == names
 
 
-def test_switches_are_on_and_off_in_show_and_numbers_in_select(mysql: Connection) -> None:
+def test_booleans_are_on_off_in_show_and_numbers_in_select(mysql: Connection) -> None:
     assert mysql.rows("SHOW VARIABLES LIKE 'log_bin'") == [("log_bin", "ON")]
     assert mysql.row("SELECT @@log_bin, @@super_read_only") == ("1", "1")
     mysql.ok("SET autocommit=0")
@@ -445,20 +441,20 @@ def test_switches_are_on_and_off_in_show_and_numbers_in_select(mysql: Connection
     assert mysql.rows("SHOW GLOBAL VARIABLES LIKE 'autocommit'") == [("autocommit", "ON")]
 
 
-def test_gtid_variables_are_those_of_the_flavour(mysql: Connection, mariadb: Connection) -> None:
+def test_gtid_variables_match_the_flavour(mysql: Connection, mariadb: Connection) -> None:
     assert mysql.pairs("SHOW GLOBAL VARIABLES LIKE 'gtid%'")["gtid_purged"] == f"{SOURCE_UUID}:1-2"
     maria = mariadb.pairs("SHOW GLOBAL VARIABLES LIKE 'gtid%'")
     assert (maria["gtid_binlog_pos"], maria["gtid_binlog_state"]) == ("0-11-10", "0-12-4,0-11-10")
     assert "gtid_mode" not in maria
 
 
-def test_the_process_list_is_cut_unless_it_is_full(mysql: Connection, mariadb: Connection) -> None:
+def test_processlist_truncates_info_unless_full(mysql: Connection, mariadb: Connection) -> None:
     assert len(mysql.row("SHOW PROCESSLIST")[7] or "") == 100
     assert len(mysql.row("SHOW FULL PROCESSLIST")[7] or "") == 200
     assert mariadb.names("SHOW PROCESSLIST")[-1] == "Progress"
 
 
-def test_grants_are_those_of_the_login(mysql: Connection, mariadb: Connection) -> None:
+def test_show_grants_lists_the_current_users_privileges(mysql: Connection, mariadb: Connection) -> None:
     for client in (mysql, mariadb):
         client.info.user = "re`pl"
         client.info.require_tls = True
@@ -480,7 +476,7 @@ def test_grants_are_those_of_the_login(mysql: Connection, mariadb: Connection) -
     assert mysql.error("SHOW GRANTS FOR `re``pl`@elsewhere").code == ErrorCode.NONEXISTING_GRANT
 
 
-def test_events_are_shown(mysql: Connection) -> None:
+def test_show_binlog_events(mysql: Connection) -> None:
     assert mysql.row("SHOW BINLOG EVENTS IN 'binlog.000001' FROM 4 LIMIT 0, 5")[:3] == (
         "binlog.000001",
         "4",
@@ -489,7 +485,7 @@ def test_events_are_shown(mysql: Connection) -> None:
     assert mysql.rows("SHOW BINLOG EVENTS LIMIT 1, 5") == []
 
 
-def test_warnings_tell_the_last_error_until_the_next_statement(mysql: Connection) -> None:
+def test_show_warnings_keeps_last_error_until_next_statement(mysql: Connection) -> None:
     assert mysql.rows("SHOW WARNINGS") == []
     mysql.error("SELECT @@nope")
     assert mysql.rows("SHOW WARNINGS LIMIT 10") == [("Error", "1193", "Unknown system variable 'nope'")]
@@ -511,13 +507,15 @@ def test_warnings_tell_the_last_error_until_the_next_statement(mysql: Connection
         ("BEFORE DATE_ADD('2026-01-02', INTERVAL 1 WEEK) + INTERVAL 1 SECOND", (None, 1767312001.0 + 7 * 86400)),
     ],
 )
-def test_purges_are_passed_on(mysql: Connection, what: str, order: tuple[str | None, float | None]) -> None:
+def test_purge_is_forwarded_with_its_file_or_time(
+    mysql: Connection, what: str, order: tuple[str | None, float | None]
+) -> None:
     mysql.ok(f"PURGE BINARY LOGS {what}")
     mysql.ok(f"purge master logs {what};")
     assert mysql.neighbours.purges == [order, order]
 
 
-def test_what_a_replica_keeps_from_being_purged_is_a_warning_of_mysqls(mysql: Connection, mariadb: Connection) -> None:
+def test_purge_blocked_by_a_replica_warns_only_in_mysql_flavour(mysql: Connection, mariadb: Connection) -> None:
     outcome = PurgeOutcome("binlog.000002", 1, 2, 3)
     mysql.neighbours.outcome = mariadb.neighbours.outcome = outcome
     answer = mysql.sql.execute(b"PURGE BINARY LOGS TO 'binlog.000004'")
@@ -535,7 +533,7 @@ def test_what_a_replica_keeps_from_being_purged_is_a_warning_of_mysqls(mysql: Co
     assert mariadb.rows("SHOW WARNINGS") == []
 
 
-def test_a_purge_before_now_is_of_now(mysql: Connection) -> None:
+def test_purge_before_now_uses_the_current_time(mysql: Connection) -> None:
     mysql.ok("PURGE BINARY LOGS BEFORE NOW() - INTERVAL 1 HOUR")
     ((_, before),) = mysql.neighbours.purges
     assert before is not None
@@ -552,10 +550,8 @@ def test_a_purge_before_now_is_of_now(mysql: Connection) -> None:
         ("Europe/Berlin", "'2026-01-02 09:00:00' - INTERVAL 1 HOUR", "2026-01-02T07:00:00+00:00"),
     ],
 )
-def test_a_purge_is_of_a_time_in_the_time_zone_of_the_session(
-    mysql: Connection, zone: str, before: str, expected: str
-) -> None:
-    """Else it could take hours more than was meant."""
+def test_purge_before_uses_the_session_time_zone(mysql: Connection, zone: str, before: str, expected: str) -> None:
+    """Otherwise it could purge hours more than intended."""
     mysql.ok(f"SET time_zone = '{zone}'")
     mysql.ok(f"PURGE BINARY LOGS BEFORE {before}")
     mysql.ok("PURGE BINARY LOGS BEFORE NOW()")
@@ -566,7 +562,7 @@ def test_a_purge_is_of_a_time_in_the_time_zone_of_the_session(
 
 
 @pytest.mark.parametrize("zone", ["Nowhere/Else", "+99:00", "+15:00", "America", "../passwd", "x" * 4000, "a\\0b", "²"])
-def test_no_purge_guesses_a_time_zone(mysql: Connection, zone: str) -> None:
+def test_purge_before_is_refused_with_an_invalid_time_zone(mysql: Connection, zone: str) -> None:
     mysql.ok(f"SET time_zone = '{zone}'")
     refused = mysql.error("PURGE BINARY LOGS BEFORE '2026-01-02 09:00:00'")
     assert (refused.code, refused.message[:34]) == (1298, "Unknown or incorrect time zone: '" + zone[:1])
@@ -582,8 +578,8 @@ def test_kill_reaches_other_connections(mysql: Connection) -> None:
     assert (refused.code, refused.message) == (1094, "Unknown thread id: 999999")
 
 
-def test_who_kills_itself_is_told_so(mysql: Connection, mariadb: Connection) -> None:
-    """As from the servers. A `MalformedError` ends the connection, too."""
+def test_killing_own_connection_returns_an_error(mysql: Connection, mariadb: Connection) -> None:
+    """Real servers return the same errors. A `MalformedError` also closes the connection."""
     for session, code in ((mysql, 1317), (mariadb, 1927)):
         statement, connection = session.error("KILL QUERY 42"), session.error("KILL 42")
         assert (statement.code, type(statement)) == (1317, MySQLError)
@@ -615,7 +611,7 @@ def plenty() -> Iterator[int]:
         ("abab", "%ab", True),
     ],
 )
-def test_like_is_sqls(text: str, pattern: str, matches: bool) -> None:
+def test_like_follows_sql_wildcard_rules(text: str, pattern: str, matches: bool) -> None:
     assert like(text.lower(), pattern.lower(), plenty()) is matches
 
 
@@ -633,7 +629,7 @@ def test_like_agrees_with_a_regular_expression(pattern: str, text: str) -> None:
 
 
 @pytest.mark.parametrize(("flavor", "code"), [("mysql", 3024), ("mariadb", 1969)])
-def test_hostile_patterns_end_soon(flavor: str, code: int) -> None:
+def test_hostile_like_patterns_time_out(flavor: str, code: int) -> None:
     session = Connection(mariadb=flavor == "mariadb")
     session.view.version += "a" * 3000
     started = time.process_time()
@@ -674,8 +670,8 @@ def test_arbitrary_bytes_get_an_answer_or_an_error(data: bytes) -> None:
     assert code is None or 1000 <= code < 2000
 
 
-def test_sets_of_gtids_are_compared(mysql: Connection) -> None:
-    """Debezium asks before it goes on where it was."""
+def test_gtid_subset_and_gtid_subtract(mysql: Connection) -> None:
+    """Debezium calls these functions before it resumes."""
     uuid = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
     assert mysql.row(f"SELECT GTID_SUBTRACT('{uuid}:1-9', '{uuid}:1-5:7')") == (f"{uuid}:6:8-9",)
     assert mysql.row(f"SELECT GTID_SUBSET('{uuid}:2-3', '{uuid}:1-5'), GTID_SUBSET('{uuid}:9', '')") == ("1", "0")

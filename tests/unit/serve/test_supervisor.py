@@ -1,4 +1,4 @@
-"""Real serve processes: connections reach them, they come back when they die, and they go when they are told to."""
+"""The supervisor with real serve processes: connection dispatch, worker restarts and shutdown."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
         made.stop()
 
 
-def test_connections_are_spread_over_the_workers_and_known_to_all(node: Node) -> None:
+def test_connections_on_all_workers_appear_in_the_process_list(node: Node) -> None:
     clients = [node.connect() for _ in range(4)]
     wait_for(lambda: len(rows(clients[0], "SHOW PROCESSLIST")) == 4, "all logins to be known")
     assert [client.id - clients[0].id for client in clients] == [0, 1, 2, 3]
@@ -50,7 +50,7 @@ def test_connections_are_spread_over_the_workers_and_known_to_all(node: Node) ->
     wait_for(lambda: node.supervisor.connections() == 0, "the connections to end")
 
 
-def test_a_dump_streams_what_comes_and_is_reported(node: Node) -> None:
+def test_dump_streams_new_events_and_reports_progress(node: Node) -> None:
     replica = node.dump()
     wait_for(lambda: [one.file for one in node.replicas()] == ["binlog.000001"], "a report")
     (report,) = node.replicas()
@@ -66,7 +66,7 @@ def test_a_dump_streams_what_comes_and_is_reported(node: Node) -> None:
     wait_for(lambda: node.replicas() == [], "the dump to end")
 
 
-def test_the_same_replica_ends_its_older_dump_in_whichever_worker(node: Node) -> None:
+def test_duplicate_replica_ends_its_older_dump_in_any_worker(node: Node) -> None:
     older = node.dump()
     for _ in range(3):
         newer = node.dump()
@@ -78,8 +78,8 @@ def test_the_same_replica_ends_its_older_dump_in_whichever_worker(node: Node) ->
     wait_for(lambda: len(node.replicas()) == 1, "the older ones to be gone")
 
 
-def test_whatever_clients_say_of_themselves_the_processes_go_on(node: Node) -> None:
-    """The core keeps no more of it than it shows, and passes on any number of rows."""
+def test_oversized_client_identifiers_do_not_crash_workers(node: Node) -> None:
+    """The core stores only as much of a value as it displays, and can return any number of rows."""
     before = workers()
     long = "ü" * 100_000
     replica = node.dump(uuid=long)
@@ -123,10 +123,10 @@ def test_kill_reaches_a_connection_in_another_worker(node: Node) -> None:
     assert not node.supervisor.kill(4711)
 
 
-def test_kill_query_ends_what_a_connection_does_and_nothing_more(node: Node) -> None:
-    """A dump is a statement, too, and ends as at MySQL and MariaDB: EOF, and then its connection, as always."""
+def test_kill_query_ends_dumps_but_not_idle_connections(node: Node) -> None:
+    """A dump counts as a statement. As in MySQL and MariaDB, it ends with EOF and then the connection closes."""
     killer, idle = node.connect(), node.connect()  # each in a worker of its own
-    replicas = [node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)]  # and likewise
+    replicas = [node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)]  # also one per worker
     for one in (idle, *replicas):
         killer.query(f"KILL QUERY {one.id}")
     for replica in replicas:
@@ -135,16 +135,14 @@ def test_kill_query_ends_what_a_connection_does_and_nothing_more(node: Node) -> 
     assert rows(idle, "SELECT 1") == [(1,)]
 
 
-def test_the_status_of_the_source_comes_from_the_core(node: Node) -> None:
+def test_replica_status_comes_from_the_core_process(node: Node) -> None:
     with node.connect() as client:
         (row,) = rows(client, "SHOW REPLICA STATUS")
     assert row[10] == "Yes"
     assert row[6] == 7
 
 
-def test_a_question_that_gets_no_thread_is_refused_and_ends_nothing(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_thread_exhaustion_in_the_core_fails_only_the_statement(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     start = threading.Thread.start
 
     def no_more(thread: threading.Thread) -> None:
@@ -162,9 +160,7 @@ def test_a_question_that_gets_no_thread_is_refused_and_ends_nothing(
     assert node.supervisor.alive
 
 
-def test_a_source_of_which_nothing_can_be_told_is_no_source_that_is_not_there(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_source_status_failure_is_an_error_not_an_empty_result(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     def unknown() -> dict[str, str | int | None]:
         raise StoreError("the log is closed")
 
@@ -173,7 +169,7 @@ def test_a_source_of_which_nothing_can_be_told_is_no_source_that_is_not_there(
         rows(client, "SHOW REPLICA STATUS")
 
 
-def test_without_descriptors_a_worker_comes_back_later(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_worker_restart_is_retried_after_emfile(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     made = socket.socketpair
     calls: list[float] = []
 
@@ -189,9 +185,7 @@ def test_without_descriptors_a_worker_comes_back_later(node: Node, monkeypatch: 
     assert node.supervisor.alive
 
 
-def test_without_descriptors_clients_wait_and_the_core_does_not_spin(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_accept_backs_off_on_emfile(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     accept = socket.socket.accept
     failed: list[float] = []
     enough = threading.Event()
@@ -211,7 +205,7 @@ def test_without_descriptors_clients_wait_and_the_core_does_not_spin(
     assert failed[2] - failed[0] > 1
 
 
-def test_a_worker_that_dies_takes_only_its_own_connections_and_comes_back(node: Node) -> None:
+def test_crashed_worker_loses_only_its_connections_and_restarts(node: Node) -> None:
     first, second = node.connect(), node.connect()
     before = workers()
     assert len(before) == 2
@@ -223,7 +217,7 @@ def test_a_worker_that_dies_takes_only_its_own_connections_and_comes_back(node: 
     node.connect().close()
 
 
-def test_a_worker_without_descriptors_keeps_the_connections_that_it_has(node: Node) -> None:
+def test_worker_out_of_descriptors_keeps_existing_connections(node: Node) -> None:
     replicas = [node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)]
     before = workers()
     limits = {pid: resource.prlimit(pid, resource.RLIMIT_NOFILE) for pid in before}
@@ -244,9 +238,7 @@ def test_a_worker_without_descriptors_keeps_the_connections_that_it_has(node: No
     node.connect().close()
 
 
-def test_a_core_that_does_not_answer_is_not_taken_for_one_that_knows_of_nothing(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unresponsive_core_gives_an_error_not_an_empty_result(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = [node.connect() for _ in range(3)]
     take = Supervisor._handle_message
 
@@ -273,15 +265,15 @@ def test_a_core_that_does_not_answer_is_not_taken_for_one_that_knows_of_nothing(
 
 
 def answers(client: Client) -> bool:
-    """The connection is alive."""
+    """Return whether the connection is alive."""
     try:
         return rows(client, "SELECT 1") == [(1,)]
     except pymysql.MySQLError:
         return False
 
 
-def test_a_worker_that_stands_still_is_replaced(node: Node, monkeypatch) -> None:
-    """Its replicas would wait for ever, and so would who is handed to it."""
+def test_hung_worker_is_replaced(node: Node, monkeypatch) -> None:
+    """Otherwise its replicas, and any new connection assigned to it, would wait forever."""
     monkeypatch.setattr("kingbus_node.serve.supervisor._KILL_MISSES", 8)
     replicas = {f"{REPLICA[:-1]}{number}": node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)}
     wait_for(lambda: len(node.replicas()) == 2, "the reports of both")
@@ -298,7 +290,7 @@ def test_a_worker_that_stands_still_is_replaced(node: Node, monkeypatch) -> None
     wait_for(lambda: node.supervisor.workers_ready() == 2, "another worker")
 
 
-def test_who_is_silent_for_a_while_gets_nobody_new_and_lives_on(node: Node) -> None:
+def test_briefly_paused_worker_gets_no_new_connections_and_survives(node: Node) -> None:
     before = workers()
     (slot,) = (one for one in node.supervisor._workers if one.process and one.process.pid == before[0])
     os.kill(before[0], signal.SIGSTOP)
@@ -310,11 +302,11 @@ def test_who_is_silent_for_a_while_gets_nobody_new_and_lives_on(node: Node) -> N
     assert workers() == before
 
 
-def test_all_workers_may_die_and_clients_only_wait(node: Node) -> None:
+def test_clients_can_connect_after_all_workers_crash(node: Node) -> None:
     dying = workers()
     for pid in dying:
         os.kill(pid, signal.SIGKILL)
-    # The supervisor buries them. It has others soon: whether none is ready may be looked at too late.
+    # Wait until they are reaped. Replacements start so soon that polling could miss the time when none is ready.
     wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in dying), "their end to be noticed")
     with node.connect() as client:
         assert rows(client, "SELECT 1") == [(1,)]
@@ -343,7 +335,7 @@ def test_connections_beyond_the_limit_are_refused(tmp_path: Path) -> None:
         node.stop()
 
 
-def test_who_says_nothing_gives_way_to_who_comes(tmp_path: Path) -> None:
+def test_unauthenticated_connections_are_evicted_for_new_clients(tmp_path: Path) -> None:
     node = Node(tmp_path)
     node.supervisor = Supervisor(replace(node.options, max_connections=3))
     try:
@@ -358,7 +350,7 @@ def test_who_says_nothing_gives_way_to_who_comes(tmp_path: Path) -> None:
         node.stop()
 
 
-def test_stopping_ends_dumps_as_a_source_does_and_leaves_no_process(tmp_path: Path) -> None:
+def test_stop_ends_dumps_with_eof_and_leaves_no_process(tmp_path: Path) -> None:
     node = Node(tmp_path).start()
     replica, idle = node.dump(), node.connect()
     node.stop()
@@ -372,7 +364,7 @@ def test_stopping_ends_dumps_as_a_source_does_and_leaves_no_process(tmp_path: Pa
     node.supervisor.stop()
 
 
-def test_a_worker_that_does_not_listen_is_killed_at_the_end(tmp_path: Path) -> None:
+def test_stop_kills_an_unresponsive_worker(tmp_path: Path) -> None:
     node = Node(tmp_path).start()
     stuck = workers()[0]
     os.kill(stuck, signal.SIGSTOP)
@@ -382,7 +374,7 @@ def test_a_worker_that_does_not_listen_is_killed_at_the_end(tmp_path: Path) -> N
 
 
 def test_workers_die_with_the_core(tmp_path: Path) -> None:
-    """Kill -9: nobody could tell them any more that the node has lost the quorum."""
+    """After a kill -9 of the core, nothing could notify the workers that the node has lost quorum."""
     node = Node(tmp_path)
     script = f"""
 import sys, time
@@ -423,7 +415,7 @@ def test_no_secret_is_in_the_arguments_of_a_worker(node: Node) -> None:
 
 
 @pytest.mark.parametrize("tls", [False, True])
-def test_mistakes_are_told_before_anything_is_started(tmp_path: Path, tls: bool) -> None:
+def test_configuration_errors_are_raised_before_workers_start(tmp_path: Path, tls: bool) -> None:
     node = Node(tmp_path)
     node.log.close()
     if tls:
@@ -442,7 +434,7 @@ def test_mistakes_are_told_before_anything_is_started(tmp_path: Path, tls: bool)
             Supervisor(replace(node.options, port=taken.getsockname()[1])).start()
 
 
-def test_a_list_without_users_is_warned_of(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_empty_users_file_logs_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     node = Node(tmp_path)
     (tmp_path / "users.yaml").write_text("# later\n")
     with contextlib.ExitStack() as ending:
@@ -451,7 +443,7 @@ def test_a_list_without_users_is_warned_of(tmp_path: Path, caplog: pytest.LogCap
     assert "no client can log in" in caplog.text
 
 
-def test_settings_survive_the_way_to_the_worker(tmp_path: Path) -> None:
+def test_worker_settings_round_trip(tmp_path: Path) -> None:
     options = ServeOptions(
         tmp_path, tmp_path, tmp_path, "::", 3306, 2, 101, tls_certificate=Path("c"), tls_key=Path("k"), tls_require=True
     )

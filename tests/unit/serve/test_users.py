@@ -1,4 +1,4 @@
-"""The users file: what it may say, how mistakes are told, and that changes are followed."""
+"""The users file: its syntax, its error messages, and reloading."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def load(directory: Path, text: str) -> dict[str, User]:
     return load_users(path)[0]
 
 
-def test_a_password_may_prove_itself_by_both_plugins(tmp_path: Path) -> None:
+def test_password_works_with_both_auth_plugins(tmp_path: Path) -> None:
     account = load(tmp_path, "- {user: repl, password: replpw}")["repl"]
     assert account.plugins == (Plugin.CACHING_SHA2, Plugin.NATIVE)
     assert (account.native, account.sha2) == (native_hash(b"replpw"), sha2_digest(b"replpw"))
@@ -43,13 +43,13 @@ def test_plugins_may_be_limited_and_ordered(tmp_path: Path) -> None:
     assert accounts["b"].plugins == (Plugin.CACHING_SHA2,)
 
 
-def test_a_password_file_is_relative_and_its_line_end_does_not_count(tmp_path: Path) -> None:
+def test_password_file_is_relative_and_line_ending_is_stripped(tmp_path: Path) -> None:
     (tmp_path / "pw").write_bytes(b"replpw\r\n")
     account = load(tmp_path, "- {user: repl, password_file: pw}")["repl"]
     assert account.sha2 == sha2_digest(b"replpw")
 
 
-def test_stored_hashes_are_for_their_own_plugin(tmp_path: Path) -> None:
+def test_auth_string_enables_only_its_own_plugin(tmp_path: Path) -> None:
     accounts = load(tmp_path, f"- {{user: n, auth_string: '{NATIVE}'}}\n- {{user: s, auth_string: '{STORED}'}}")
     assert accounts["n"].plugins == (Plugin.NATIVE,)
     assert accounts["n"].native == native_hash(b"replpw")
@@ -59,16 +59,16 @@ def test_stored_hashes_are_for_their_own_plugin(tmp_path: Path) -> None:
     assert stored.matches(b"replpw")
 
 
-def test_an_empty_password_is_one(tmp_path: Path) -> None:
+def test_explicit_empty_password_is_accepted(tmp_path: Path) -> None:
     assert load(tmp_path, "- {user: open, password: ''}")["open"].empty
 
 
-def test_an_empty_file_means_that_nobody_may_log_in(tmp_path: Path) -> None:
+def test_empty_users_file_has_no_accounts(tmp_path: Path) -> None:
     assert load(tmp_path, "") == {}
 
 
-def test_a_user_may_do_everything_unless_it_is_limited(tmp_path: Path) -> None:
-    """As it was before there were limits: an old file means what it meant."""
+def test_user_has_all_privileges_by_default(tmp_path: Path) -> None:
+    """Files written before privileges were supported keep their meaning."""
     user = load(tmp_path, "- {user: repl, password: replpw}")["repl"]
     assert user.privileges == ALL
     assert not user.require_tls
@@ -87,7 +87,7 @@ def test_a_user_may_do_everything_unless_it_is_limited(tmp_path: Path) -> None:
         ("[]", set()),
     ],
 )  # fmt: skip
-def test_privileges_have_the_names_that_grant_has(tmp_path: Path, names: str, privileges: set[Privilege]) -> None:
+def test_privileges_use_grant_names(tmp_path: Path, names: str, privileges: set[Privilege]) -> None:
     user = load(tmp_path, f"- {{user: a, password: x, privileges: {names}, require_tls: true}}")["a"]
     assert user.privileges == privileges
     assert user.require_tls
@@ -124,19 +124,19 @@ def test_privileges_have_the_names_that_grant_has(tmp_path: Path, names: str, pr
         (r'- {user: a, password_file: "s3cret\0"}', "users.yaml: contains an invalid character"),
     ],
 )
-def test_a_mistake_is_told_by_its_place_without_the_secret(tmp_path: Path, text: str, problem: str) -> None:
+def test_error_names_the_location_but_not_the_secret(tmp_path: Path, text: str, problem: str) -> None:
     with pytest.raises(UsersError, match=problem) as caught:
         load(tmp_path, text)
     assert "password_file: s3cret" in text or "s3cret" not in str(caught.value)
 
 
-def test_a_missing_file_is_told() -> None:
+def test_missing_users_file_is_reported() -> None:
     with pytest.raises(UsersError, match=r"/nowhere/users\.yaml: cannot be read"):
         load_users(Path("/nowhere/users.yaml"))
 
 
 class Watched:
-    """A users file that is looked at again every time."""
+    """A users file that is checked for changes on every lookup."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, "_CHECK_SECONDS", 0.0)
@@ -166,7 +166,7 @@ def test_a_rotated_password_is_in_force_without_a_restart(tmp_path: Path, monkey
 
 
 @pytest.mark.parametrize("mistake", ["- {user: repl}", "- {user: repl, password: 0x_}"])
-def test_a_mistake_leaves_the_old_users_in_force(
+def test_invalid_reload_keeps_the_previous_users(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, mistake: str
 ) -> None:
     watched = Watched(tmp_path, monkeypatch)
@@ -179,7 +179,7 @@ def test_a_mistake_leaves_the_old_users_in_force(
     assert watched.digest() == sha2_digest(b"new")
 
 
-def test_a_file_that_is_named_before_it_is_there_counts_once_it_is(
+def test_missing_password_file_is_loaded_once_it_appears(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     watched = Watched(tmp_path, monkeypatch)
@@ -197,7 +197,7 @@ def test_a_file_that_changes_while_it_is_read_is_read_again(
     watched = Watched(tmp_path, monkeypatch)
 
     def load_late(path: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
-        """Something happens before what was read is put to use."""
+        """Change a file after it was read but before the result is used."""
         loaded = load_users(path)
         if file == "pw":
             (tmp_path / "pw").write_text("third")
@@ -215,7 +215,7 @@ def test_a_file_that_changes_while_it_is_read_is_read_again(
     assert watched.users.find("repl") is account, "it is read once"
 
 
-def test_what_full_authentication_has_proven_survives_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sha2_cache_survives_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     watched = Watched(tmp_path, monkeypatch)
     watched.write(f"- {{user: s, auth_string: '{STORED}'}}")
     account = watched.users.find("s")
@@ -228,7 +228,7 @@ def test_what_full_authentication_has_proven_survives_a_reload(tmp_path: Path, m
 
 
 def _mounted(directory: Path, version: str, users: dict[str, str]) -> None:
-    """A Secret as a kubelet mounts it: files are links into a folder that is exchanged as a whole."""
+    """Mount a Secret as the kubelet does: the files are symlinks into a directory that is swapped atomically."""
     data = directory / f"..{version}"
     data.mkdir()
     for user, password in users.items():
@@ -243,14 +243,14 @@ def _mounted(directory: Path, version: str, users: dict[str, str]) -> None:
             file.unlink()
 
 
-def test_a_folder_holds_a_user_in_each_file(tmp_path: Path) -> None:
+def test_users_directory_has_one_user_per_file(tmp_path: Path) -> None:
     _mounted(tmp_path, "1", {"repl": "replpw\n", "cdc": "other"})
     accounts, _ = load_users(tmp_path)
     assert set(accounts) == {"repl", "cdc"}
     assert accounts["repl"].sha2 == sha2_digest(b"replpw")
 
 
-def test_a_changed_secret_takes_effect_by_itself(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_changed_secret_is_reloaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_CHECK_SECONDS", 0.0)
     _mounted(tmp_path, "1", {"repl": "old", "gone": "x"})
     users = Users(tmp_path)
@@ -262,7 +262,7 @@ def test_a_changed_secret_takes_effect_by_itself(tmp_path: Path, monkeypatch: py
     assert users.find("added") is not None
 
 
-def test_a_list_in_a_folder_says_more_about_its_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_users_yaml_in_a_directory_restricts_its_users(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A Secret with a key for each user, and one that limits some of them."""
     monkeypatch.setattr(module, "_CHECK_SECONDS", 0.0)
     limited = "- {user: cdc, password_file: cdc, privileges: [REPLICATION SLAVE], require_tls: true}\n"
@@ -283,20 +283,20 @@ def test_a_list_in_a_folder_says_more_about_its_users(tmp_path: Path, monkeypatc
     assert users.find("new") is not None
 
 
-def test_an_alias_in_the_list_is_not_a_user_besides(tmp_path: Path) -> None:
-    """The name of the file is not the user's: it holds a password only."""
+def test_referenced_password_file_is_not_also_a_user(tmp_path: Path) -> None:
+    """The file only holds a password; its name is not a user name."""
     _mounted(tmp_path, "1", {"cdc.password": "x", "users.yaml": "- {user: cdc, password_file: cdc.password}"})
     assert set(load_users(tmp_path)[0]) == {"cdc"}
 
 
-def test_a_mistake_in_the_list_of_a_folder_lets_nobody_in_unlimited(tmp_path: Path) -> None:
+def test_invalid_users_yaml_in_a_directory_is_refused(tmp_path: Path) -> None:
     _mounted(tmp_path, "1", {"cdc": "x", "users.yaml": "- {user: cdc, password_file: cdc, privilege: []}"})
     with pytest.raises(UsersError, match=r"users\.yaml: line 1: \[0\]: unknown key 'privilege'"):
         load_users(tmp_path)
 
 
-def test_who_is_in_the_list_of_a_folder_and_has_no_password_yet_keeps_nobody_out(tmp_path: Path) -> None:
-    """On Kubernetes the list and the passwords come from two objects, one of which is a moment late."""
+def test_listed_user_without_password_file_does_not_block_others(tmp_path: Path) -> None:
+    """On Kubernetes the list and the passwords come from two objects, and one may be updated later."""
     listed = "- {user: cdc, password_file: cdc, privileges: []}"
     _mounted(tmp_path, "1", {"repl": "x", "users.yaml": listed})
     accounts, _ = load_users(tmp_path)
@@ -306,7 +306,7 @@ def test_who_is_in_the_list_of_a_folder_and_has_no_password_yet_keeps_nobody_out
     assert load_users(tmp_path)[0]["cdc"].privileges == frozenset()
 
 
-def test_a_name_that_is_nobodys_is_of_a_kind_that_there_is_and_always_of_the_same(tmp_path: Path) -> None:
+def test_decoy_for_unknown_user_is_stable_and_mimics_real_accounts(tmp_path: Path) -> None:
     plugins = "caching_sha2_password", "mysql_native_password"
     kinds = ["{user: a, password: x}", *(f"{{user: {one}, password: x, plugins: [{one}]}}" for one in plugins)]
     here, there = tmp_path / "here.yaml", tmp_path / "there.yaml"

@@ -1,4 +1,4 @@
-"""Users and password files as people save them. No slip in them may open an account or widen its privileges."""
+"""Users and password files as editors save them. No mistake in them may open an account or widen its privileges."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ def test_empty_password_file_is_refused(file, content, layout):
         load_users(file if layout == "list" else file.parent)
 
 
-def test_list_in_a_folder_can_declare_an_account_without_password(file):
+def test_list_in_a_directory_can_declare_an_account_without_password(file):
     (file.parent / "open").touch()
     file.write_text(WITH_FILE + '- {user: open, password: ""}')
     assert load_users(file.parent)[0]["open"].empty
 
 
 @pytest.mark.parametrize("text", ["", "# - {user: repl, password_file: repl.password, privileges: []}\n"])
-def test_empty_list_in_a_folder_does_not_grant_all_privileges(file, text):
+def test_empty_list_in_a_directory_does_not_grant_all_privileges(file, text):
     file.write_text(text)
     with pytest.raises(UsersError, match=r"users\.yaml: is empty"):
         load_users(file.parent)
@@ -93,7 +93,7 @@ def test_check_reports_an_invalid_users_file_until_it_is_fixed(file, monkeypatch
         ("- user: r\n  auth_string: *s3cret\n", r"line 2, .* put a value that begins with \* .* in quotes"),
     ],
 )  # fmt: skip
-def test_slip_in_the_list_is_refused_with_its_line(file, text, words):
+def test_mistake_in_users_file_is_refused_with_its_line(file, text, words):
     file.write_text(text)
     with pytest.raises(UsersError, match=words) as caught:
         load_users(file)

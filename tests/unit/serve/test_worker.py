@@ -1,4 +1,4 @@
-"""A worker in this process: what it lacks, or fails at, for one connection is no harm to the others."""
+"""A worker, run in the test process: a failure on one connection does not affect the others."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ class Core:
     control: ControlSocket
 
     def accept(self, number: int, sock: socket.socket) -> None:
-        """Give the worker a connection, and let it take that."""
+        """Pass a connection to the worker and let it handle the message."""
         self.control.send({"op": "accept", "id": number, "host": "127.0.0.1", "port": 7}, sock)
         self.worker._handle_message()
 
     def told(self) -> Message:
-        """What the worker says next."""
+        """Return the worker's next message."""
         received = self.control.receive()
         assert received is not None
         return received[0]
@@ -83,7 +83,7 @@ def no_thread(_: threading.Thread) -> None:
     raise RuntimeError("can't start new thread")
 
 
-def test_a_connection_that_gets_no_thread_ends_alone(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_thread_exhaustion_closes_only_the_new_connection(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
     ours, client = socket.socketpair()
     with client, monkeypatch.context() as patch:
         patch.setattr(threading.Thread, "start", no_thread)
@@ -95,9 +95,7 @@ def test_a_connection_that_gets_no_thread_ends_alone(core: Core, monkeypatch: py
     assert not core.worker.local_processes()
 
 
-def test_a_log_that_cannot_be_read_is_the_trouble_of_the_connection_that_asks(
-    core: Core, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unreadable_log_fails_only_the_connection(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
     def unreadable(_: LogReader) -> None:
         raise CorruptLogError(Path("a.log"), 0, "it cannot be read")
 
@@ -111,8 +109,8 @@ def test_a_log_that_cannot_be_read_is_the_trouble_of_the_connection_that_asks(
     assert core.told() == {"op": "closed", "id": 5}
 
 
-def test_the_end_of_the_lease_is_not_slept_through(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Promise 9: within the isolation timeout, and not at the next look after it."""
+def test_poll_timeout_ends_when_the_read_lease_expires(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Serving must stop within the isolation timeout, not at the next regular poll after it."""
     worker, now = core.worker, time.monotonic()
     worker._read_lease = 3.0
     with monkeypatch.context() as patch:
@@ -125,15 +123,15 @@ def test_the_end_of_the_lease_is_not_slept_through(core: Core, monkeypatch: pyte
 
 @contextlib.contextmanager
 def stream(number: int) -> Iterator[Dump]:
-    """A dump that goes on."""
+    """Yield a dump on an open connection."""
     ours, client = socket.socketpair()
     facts = ConnectionInfo(number, user_variables={"replica_uuid": str(number).encode()})
     with client, contextlib.closing(Channel(ours, timeout=None)) as channel:
         yield Dump(facts, channel, DumpRequest(DumpKind.FILE, 0, number, "", 4), 0.0)
 
 
-def test_what_a_replica_has_may_be_unknown_but_not_how_far_it_and_others_are(core: Core) -> None:
-    """Without reports, retention would keep what the replicas needed last, for ever."""
+def test_progress_is_reported_even_if_gtid_sent_fails(core: Core) -> None:
+    """Without reports, retention would keep the binlogs that the replicas last needed forever."""
 
     def unknown() -> str:
         raise OSError(errno.EMFILE, "Too many open files")

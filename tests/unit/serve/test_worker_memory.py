@@ -1,4 +1,4 @@
-"""Promise 11: whatever clients do, a serve process holds no more than it may. Measured on the real process."""
+"""A serve process stays within its memory limit whatever clients do. Measured on the real process."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from kingbus_node.wire import limits
 
 MIB = 1 << 20
 MARGIN = 160 * MIB
-"""For threads, for what is counted late or not at all, and for what the allocator keeps."""
+"""Allowance for threads, for memory that is counted late or not at all, and for allocator overhead."""
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    """With one worker, and a user who may do nothing."""
+    """Start a node with one worker and a user without privileges."""
     made = Node(tmp_path)
     made.options.users_file.write_text(f"{USERS}- {{user: nobody, password: {PASSWORD}, privileges: []}}\n")
     made.supervisor = Supervisor(replace(made.options, workers=1))
@@ -33,7 +33,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 
 def most(pid: int) -> int:
-    """The most memory that a process has ever had, in bytes."""
+    """Return the peak resident memory of a process, in bytes."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("VmHWM"))
 
@@ -44,7 +44,7 @@ def keeps_variables(client: Client) -> None:
 
 
 def leaves_an_answer_unread(client: Client) -> None:
-    """The statement has 60 bytes. What comes first shows that the answer has been made, or refused."""
+    """Send a 60-byte statement with a 15 MB result. The first packet shows that the result was built or refused."""
     client.query(f"SET @a = '{'x' * 1_000_000}'")
     client.command(0x03, b"SELECT " + b",".join([b"@a"] * 15))
     client.receive()
@@ -57,7 +57,7 @@ def does_not_end_a_command(client: Client) -> None:
 @pytest.mark.parametrize(
     ("greed", "clients"), [(keeps_variables, 90), (leaves_an_answer_unread, 20), (does_not_end_a_command, 330)]
 )
-def test_a_serve_process_holds_no_more_than_it_may(node: Node, greed: Callable[[Client], None], clients: int) -> None:
+def test_serve_process_stays_within_its_memory_limit(node: Node, greed: Callable[[Client], None], clients: int) -> None:
     replica, modest = node.dump(), node.connect()
     (pid,) = workers()
     before = most(pid)
@@ -76,11 +76,11 @@ def test_a_serve_process_holds_no_more_than_it_may(node: Node, greed: Callable[[
 
 
 def refusal(greed: Callable[[Client], None], client: Client) -> int:
-    """The number of the error that a client gets for its greed; 0 for none."""
+    """Run `greed` and return the error code that the client gets, or 0."""
     try:
         greed(client)
     except pymysql.MySQLError as problem:
         return int(problem.args[0])
-    except OSError:  # cut while it was sending
+    except OSError:  # disconnected while sending
         return 2006
     return 0
