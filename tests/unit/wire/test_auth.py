@@ -1,4 +1,4 @@
-"""Both authentication plugins: the hashes of the real ones, and every path of the conversation."""
+"""Both authentication plugins: hashes that match the real servers', and every path through the exchange."""
 
 from __future__ import annotations
 
@@ -72,18 +72,18 @@ FULL = Step(Outcome.CONTINUE, (b"\x01\x04",))
 FAST = Step(Outcome.ACCEPTED, (b"\x01\x03",))
 
 
-def test_the_native_hash_is_the_one_that_mysql_prints() -> None:
+def test_native_hash_matches_mysql() -> None:
     assert native_hash(b"password").hex().upper() == "2470C0C06DEE42FD1618BB99005ADCA2EC9D1E19"
 
 
-def test_a_native_response_proves_the_password_and_no_other() -> None:
+def test_native_response_verifies_only_the_right_password() -> None:
     assert check_native(native_hash(PASSWORD), SCRAMBLE, native_response(PASSWORD, SCRAMBLE))
     assert not check_native(native_hash(b"other"), SCRAMBLE, native_response(PASSWORD, SCRAMBLE))
     assert not check_native(native_hash(PASSWORD), SCRAMBLE[::-1], native_response(PASSWORD, SCRAMBLE))
     assert not check_native(native_hash(PASSWORD), SCRAMBLE, b"short")
 
 
-def test_a_sha2_response_proves_the_password_and_no_other() -> None:
+def test_sha2_response_verifies_only_the_right_password() -> None:
     assert check_sha2(sha2_digest(PASSWORD), SCRAMBLE, sha2())
     assert not check_sha2(sha2_digest(b"other"), SCRAMBLE, sha2())
     assert not check_sha2(sha2_digest(PASSWORD), SCRAMBLE, sha2()[:-1])
@@ -95,7 +95,7 @@ def test_sha256_crypt_gives_the_published_values() -> None:
     assert sha256_crypt(b"Hello world!", b"saltstringsaltst", 10000) == b"3xv.VbSHBb41AL9AvLeujZkZRBAwqFMz2.opqey6IcA"
 
 
-def test_a_hash_that_mysql_stored_is_checked() -> None:
+def test_sha2_hash_stored_by_mysql_is_verified() -> None:
     stored = Sha2Stored.parse(STORED)
     assert stored.rounds == 10000
     assert stored.matches(PASSWORD)
@@ -103,7 +103,7 @@ def test_a_hash_that_mysql_stored_is_checked() -> None:
 
 
 @pytest.mark.parametrize("text", [b"", b"$A$005$short", b"$B" + STORED[2:], b"$A$zzz$" + STORED[7:], STORED + b"x"])
-def test_a_damaged_stored_hash_is_refused_without_repeating_it(text: bytes) -> None:
+def test_malformed_stored_hash_is_refused_without_quoting_it(text: bytes) -> None:
     with pytest.raises(ValueError) as caught:
         Sha2Stored.parse(text)
     assert STORED[30:].decode() not in str(caught.value)
@@ -116,10 +116,10 @@ def test_scrambles_are_7_bit_and_hold_neither_nul_nor_dollar(random: bytes) -> N
     assert all(0 < value < 128 and value != 0x24 for value in scramble)
 
 
-# -- conversations
+# -- authentication exchanges
 
 
-def test_a_known_password_is_accepted_at_once() -> None:
+def test_cached_password_uses_fast_authentication() -> None:
     assert login(account()).begin("caching_sha2_password", sha2()) == FAST
 
 
@@ -138,14 +138,14 @@ def test_a_stored_hash_needs_full_authentication_once() -> None:
     assert login(who).begin("caching_sha2_password", sha2()) == FAST
 
 
-def test_full_authentication_without_tls_goes_by_rsa() -> None:
+def test_full_authentication_without_tls_uses_rsa() -> None:
     talk = login(account(Plugin.CACHING_SHA2, stored=True))
     assert talk.begin("caching_sha2_password", sha2()) == FULL
     assert talk.proceed(b"\x02") == Step(Outcome.CONTINUE, (b"\x01PEM",))
     assert talk.proceed(encrypted(PASSWORD)).outcome is Outcome.ACCEPTED
 
 
-def test_a_client_that_has_the_public_key_need_not_ask() -> None:
+def test_client_with_the_public_key_need_not_request_it() -> None:
     talk = login(account(Plugin.CACHING_SHA2, stored=True))
     talk.begin("caching_sha2_password", sha2())
     assert talk.proceed(encrypted(PASSWORD)).outcome is Outcome.ACCEPTED
@@ -159,7 +159,7 @@ def test_a_long_password_is_masked_with_the_repeated_scramble() -> None:
     assert talk.proceed(encrypted(password)).outcome is Outcome.ACCEPTED
 
 
-def test_the_public_key_is_given_once_only() -> None:
+def test_public_key_is_sent_only_once() -> None:
     talk = login(account(Plugin.CACHING_SHA2, stored=True))
     talk.begin("caching_sha2_password", sha2())
     talk.proceed(b"\x02")
@@ -167,57 +167,57 @@ def test_the_public_key_is_given_once_only() -> None:
 
 
 def test_a_password_in_the_clear_without_tls_is_refused() -> None:
-    """What a MariaDB replica does with a cold cache (captured); MySQL answers ERR 1045 as well."""
+    """A MariaDB replica does this when the cache is cold (captured). MySQL also answers with error 1045."""
     talk = login(account(Plugin.CACHING_SHA2, stored=True))
     talk.begin("caching_sha2_password", sha2())
     assert talk.proceed(PASSWORD + b"\0").outcome is Outcome.DENIED
 
 
-def test_a_mariadb_replica_gets_the_native_plugin_by_a_switch() -> None:
-    """It names mysql_native_password with no data at all to a MySQL greeting (captured)."""
+def test_mariadb_replica_gets_auth_switch_to_native_password() -> None:
+    """It answers a MySQL greeting with mysql_native_password and no authentication data (captured)."""
     talk = login(account())
     assert talk.begin("mysql_native_password", b"") == Step(Outcome.CONTINUE, (auth_switch(Plugin.NATIVE, SCRAMBLE),))
     assert talk.proceed(native_response(PASSWORD, SCRAMBLE)).outcome is Outcome.ACCEPTED
 
 
-def test_a_mariadb_replica_is_switched_to_caching_sha2_when_the_account_allows_no_other() -> None:
+def test_mariadb_replica_is_switched_to_sha2_for_sha2_only_account() -> None:
     talk = login(account(Plugin.CACHING_SHA2))
     assert talk.begin("mysql_native_password", b"").packets == (auth_switch(Plugin.CACHING_SHA2, SCRAMBLE),)
     assert talk.proceed(sha2()) == FAST
 
 
-def test_a_mysql_client_is_switched_at_a_mariadb_greeting() -> None:
+def test_mysql_client_gets_auth_switch_after_mariadb_greeting() -> None:
     talk = login(account(), greeting=Plugin.NATIVE)
     assert talk.begin("caching_sha2_password", b"").packets == (auth_switch(Plugin.CACHING_SHA2, SCRAMBLE),)
     assert talk.proceed(sha2()) == FAST
 
 
-def test_data_for_another_plugin_than_the_greetings_is_never_used() -> None:
+def test_auth_data_for_other_than_the_greeting_plugin_is_ignored() -> None:
     talk = login(account())
     step = talk.begin("mysql_native_password", native_response(PASSWORD, SCRAMBLE))
     assert step.outcome is Outcome.CONTINUE
 
 
-def test_an_unknown_plugin_is_switched_to_the_accounts_first() -> None:
+def test_unknown_plugin_is_switched_to_the_accounts_first_plugin() -> None:
     step = login(account(Plugin.NATIVE)).begin("sha256_password", b"x")
     assert step.packets == (auth_switch(Plugin.NATIVE, SCRAMBLE),)
 
 
-def test_a_client_without_plugins_uses_the_native_one_or_is_too_old() -> None:
+def test_client_without_plugin_auth_needs_a_native_account() -> None:
     response = native_response(PASSWORD, SCRAMBLE)
     assert login(account()).begin(None, response).outcome is Outcome.ACCEPTED
     assert login(account(Plugin.CACHING_SHA2)).begin(None, response).outcome is Outcome.UNSUPPORTED
 
 
 @pytest.mark.parametrize("data", [b"", b"\0"])
-def test_an_empty_password_is_only_accepted_for_an_account_with_an_empty_password(data: bytes) -> None:
+def test_empty_password_is_accepted_only_for_passwordless_account(data: bytes) -> None:
     empty = Account("e", tuple(Plugin), empty=True)
     assert login(empty).begin("caching_sha2_password", data).outcome is Outcome.ACCEPTED
     assert login(account()).begin("caching_sha2_password", data).outcome is Outcome.DENIED
     assert login(account().decoy()).begin("caching_sha2_password", data).outcome is Outcome.DENIED
 
 
-def test_a_given_password_does_not_fit_an_account_with_an_empty_one() -> None:
+def test_password_is_denied_for_passwordless_account() -> None:
     talk = login(Account("e", tuple(Plugin), empty=True), secure=True)
     assert talk.begin("caching_sha2_password", sha2()) == FULL
     assert talk.proceed(PASSWORD + b"\0").outcome is Outcome.DENIED
@@ -226,7 +226,7 @@ def test_a_given_password_does_not_fit_an_account_with_an_empty_one() -> None:
 @pytest.mark.parametrize("plugins", [(), (Plugin.CACHING_SHA2,), (Plugin.NATIVE,)])
 @pytest.mark.parametrize("begins", [None, *Plugin])
 @pytest.mark.parametrize("stored", [True, False])
-def test_an_unknown_user_goes_the_way_of_a_known_one_and_is_denied(
+def test_unknown_user_gets_the_same_exchange_and_is_denied(
     plugins: tuple[Plugin, ...], begins: Plugin | None, stored: bool
 ) -> None:
     real = account(*plugins, stored=stored)
@@ -241,7 +241,7 @@ def test_an_unknown_user_goes_the_way_of_a_known_one_and_is_denied(
         assert step.outcome in (Outcome.DENIED, Outcome.UNSUPPORTED)
 
 
-def test_what_stands_for_an_unknown_user_takes_as_long_and_no_password() -> None:
+def test_decoy_account_has_same_hash_rounds_and_denies_the_password() -> None:
     decoy = account(stored=True).decoy()
     assert decoy.sha2_stored is not None
     assert decoy.sha2_stored.rounds == Sha2Stored.parse(STORED).rounds

@@ -1,4 +1,4 @@
-"""Commands as replicas and tools send them (captured), and damaged ones."""
+"""Parsing of commands captured from replicas and tools, and of malformed ones."""
 
 from __future__ import annotations
 
@@ -33,18 +33,18 @@ from kingbus_node.wire.fields import lenenc_bytes
         ("120400000001000000000062696e6c6f672e303030303031", (1, 0, "binlog.000001", 4)),  # mysqlbinlog
     ],
 )
-def test_a_dump_by_file_and_position_is_understood(raw: str, request_: tuple[int, int, str, int]) -> None:
+def test_parse_binlog_dump(raw: str, request_: tuple[int, int, str, int]) -> None:
     flags, server_id, file, position = request_
     parsed = parse_binlog_dump(bytes.fromhex(raw)[1:])
     assert parsed == DumpRequest(DumpKind.FILE, flags, server_id, file, position)
 
 
-def test_a_dump_by_an_empty_gtid_set_is_understood() -> None:
+def test_parse_binlog_dump_gtid_with_empty_set() -> None:
     raw = bytes.fromhex("1e020002000000000000000400000000000000080000000000000000000000")
     assert parse_binlog_dump_gtid(raw[1:]) == DumpRequest(DumpKind.GTID, 2, 2, "", 4, bytes(8))
 
 
-def test_a_dump_by_a_gtid_set_with_a_file_name_is_understood() -> None:
+def test_parse_binlog_dump_gtid_with_file_name() -> None:
     raw = bytes.fromhex(
         "1e0100000000000d00000062696e6c6f672e30303030303104000000000000003000000001000000000000003091a0afe69611f1906202"
         "fc00000001010000000000000001000000000000000400000000000000"
@@ -55,7 +55,7 @@ def test_a_dump_by_a_gtid_set_with_a_file_name_is_understood() -> None:
     assert parsed.non_block
 
 
-def test_a_name_of_nuls_is_no_name() -> None:
+def test_file_name_of_nul_bytes_is_empty() -> None:
     """python-mysql-replication sends three of them."""
     raw = bytes.fromhex(
         "1e050063000000030000000000000400000000000000300000000100000000000000e2ca37d4e69711f1826802fc000000010100000000"
@@ -65,7 +65,7 @@ def test_a_name_of_nuls_is_no_name() -> None:
     assert (parsed.file, parsed.flags, parsed.server_id, parsed.non_block) == ("", 5, 99, True)
 
 
-def test_a_dump_without_a_server_id_does_not_wait_at_the_end() -> None:
+def test_dump_with_server_id_zero_is_non_blocking() -> None:
     assert DumpRequest(DumpKind.FILE, 0, 0, "", 4).non_block
     assert not DumpRequest(DumpKind.FILE, 2, 7, "", 4).non_block
 
@@ -77,7 +77,7 @@ def test_a_dump_without_a_server_id_does_not_wait_at_the_end() -> None:
         ("1563000000067079686f7374000000000000000000000000", Registration(99, "pyhost", "", 0, 0, 0)),
     ],
 )
-def test_a_registration_is_understood(raw: str, registration: Registration) -> None:
+def test_parse_register_slave(raw: str, registration: Registration) -> None:
     assert parse_register_slave(bytes.fromhex(raw)[1:]) == registration
 
 
@@ -89,7 +89,7 @@ def test_a_gtid_set_longer_than_the_packet_is_malformed() -> None:
     assert caught.value.code == ErrorCode.MALFORMED_PACKET
 
 
-def test_a_statement_is_taken_as_it_is_without_query_attributes() -> None:
+def test_query_is_unchanged_without_query_attributes() -> None:
     assert parse_query(b"\0\x01SELECT 1", attributes=False) == b"\0\x01SELECT 1"
 
 
@@ -106,14 +106,14 @@ def test_query_attributes_of_all_kinds_are_skipped() -> None:
     assert parse_query(packet, attributes=True) == b"SELECT 2"
 
 
-def test_short_commands_are_understood() -> None:
+def test_parse_process_kill_and_set_option() -> None:
     assert parse_process_kill(b"\x10\x27\0\0") == 10000
     assert parse_set_option(b"\x01\0") == 1
 
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=120))
-def test_arbitrary_arguments_are_understood_or_malformed(data: bytes) -> None:
+def test_arbitrary_arguments_parse_or_are_malformed(data: bytes) -> None:
     for parse in (
         parse_binlog_dump,
         parse_binlog_dump_gtid,

@@ -1,4 +1,4 @@
-"""The compressed protocol carries any stream of bytes, however it is cut, and believes no length."""
+"""The compressed protocol carries any byte stream, however it is split, and validates every declared length."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ both = pytest.mark.parametrize("algorithm", list(Algorithm))
 
 
 def all_of(compression: Compression, data: bytes) -> bytes:
-    """What the pieces in `data` hold, as a connection would read them."""
+    """Return the decompressed content of all packets in `data`, as a connection would read it."""
     out = bytearray()
     piece = compression.inflate(data)
     while piece:
@@ -41,7 +41,7 @@ def piece_of(body: bytes, size: int) -> bytes:
     st.sampled_from(Algorithm),
     st.sampled_from(ZSTD_LEVELS),
 )
-def test_what_goes_in_comes_out(buffers: list[bytes], cut: int, algorithm: Algorithm, level: int) -> None:
+def test_compression_round_trip(buffers: list[bytes], cut: int, algorithm: Algorithm, level: int) -> None:
     ours, theirs = Compression(algorithm, level), Compression(algorithm)
     ours.sequence = 1
     wire = b"".join(ours.deflate(buffers))
@@ -51,7 +51,7 @@ def test_what_goes_in_comes_out(buffers: list[bytes], cut: int, algorithm: Algor
 
 
 @both
-def test_pieces_are_numbered_and_short_ones_are_not_compressed(algorithm: Algorithm) -> None:
+def test_packets_are_numbered_and_short_ones_are_not_compressed(algorithm: Algorithm) -> None:
     ours = Compression(algorithm)
     ours.sequence = 255
     first, second = ours.deflate([b"x" * (256 * 1024), b"y" * 10])
@@ -61,7 +61,7 @@ def test_pieces_are_numbered_and_short_ones_are_not_compressed(algorithm: Algori
 
 
 @both
-def test_what_would_become_longer_is_not_compressed(algorithm: Algorithm) -> None:
+def test_incompressible_data_is_sent_uncompressed(algorithm: Algorithm) -> None:
     noise = bytes(range(256))
     assert Compression(algorithm).deflate([noise]) == [b"\0\x01\0\0\0\0\0" + noise]
 
@@ -73,12 +73,12 @@ def test_a_higher_level_of_zstd_gives_fewer_bytes() -> None:
 
 
 @pytest.mark.parametrize("level", [0, 23, -1])
-def test_a_level_that_does_not_exist_is_refused(level: int) -> None:
+def test_invalid_zstd_level_is_refused(level: int) -> None:
     with pytest.raises(ValueError, match=f"expected a level of 1 to 22, found {level}"):
         Compression(Algorithm.ZSTD, level)
 
 
-def test_an_answer_is_numbered_after_the_question_but_acknowledgements_change_nothing() -> None:
+def test_commands_set_the_sequence_but_acknowledgements_do_not() -> None:
     ours = Compression()
     assert ours.inflate(b"\x02\0\0\0\0\0\0ab") == b"ab"
     assert ours.sequence == 1
@@ -87,7 +87,7 @@ def test_an_answer_is_numbered_after_the_question_but_acknowledgements_change_no
     assert ours.sequence == 77
 
 
-def test_a_piece_of_nothing_does_not_hide_the_next_one() -> None:
+def test_empty_packet_does_not_hide_the_next_one() -> None:
     assert Compression().inflate(bytes(7) + b"\x02\0\0\x01\0\0\0ab") == b"ab"
 
 
@@ -103,7 +103,7 @@ def test_a_piece_of_nothing_does_not_hide_the_next_one() -> None:
         (zlib.compress(bytes(50_000_000)), 0xFFFFFF),
     ],
 )
-def test_a_length_that_is_wrong_is_refused(body: bytes, size: int) -> None:
+def test_zlib_packet_with_wrong_length_or_body_is_refused(body: bytes, size: int) -> None:
     with pytest.raises(MalformedError):
         Compression().inflate(piece_of(body, size))
 
@@ -127,13 +127,13 @@ def _with_a_long_window() -> bytes:
         (_with_a_long_window(), 1000),
     ],
 )
-def test_the_same_holds_for_zstd(body: bytes, size: int) -> None:
+def test_zstd_packet_with_wrong_length_or_body_is_refused(body: bytes, size: int) -> None:
     with pytest.raises(MalformedError):
         Compression(Algorithm.ZSTD).inflate(piece_of(body, size))
 
 
 @pytest.mark.parametrize("level", [1, 22])
-def test_the_longest_piece_that_a_client_can_send_is_read(level: int) -> None:
+def test_maximum_size_zstd_packet_is_read(level: int) -> None:
     data = bytes(0xFFFFFF)
     assert Compression(Algorithm.ZSTD).inflate(piece_of(zstd.compress(data, level), len(data))) == data
 
@@ -160,8 +160,8 @@ print(most() - before)
 
 
 @pytest.mark.parametrize(("algorithm", "compress"), [("ZLIB", "zlib.compress"), ("ZSTD", "zstd.compress")])
-def test_forty_pieces_that_grow_a_thousandfold_are_never_held_at_once(algorithm: str, compress: str) -> None:
-    """640 MiB in all. In a process of its own, whose memory nothing else uses."""
+def test_decompression_bombs_are_inflated_one_at_a_time(algorithm: str, compress: str) -> None:
+    """The packets inflate to 640 MiB in total. A separate process isolates the memory measurement."""
     code = _MANY_BOMBS.format(algorithm=algorithm, compress=compress)
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr

@@ -1,4 +1,4 @@
-"""Field types: length-encoded integers at their corners, strings, and reading beyond the end."""
+"""Protocol field types: length-encoded integers at their boundaries, strings, and reading past the end."""
 
 from __future__ import annotations
 
@@ -30,19 +30,19 @@ def test_length_encoded_integers_use_the_documented_widths(value: int, encoded: 
 
 
 @given(st.integers(0, (1 << 64) - 1))
-def test_every_length_encoded_integer_comes_back(value: int) -> None:
+def test_length_encoded_integer_round_trip(value: int) -> None:
     reader = FieldReader(lenenc_int(value), "a packet")
     assert reader.lenenc_int() == value
     assert reader.remaining == 0
 
 
 @pytest.mark.parametrize("first", [0xFB, 0xFF])
-def test_null_and_err_markers_are_no_lengths(first: int) -> None:
+def test_null_and_err_markers_are_invalid_lengths(first: int) -> None:
     with pytest.raises(MalformedError, match="where a length is expected"):
         FieldReader(bytes((first, 1, 2, 3)), "a packet").lenenc_int()
 
 
-def test_fields_come_off_in_order() -> None:
+def test_fields_are_read_in_order() -> None:
     reader = FieldReader(b"\x02\x01name\0" + lenenc_bytes(b"value") + b"rest", "a packet")
     assert reader.integer(2) == 0x0102
     assert reader.nul_terminated() == b"name"

@@ -1,4 +1,4 @@
-"""Greetings as the real servers send them, and responses as the real clients answer them (captured)."""
+"""Server greetings and client handshake responses, as captured from real servers and clients."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def response(
     filler: bytes = bytes(23),
     max_packet: int = 1073746023,
 ) -> bytes:
-    """A handshake response as a client with these flags builds it."""
+    """Build a handshake response as a client with these flags would."""
     out = struct.pack("<IIB", flags, max_packet, charset) + filler + user.encode() + b"\0"
     out += lenenc_bytes(auth) if flags & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA else bytes((len(auth),)) + auth
     if database is not None:
@@ -67,29 +67,29 @@ def test_the_greeting_has_the_layout_of_mysql() -> None:
     assert after == bytes(10) + SCRAMBLE[8:] + b"\0" + b"caching_sha2_password\0"
 
 
-def test_a_mysql_greeting_sets_the_first_capability_and_a_mariadb_one_does_not() -> None:
+def test_only_mysql_greeting_sets_the_long_password_capability() -> None:
     assert MYSQL & Capability.LONG_PASSWORD
     assert not MARIADB & Capability.LONG_PASSWORD
 
 
-def test_nothing_is_offered_that_a_node_cannot_do() -> None:
+def test_unsupported_capabilities_are_not_offered() -> None:
     for flag in (Capability.ZSTD_COMPRESSION, Capability.LOCAL_FILES, Capability.SESSION_TRACK):
         assert not MYSQL & flag
         assert not MARIADB & flag
 
 
-def test_mariadb_before_11_announces_itself_with_the_prefix_that_old_replicas_need() -> None:
+def test_mariadb_before_11_advertises_the_5_5_5_version_prefix() -> None:
     assert advertised_version("10.11.19-MariaDB-log", mariadb=True) == "5.5.5-10.11.19-MariaDB-log"
     assert advertised_version("11.8.6-MariaDB", mariadb=True) == "11.8.6-MariaDB"
     assert advertised_version("9.7.4-2", mariadb=False) == "9.7.4-2"
 
 
-def test_a_scramble_with_a_nul_is_a_mistake_of_ours() -> None:
+def test_scramble_with_a_nul_raises_value_error() -> None:
     with pytest.raises(ValueError, match="scramble"):
         ServerGreeting("1", 1, bytes(20), MYSQL, "x", mariadb=False, charset=8).encode()
 
 
-def test_the_response_of_a_mysql_replica_is_understood() -> None:
+def test_parse_mysql_replica_handshake() -> None:
     parsed = parse_handshake(response(0x99B8A285, attributes=ATTRIBUTES), MYSQL)
     assert isinstance(parsed, HandshakeResponse)
     assert (parsed.user, parsed.plugin, parsed.database) == ("repl", "caching_sha2_password", None)
@@ -98,7 +98,7 @@ def test_the_response_of_a_mysql_replica_is_understood() -> None:
     assert (parsed.charset, parsed.max_packet) == (255, 1073746023)
 
 
-def test_the_response_of_a_mariadb_replica_is_understood() -> None:
+def test_parse_mariadb_replica_handshake() -> None:
     parsed = parse_handshake(
         response(0x8038A205, auth=b"", plugin="mysql_native_password", attributes=ATTRIBUTES, charset=0), MYSQL
     )
@@ -106,7 +106,7 @@ def test_the_response_of_a_mariadb_replica_is_understood() -> None:
     assert (parsed.auth_data, parsed.plugin, parsed.charset) == (b"", "mysql_native_password", 0)
 
 
-def test_the_response_of_a_mariadb_tool_with_extended_capabilities_is_understood() -> None:
+def test_parse_handshake_with_mariadb_extended_capabilities() -> None:
     filler = bytes(19) + bytes.fromhex("1d000000")
     parsed = parse_handshake(
         response(0x00BEA284, auth=b"b" * 20, plugin="mysql_native_password", attributes={}, filler=filler), MARIADB
@@ -115,13 +115,13 @@ def test_the_response_of_a_mariadb_tool_with_extended_capabilities_is_understood
     assert parsed.auth_data == b"b" * 20
 
 
-def test_a_database_is_only_read_when_the_client_says_that_it_is_there() -> None:
+def test_database_is_read_with_connect_with_db_flag() -> None:
     parsed = parse_handshake(response(0x003AA20D, database="information_schema", attributes={}), MYSQL)
     assert isinstance(parsed, HandshakeResponse)
     assert parsed.database == "information_schema"
 
 
-def test_a_request_for_tls_is_told_from_a_response() -> None:
+def test_ssl_request_is_distinguished_from_a_handshake_response() -> None:
     request = struct.pack("<IIB23x", 0x99B8AA85, 1073746023, 255)
     assert isinstance(parse_handshake(request, MYSQL), TlsRequest)
 
@@ -131,7 +131,7 @@ def test_a_request_for_tls_that_was_not_offered_is_a_bad_handshake() -> None:
         parse_handshake(struct.pack("<IIB23x", 0x99B8AA85, 1073746023, 255), offered(mariadb=False, tls=False))
 
 
-def test_a_client_without_plugins_is_understood() -> None:
+def test_parse_handshake_without_plugin_auth() -> None:
     flags = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION
     parsed = parse_handshake(response(int(flags), auth=b"c" * 20, plugin=None), MYSQL)
     assert isinstance(parsed, HandshakeResponse)
@@ -139,20 +139,20 @@ def test_a_client_without_plugins_is_understood() -> None:
     assert parsed.auth_data == b"c" * 20
 
 
-def test_the_protocol_of_before_4_1_is_refused() -> None:
+def test_pre_4_1_protocol_is_refused() -> None:
     with pytest.raises(MalformedError) as caught:
         parse_handshake(b"\x85\x24\0\0\0root\0hash", MYSQL)
     assert (caught.value.code, caught.value.message) == (ErrorCode.HANDSHAKE, "Bad handshake")
 
 
-def test_more_attributes_than_anybody_needs_are_dropped() -> None:
+def test_excess_connect_attributes_are_dropped() -> None:
     many = {f"name{number}": "x" for number in range(1000)}
     parsed = parse_handshake(response(0x99B8A285, attributes=many), MYSQL)
     assert isinstance(parsed, HandshakeResponse)
     assert len(parsed.attributes) < 200
 
 
-def test_a_change_of_user_is_understood() -> None:
+def test_parse_change_user() -> None:
     arguments = b"other\0\x14" + b"d" * 20 + b"\0" + b"\x2d\0" + b"mysql_native_password\0"
     parsed = parse_change_user(arguments, MYSQL)
     assert (parsed.user, parsed.auth_data, parsed.plugin, parsed.charset) == (
@@ -165,14 +165,14 @@ def test_a_change_of_user_is_understood() -> None:
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=300))
-def test_arbitrary_bytes_are_a_handshake_or_a_bad_one(data: bytes) -> None:
+def test_arbitrary_bytes_parse_or_give_bad_handshake(data: bytes) -> None:
     for flags in (MYSQL, MARIADB, MYSQL & ~Capability.SSL):
         assert error_code(functools.partial(parse_handshake, data, flags)) in (None, ErrorCode.HANDSHAKE)
 
 
 @pytest.mark.fuzz
 @given(st.data())
-def test_a_damaged_handshake_is_a_handshake_or_a_bad_one(data: st.DataObject) -> None:
+def test_corrupted_handshake_parses_or_gives_bad_handshake(data: st.DataObject) -> None:
     whole = bytearray(response(0x99B8A285, attributes=ATTRIBUTES))
     for _ in range(data.draw(st.integers(1, 4))):
         whole[data.draw(st.integers(0, len(whole) - 1))] = data.draw(st.integers(0, 255))
@@ -182,5 +182,5 @@ def test_a_damaged_handshake_is_a_handshake_or_a_bad_one(data: st.DataObject) ->
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=200))
-def test_arbitrary_bytes_are_a_change_of_user_or_malformed(data: bytes) -> None:
+def test_arbitrary_change_user_parses_or_is_malformed(data: bytes) -> None:
     assert error_code(lambda: parse_change_user(data, MYSQL)) in (None, ErrorCode.MALFORMED_PACKET)

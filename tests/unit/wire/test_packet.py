@@ -39,7 +39,7 @@ def test_an_empty_payload_is_an_empty_packet() -> None:
 
 
 @pytest.mark.parametrize("size", [MAX_PACKET - 1, MAX_PACKET, MAX_PACKET + 1, 2 * MAX_PACKET, 2 * MAX_PACKET + 5])
-def test_a_payload_around_multiples_of_16_mib_comes_back_whole(size: int) -> None:
+def test_payload_near_multiples_of_16_mib_round_trips(size: int) -> None:
     payload = bytes(size)
     data = framed(payload, 254)
     assert len(data) == size + 4 * (size // MAX_PACKET + 1)
@@ -63,7 +63,7 @@ def test_a_wrong_sequence_number_is_refused() -> None:
     assert caught.value.code == ErrorCode.NET_PACKETS_OUT_OF_ORDER
 
 
-def test_a_packet_beyond_the_limit_is_refused_before_its_data_is_taken() -> None:
+def test_oversized_packet_is_refused_at_its_header() -> None:
     assembler = PacketAssembler(100, 0)
     with pytest.raises(MalformedError) as caught:
         assembler.feed(b"\x65\0\0\0")
@@ -78,7 +78,7 @@ def test_the_limit_counts_all_packets_of_a_payload() -> None:
         assembler.feed(b"\x0b\0\0\x01")
 
 
-def test_feeding_more_than_wanted_is_a_mistake_of_ours() -> None:
+def test_feeding_more_than_wanted_raises_value_error() -> None:
     with pytest.raises(ValueError, match="wanted"):
         PacketAssembler(100, 0).feed(b"12345")
 
