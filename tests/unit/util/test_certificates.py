@@ -11,17 +11,18 @@ from support.clusters.certificates import Authority
 from kingbus_node.util import certificates
 
 
-def test_one_that_lives_for_days_is_renewed_by_a_program_unless_that_is_late(
+def test_short_lived_certificate_is_reported_only_if_renewal_is_late(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = time.time()
-    files = [Authority(tmp_path).issue("node", ["a"]).cert, tmp_path / "none"]  # a day old, and a day to go
+    # issued a day ago, valid for one more day
+    files = [Authority(tmp_path).issue("node", ["a"]).cert, tmp_path / "none"]
     assert certificates.earliest_expiry(files) is None
     monkeypatch.setattr(time, "time", lambda: now + 15 * 3600)
     assert certificates.earliest_expiry(files) == pytest.approx(now + 86400, abs=60)
 
 
-def test_of_others_the_first_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_lived_certificate_expiry_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(certificates, "_SHORT", 0)
     authority = Authority(tmp_path)
     files = [authority.issue(name, ["a"]).cert for name in ("one", "two")]

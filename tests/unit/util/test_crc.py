@@ -14,30 +14,30 @@ from hypothesis import strategies as st
 from kingbus_node.util import crc
 
 
-def test_the_fast_code_is_what_a_node_uses() -> None:
+def test_isal_implementation_is_used() -> None:
     assert crc.crc32.__module__ == "isal.isal_zlib"
 
 
 @given(st.binary(max_size=600), st.integers(0, 600), st.integers(0, 2**32 - 1))
-def test_it_gives_what_zlib_gives_in_one_piece_or_two(data: bytes, cut: int, start: int) -> None:
+def test_crc32_matches_zlib_whole_and_incrementally(data: bytes, cut: int, start: int) -> None:
     assert crc.crc32(data, start) == zlib.crc32(data, start)
     assert crc.crc32(memoryview(data)[cut:], crc.crc32(data[:cut])) == zlib.crc32(data)
 
 
 @given(st.binary(max_size=600), st.integers(0, 600))
-def test_the_sums_of_two_pieces_give_that_of_the_whole(data: bytes, cut: int) -> None:
+def test_combine_gives_the_crc_of_the_concatenation(data: bytes, cut: int) -> None:
     assert crc.combine is not None
     assert crc.combine(zlib.crc32(data[:cut]), zlib.crc32(data[cut:]), len(data[cut:])) == zlib.crc32(data)
 
 
 @pytest.mark.parametrize("size", [65_536, 200_000, 16_777_215, 16_777_217])
-def test_it_gives_what_zlib_gives_for_long_strings(size: int) -> None:
+def test_crc32_matches_zlib_for_large_inputs(size: int) -> None:
     data = np.random.default_rng(size).bytes(size)
     assert crc.crc32(data) == zlib.crc32(data)
     assert crc.crc32(memoryview(data)[3:]) == zlib.crc32(data[3:])
 
 
-def test_without_the_fast_code_zlib_does_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_crc32_falls_back_to_zlib_without_isal(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "isal.isal_zlib", None)
     try:
         assert importlib.reload(crc).crc32 is zlib.crc32

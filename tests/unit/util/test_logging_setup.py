@@ -22,7 +22,7 @@ def _root_logger_as_it_was() -> Iterator[None]:
     logging.captureWarnings(capture=False)
 
 
-def test_text_is_one_line_with_the_facts_behind_the_sentence() -> None:
+def test_text_format_appends_extra_fields_on_one_line() -> None:
     stream = io.StringIO()
     logging_setup.configure("info", "text", stream)
     logger = logging.getLogger("kingbus_node.source.reader")
@@ -48,7 +48,7 @@ def test_a_message_can_not_forge_a_line() -> None:
     assert stream.getvalue().count("\n") == 1
 
 
-def test_json_holds_the_facts_as_members_and_the_exception() -> None:
+def test_json_format_includes_extra_fields_and_exception() -> None:
     stream = io.StringIO()
     logging_setup.configure("warning", "json", stream)
     logger = logging.getLogger("kingbus_node.store.log")
@@ -68,7 +68,7 @@ def test_json_holds_the_facts_as_members_and_the_exception() -> None:
     assert "ValueError: torn" in record["exception"]
 
 
-def test_a_second_set_up_replaces_the_first() -> None:
+def test_second_configure_replaces_the_first() -> None:
     first, second = io.StringIO(), io.StringIO()
     logging_setup.configure("info", "text", first)
     logging_setup.configure("info", "json", second)

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-# The signal comes from another process, at any moment of a loop that does nothing but wait.
+# Another process sends the signal at a random point of a tight wait loop.
 TOLD_AT_ANY_MOMENT = """
 import os, random, signal, time
 from kingbus_node.util.signals import told_to_end
@@ -44,7 +44,7 @@ def run(script: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([sys.executable, "-c", script, *arguments], capture_output=True, text=True, timeout=120)
 
 
-def test_a_signal_at_any_moment_ends_the_wait() -> None:
+def test_signal_at_any_time_ends_the_wait() -> None:
     done = run(TOLD_AT_ANY_MOMENT)
     assert (done.returncode, done.stdout, done.stderr) == (0, "each time\n", "")
 

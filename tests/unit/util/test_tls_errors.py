@@ -29,7 +29,7 @@ def _pair(server: ssl.SSLContext, client: ssl.SSLContext) -> tuple[Lane, ssl.SSL
     return Lane(connection, buffer=1 << 16, limit=1 << 16), answered[0]
 
 
-def test_a_broken_connection_leaves_the_others_of_its_thread_alone(tmp_path: Path) -> None:
+def test_broken_tls_connection_does_not_affect_others_in_its_thread(tmp_path: Path) -> None:
     """Without the workaround, this fails on CPython 3.13.16 with OpenSSL 3.6."""
     files = Authority(tmp_path).issue("node", ["localhost"])
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -48,7 +48,7 @@ def test_a_broken_connection_leaves_the_others_of_its_thread_alone(tmp_path: Pat
 
 
 @pytest.mark.parametrize("module", [links, link], ids=["peer", "source"])
-def test_the_end_of_a_connection_clears_the_error_queue_of_its_thread(module, monkeypatch):
+def test_closed_connection_clears_the_openssl_error_queue(module, monkeypatch):
     """The Raft thread reads both kinds. Only some builds of OpenSSL show the fault itself."""
     cleared = []
     monkeypatch.setattr(module, "clear_tls_errors", lambda: cleared.append(True))
