@@ -1,4 +1,4 @@
-"""The node's configuration: what is accepted, and what is refused with which words."""
+"""The node's configuration: what is accepted, what is refused, and with which message."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ log:     {level: info, format: text}
 
 
 def document(**sections: dict[str, object]) -> dict[str, object]:
-    """The smallest document with ``sections`` laid over it, key by key."""
+    """Return the minimal configuration with ``sections`` merged in, key by key."""
     result: dict[str, object] = {}
     for name in {*SMALLEST, *sections}:
         given = SMALLEST.get(name, {})
@@ -52,7 +52,7 @@ def problems(environment: dict[str, str] | None = None, **sections: dict[str, ob
     return caught.value.problems
 
 
-def test_the_documented_file_is_accepted_and_holds_bytes_and_seconds(tmp_path: Path) -> None:
+def test_documented_example_loads_with_bytes_and_seconds(tmp_path: Path) -> None:
     path = tmp_path / "kingbus.yaml"
     path.write_text(DOCUMENTED)
     (tmp_path / "pw").write_text("secret")
@@ -120,19 +120,19 @@ def test_durations_become_seconds(text: object, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("value", ["", "MiB", "-1", "1 parsec", "1e9", None, True, [1]])
-def test_what_is_no_size_is_refused(value: object) -> None:
+def test_invalid_size_is_refused(value: object) -> None:
     assert problems(storage={"segment_bytes": value})[0].endswith(
         "expected a size such as 128MiB, 50GiB or a number of bytes"
     )
 
 
 @pytest.mark.parametrize("value", [-1001, 1001, 2**31])
-def test_a_priority_that_members_cannot_be_told_is_refused(value: int) -> None:
+def test_out_of_range_raft_priority_is_refused(value: int) -> None:
     assert "raft.priority" in problems(raft={"priority": value})[0]
 
 
 @pytest.mark.parametrize("value", ["", "s", "-1s", "1 fortnight", True, -5, "1s2"])
-def test_what_is_no_duration_is_refused(value: object) -> None:
+def test_invalid_duration_is_refused(value: object) -> None:
     assert "expected a duration such as" in problems(source={"retry": {"max": value}})[0]
 
 
@@ -144,7 +144,7 @@ def test_what_is_no_duration_is_refused(value: object) -> None:
         ("[::1]:3306", Address("::1", 3306)),
     ],
 )
-def test_an_address_is_read_and_printed_alike(text: str, address: Address) -> None:
+def test_address_parse_and_format_round_trip(text: str, address: Address) -> None:
     assert Address.parse(text) == address
     assert str(address) == text
 
@@ -156,18 +156,18 @@ def test_an_address_is_read_and_printed_alike(text: str, address: Address) -> No
         *("mysql-0..mysql:1", ".mysql:1", f"{'m' * 64}.mysql:1"),
     ],
 )
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_invalid_address_is_refused(text: str) -> None:
     assert problems(source={"endpoints": [text]}) == [
         f"source.endpoints.0: {text!r}: expected an address as host:port or [ipv6]:port"
     ]
 
 
-def test_a_listener_may_take_any_free_port_but_an_endpoint_needs_one() -> None:
+def test_port_zero_is_valid_for_listeners_but_not_endpoints() -> None:
     assert parse(document(serve={"listen": "127.0.0.1:0"}), BASE, {}).serve.listen.port == 0
     assert "source.endpoints.0" in problems(source={"endpoints": ["db:0"]})[0]
 
 
-def test_loopback_is_this_machine_only() -> None:
+def test_is_loopback_excludes_wildcard_and_other_hosts() -> None:
     assert [Address.parse(text).is_loopback for text in ("127.0.0.9:1", "[::1]:1", "localhost:1")] == [True] * 3
     assert [Address.parse(text).is_loopback for text in ("0.0.0.0:1", "[::]:1", "node-1:1")] == [False] * 3
 
@@ -182,12 +182,12 @@ def test_loopback_is_this_machine_only() -> None:
         "3E11FA47-71CA-11E1-9E33-C80AA9429562:1-5:tag:1-3, 3E11FA47-71CA-11E1-9E33-C80AA9429563:1",
     ],
 )
-def test_the_start_is_a_word_or_a_gtid_set(start: str) -> None:
+def test_source_start_accepts_a_keyword_or_gtid_set(start: str) -> None:
     assert parse(document(source={"start": start}), BASE, {}).source.start in (start.lower(), start.replace(" ", ""))
 
 
 @pytest.mark.parametrize("start", ["latest", "", "3E11FA47:1-5", 5, "0-1", "3E11FA47-71CA-11E1-9E33-C80AA9429562"])
-def test_any_other_start_is_refused(start: object) -> None:
+def test_invalid_source_start_is_refused(start: object) -> None:
     assert "source.start: " in problems(source={"start": start})[0]
 
 
@@ -200,11 +200,12 @@ def test_environment_overrides_the_file_at_any_depth() -> None:
             "KINGBUS_STORAGE__RETENTION__MAX_AGE": "3d",
             "KINGBUS_STORAGE__RETENTION__KEEP_FOR_REPLICAS": "false",
             "KINGBUS_RAFT__LISTEN": "127.0.0.1:7401",
-            "KINGBUS_RAFT__PEERS": "127.0.0.1:7401, n2:7401",  # of release 0.1.0: it means nothing any more
+            # accepted for compatibility with release 0.1.0; has no effect
+            "KINGBUS_RAFT__PEERS": "127.0.0.1:7401, n2:7401",
             "KINGBUS_SOURCE__ENDPOINTS": "[a:1, b:2]",
             "KINGBUS_SOURCE__USER": "12345",
             "KINGBUS_NODE__NAME": "kb-0",
-            "KINGBUS_ADMIN": "http://127.0.0.1:1",  # the command line's, not a key
+            "KINGBUS_ADMIN": "http://127.0.0.1:1",  # read by the CLI; not a configuration key
             "KINGBUS_ADMIN_TOKEN": "t",
             "OTHER__KEY": "x",
         },
@@ -228,7 +229,7 @@ def test_the_environment_does_not_change_the_document_it_overrides() -> None:
     assert given["storage"] == {"retention": {"max_age": "1d"}}
 
 
-def test_a_problem_names_the_variable_it_came_from() -> None:
+def test_error_names_the_environment_variable() -> None:
     assert problems({"KINGBUS_SERVE__SERVER_ID": "zero"}) == [
         "serve.server_id (from KINGBUS_SERVE__SERVER_ID): 'zero': expected a whole number"
     ]
@@ -241,17 +242,17 @@ def test_a_variable_of_an_unknown_section_or_key_is_refused() -> None:
     assert problems({"KINGBUS_SOURCE__USER__NAME": "x"}) == ["KINGBUS_SOURCE__USER__NAME: user is not a section"]
 
 
-def test_unknown_keys_name_what_is_known() -> None:
+def test_unknown_key_error_suggests_valid_keys() -> None:
     assert problems(source={"flavour": "mysql"}) == ["source.flavour: unknown key; did you mean flavor?"]
     assert problems(log={"zzz": 1}) == ["log.zzz: unknown key; expected one of level, format"]
 
 
-def test_all_problems_are_told_at_once() -> None:
+def test_all_errors_are_reported_at_once() -> None:
     found = problems(serve={"server_id": 0, "workers": "many"}, log={"level": "loud"})
     assert {problem.split(":")[0] for problem in found} == {"serve.workers", "serve.server_id", "log.level"}
 
 
-def test_wrong_types_are_refused_although_python_would_take_them() -> None:
+def test_wrong_types_are_refused_not_coerced() -> None:
     assert problems(source={"server_id": True}) == ["source.server_id: True: expected a whole number"]
     assert problems(source={"server_id": 1.0}) == ["source.server_id: 1.0: expected a whole number"]
     assert problems(source={"user": 1}) == ["source.user: 1: expected text"]
@@ -262,7 +263,7 @@ def test_wrong_types_are_refused_although_python_would_take_them() -> None:
         parse([], BASE, {})
 
 
-def test_what_must_be_given_is_named() -> None:
+def test_missing_required_keys_are_named() -> None:
     with pytest.raises(ConfigError, match="source: missing"):
         parse({}, BASE, {})
     with pytest.raises(ConfigError, match=r"source\.user: missing"):
@@ -301,7 +302,7 @@ def test_contradictions_are_refused(sections: dict[str, dict[str, object]], word
         {"listen": "127.0.0.1:7401", "advertise": "node-1:7401"},
     ],
 )
-def test_where_others_can_connect_nodes_prove_who_they_are(raft: dict[str, object]) -> None:
+def test_non_loopback_raft_address_requires_tls_or_insecure(raft: dict[str, object]) -> None:
     told = "\n".join(problems(raft=raft))
     assert "which other hosts can reach, but raft.tls is not set" in told
     assert re.search(r"kingbus certs \S+ OTHER-HOST OTHER-HOST", told)
@@ -312,11 +313,11 @@ def test_where_others_can_connect_nodes_prove_who_they_are(raft: dict[str, objec
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "127.3.2.1", "[::1]", "localhost"])
-def test_on_loopback_they_need_not(host: str) -> None:
+def test_loopback_raft_address_needs_no_tls(host: str) -> None:
     parse(document(raft={"listen": f"{host}:7401"}), BASE, {})
 
 
-def test_no_value_that_may_be_a_secret_is_shown() -> None:
+def test_errors_do_not_show_possible_secrets() -> None:
     told = "\n".join(
         problems(
             {"KINGBUS_SOURCE__PASSWORD": "hunter2"},
@@ -332,7 +333,7 @@ def test_no_value_that_may_be_a_secret_is_shown() -> None:
 
 @pytest.mark.parametrize("endpoint", ["repl:hunter2@db:3306", "mysql://repl:hunter2@db:3306/"])
 def test_a_password_in_an_address_is_not_shown(endpoint: str) -> None:
-    """As other programs take it; here it is refused, and told in logs."""
+    """Other programs accept this form. Kingbus refuses it, and the error ends up in logs."""
     told = problems(source={"endpoints": [endpoint]}, admin={"advertise": "http://admin:hunter2@node-1:8080"})
     assert "hunter2" not in "\n".join(told)
     assert "source.endpoints.0: expected an address as host:port or [ipv6]:port" in told
@@ -352,7 +353,7 @@ def test_a_file_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["a: [", "a: 1\na: 2", "source: {user: a, user: hunter2}", "a: !!python/object:x {}"])
-def test_broken_yaml_is_told_by_line_and_never_by_its_text(text: str, tmp_path: Path) -> None:
+def test_yaml_error_gives_the_line_but_not_its_text(text: str, tmp_path: Path) -> None:
     path = tmp_path / "kingbus.yaml"
     path.write_text(text)
     with pytest.raises(ConfigError, match=r"line \d+, column \d+: not valid YAML") as caught:
@@ -360,14 +361,14 @@ def test_broken_yaml_is_told_by_line_and_never_by_its_text(text: str, tmp_path: 
     assert "hunter2" not in str(caught.value)
 
 
-def test_workers_follow_the_processors_unless_given() -> None:
+def test_worker_count_defaults_from_cpu_count() -> None:
     serve = parse(SMALLEST, BASE, {}).serve
     assert [serve.worker_count(cpus) for cpus in (1, 2, 4, 64)] == [1, 1, 3, 4]
     assert parse(document(serve={"workers": "6"}), BASE, {}).serve.worker_count(1) == 6
 
 
 def keys(value: object, path: str = "") -> set[str]:
-    """The paths of all values; an address is one value."""
+    """Return the dotted paths of all values; an address counts as one value."""
     if not isinstance(value, dict) or "host" in value:
         return {path}
     return set().union(*(keys(inner, f"{path}.{key}" if path else str(key)) for key, inner in value.items()))
@@ -377,12 +378,12 @@ def keys(value: object, path: str = "") -> set[str]:
     ("host", "name"),
     [("db-2.example.com", "db-2"), ("Anna's Mac", "Anna-s-Mac"), ("_x" * 50, "x" + "_x" * 30), ("", "node-1")],
 )
-def test_a_node_is_called_like_its_machine(host: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_node_name_defaults_to_the_host_name(host: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("socket.gethostname", lambda: host)
     assert parse(SMALLEST, BASE, {}).node.name == name
 
 
-def test_every_key_of_the_promised_file_has_a_field() -> None:
+def test_every_key_of_the_documented_example_has_a_field() -> None:
     config: Config = parse(SMALLEST, BASE, {})
     assert keys(yaml.safe_load(DOCUMENTED)) <= keys(config.model_dump(mode="python"))
 
@@ -393,14 +394,14 @@ def test_every_key_is_in_the_documentation() -> None:
     assert missing == []
 
 
-def test_the_account_at_the_source_is_named_by_a_key_or_by_a_file() -> None:
+def test_source_needs_user_or_user_file() -> None:
     config = parse({"source": {"endpoints": ["a:1"], "user_file": "name"}}, BASE, {})
     assert config.source.user_file == BASE / "name"
     with pytest.raises(ConfigError, match=r"source\.user: missing"):
         parse({"source": {"endpoints": ["a:1"]}}, BASE, {})
 
 
-def test_the_users_may_be_a_folder(tmp_path: Path) -> None:
+def test_users_file_may_be_a_directory(tmp_path: Path) -> None:
     path = tmp_path / "kingbus.yaml"
     path.write_text("source: {endpoints: ['a:1'], user: repl}\nserve: {users_file: users}\n")
     (tmp_path / "users").mkdir()
@@ -408,11 +409,11 @@ def test_the_users_may_be_a_folder(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("written", "seconds"), [("off", None), (False, None), ("30d", 30 * 86400.0), (3600, 3600.0)])
-def test_the_log_is_read_again_as_often_as_is_said(written: object, seconds: float | None) -> None:
-    """YAML takes a bare off for false."""
+def test_scrub_accepts_an_interval_or_off(written: object, seconds: float | None) -> None:
+    """YAML parses an unquoted off as false."""
     assert parse(document(storage={"scrub": written}), BASE, {}).storage.scrub == seconds
 
 
-def test_the_log_is_not_read_again_all_the_time() -> None:
+def test_zero_scrub_interval_is_refused() -> None:
     (told,) = problems(storage={"scrub": 0})
     assert told.startswith("storage.scrub")
