@@ -32,7 +32,7 @@ def encoded(entry: Entry, index: int = 7, term: int = 3, unsynced: int = 2) -> b
     return head + bytes(entry.payload)
 
 
-def test_every_byte_of_an_entry_is_where_the_format_page_says() -> None:
+def test_entry_layout_matches_documented_format() -> None:
     payload = b"\x03\0\0\0\0AB" + b"\x02\0\0\0\0C"
     entry = Entry(
         Kind.DATA,
@@ -71,7 +71,7 @@ def test_the_body_checksum_does_not_depend_on_index_and_term() -> None:
     assert one.body_crc == other.body_crc
 
 
-def test_an_entry_reads_back_as_it_was_written() -> None:
+def test_entry_round_trips() -> None:
     source = Source()
     source.file()
     entry = source.transaction((79, 60, 31))
@@ -87,7 +87,7 @@ def test_an_entry_reads_back_as_it_was_written() -> None:
 
 @pytest.mark.fuzz
 @given(st.data())
-def test_any_changed_byte_is_noticed(data: st.DataObject) -> None:
+def test_any_changed_byte_is_detected(data: st.DataObject) -> None:
     source = Source()
     source.file()
     good = encoded(source.transaction())
@@ -100,7 +100,7 @@ def test_any_changed_byte_is_noticed(data: st.DataObject) -> None:
 
 @pytest.mark.fuzz
 @given(st.integers(0, 400))
-def test_a_cut_entry_is_noticed(keep: int) -> None:
+def test_truncated_entry_is_detected(keep: int) -> None:
     source = Source()
     source.file()
     good = encoded(source.transaction((79, 60, 31)))
@@ -111,7 +111,7 @@ def test_a_cut_entry_is_noticed(keep: int) -> None:
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=300))
-def test_arbitrary_bytes_are_no_header(junk: bytes) -> None:
+def test_arbitrary_bytes_do_not_parse_as_header(junk: bytes) -> None:
     assert isinstance(parse_header(junk), str)
 
 
@@ -124,7 +124,7 @@ names = st.text(min_size=1, max_size=58)  # at most four UTF-8 bytes each
     st.none() | st.builds(SourceFile, names, names),
     st.none() | st.dictionaries(st.text(max_size=5), st.integers() | st.text(max_size=5) | st.none(), max_size=4),
 )
-def test_meta_reads_back_and_keeps_the_packet_table_aligned(
+def test_meta_round_trips_and_keeps_packet_table_aligned(
     gtids: bytes, file: SourceFile | None, facts: dict[str, int | str | None] | None
 ) -> None:
     meta = Meta(gtids, file, None if facts is None else dict(facts))
@@ -135,7 +135,7 @@ def test_meta_reads_back_and_keeps_the_packet_table_aligned(
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=60))
-def test_arbitrary_meta_is_refused_or_read_but_never_crashes(junk: bytes) -> None:
+def test_decoding_arbitrary_meta_never_crashes(junk: bytes) -> None:
     try:
         Meta.decode(junk)
     except InvalidEntryError:
@@ -153,13 +153,13 @@ def test_arbitrary_meta_is_refused_or_read_but_never_crashes(junk: bytes) -> Non
         ([0, 5], b"\x01\0\0\0\0\x01\0\0"),
     ],
 )
-def test_a_packet_table_that_does_not_fit_its_payload_is_refused(packets: list[int], payload: bytes) -> None:
+def test_packet_table_inconsistent_with_payload_is_rejected(packets: list[int], payload: bytes) -> None:
     entry = Entry(Kind.DATA, WHOLE, packets=np.array(packets, np.uint32), payload=payload)
     with pytest.raises(InvalidEntryError):
         encode(entry, 1, 1, 0)
 
 
-def test_a_name_that_does_not_fit_the_catalogue_is_refused() -> None:
+def test_file_name_too_long_for_catalogue_is_rejected() -> None:
     with pytest.raises(InvalidEntryError, match="236"):
         Meta(file=SourceFile("n" * 236, "n")).encode()
 

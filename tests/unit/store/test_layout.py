@@ -37,7 +37,7 @@ def test_a_segment_header_is_64_bytes_and_json_padded_to_64(tmp_path: Path) -> N
     assert list_segments(tmp_path) == [42]
 
 
-def test_a_damaged_segment_header_is_refused_by_file_and_offset(tmp_path: Path) -> None:
+def test_corrupt_segment_header_error_names_file(tmp_path: Path) -> None:
     block = SegmentHeader(42, 7, {"index": 41}).encode()
     path = tmp_path / "00000000000000000042.log"
     for at in range(len(block)):
@@ -64,7 +64,7 @@ def test_an_index_record_is_64_bytes_with_a_check_word() -> None:
     assert words[31] == weighted % 65535 + 1
 
 
-def test_a_hole_or_a_changed_byte_in_the_index_is_noticed() -> None:
+def test_zeroed_or_changed_index_record_is_detected() -> None:
     records = set_checks(np.array([(n, 1, n * 100, 4, 1, 50, 1, n, n + 1, 9, 1, 3, 0) for n in range(10, 20)], RECORD))
     assert is_intact(records, 10)
     assert not is_intact(records, 11)
@@ -92,7 +92,7 @@ def test_the_mark_alternates_between_two_slots_and_survives_a_torn_one(tmp_path:
     assert MarkFile(tmp_path).mark is None
 
 
-def test_a_commit_is_noted_only_as_far_as_the_log_is_durable(tmp_path: Path) -> None:
+def test_mark_commit_index_is_capped_at_durable_index(tmp_path: Path) -> None:
     marks = MarkFile(tmp_path)
     marks.record_commit(5)
     assert marks.mark is None
@@ -103,7 +103,7 @@ def test_a_commit_is_noted_only_as_far_as_the_log_is_durable(tmp_path: Path) -> 
     assert MarkFile(tmp_path).mark == Mark(1, 1000, 10, 3, 10)
 
 
-def test_term_and_vote_read_back_and_damage_is_refused(tmp_path: Path) -> None:
+def test_hard_state_round_trips_and_rejects_corruption(tmp_path: Path) -> None:
     assert read_hard_state(tmp_path) == HardState(0, None)
     write_hard_state(tmp_path, HardState(5, "node-1:7401"))
     rest = struct.pack("<QI", 5, 11) + b"node-1:7401"
@@ -138,7 +138,7 @@ def test_the_catalogue_holds_512_bytes_for_each_file(tmp_path: Path) -> None:
         CatalogueReader(tmp_path).get(601)
 
 
-def test_a_damaged_catalogue_record_is_noticed(tmp_path: Path) -> None:
+def test_corrupt_catalogue_record_is_detected(tmp_path: Path) -> None:
     Catalogue.create(tmp_path, 1, [FileInfo(n, "b", "b", n, n, False) for n in (1, 2, 3)])
     path = tmp_path / "files.cat"
     data = bytearray(path.read_bytes())
@@ -153,7 +153,7 @@ def test_a_damaged_catalogue_record_is_noticed(tmp_path: Path) -> None:
         CatalogueReader(tmp_path)
 
 
-def test_the_watermark_is_four_words_that_a_reader_sees_at_once(tmp_path: Path) -> None:
+def test_watermark_layout_and_immediate_visibility(tmp_path: Path) -> None:
     writer = Watermark.create(tmp_path)
     writer.publish_first(7)
     writer.publish(100, 105)
@@ -167,7 +167,7 @@ def test_the_watermark_is_four_words_that_a_reader_sees_at_once(tmp_path: Path) 
 
 
 @given(st.lists(st.integers(0, 255), min_size=62, max_size=62))
-def test_a_record_made_alone_is_the_one_that_many_are_made_as(words: list[int]) -> None:
+def test_pack_record_matches_vectorized_set_checks(words: list[int]) -> None:
     record = np.frombuffer(bytes(words) + b"\0\0", RECORD).copy()
     row = tuple(int(record[0][name]) for name in record.dtype.names or ())
     assert pack_record(row) == set_checks(record).tobytes()

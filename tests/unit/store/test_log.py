@@ -34,7 +34,7 @@ def content(log: Log) -> list[tuple[int, int, int, bytes]]:
     ]
 
 
-def test_what_is_appended_reads_back_before_and_after_reopening(tmp_path: Path) -> None:
+def test_appended_entries_read_back_before_and_after_reopen(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096)
     entries = [source.transaction((79, 60 + n, 31)) for n in range(100)]
     assert append(log, entries[:50], 1) == 52
@@ -55,7 +55,7 @@ def test_what_is_appended_reads_back_before_and_after_reopening(tmp_path: Path) 
     log.close()
 
 
-def test_an_append_is_taken_as_a_whole_or_not_at_all(tmp_path: Path) -> None:
+def test_append_is_atomic(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     before, tail = content(log), log.tail_state
     good = [source.transaction() for _ in range(40)]
@@ -71,7 +71,7 @@ def test_an_append_is_taken_as_a_whole_or_not_at_all(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_log_of_many_segments_is_one_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segments_roll_at_entry_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 10)
     log, source = new_log(tmp_path)
     write(log, *(source.transaction() for _ in range(95)))
@@ -81,7 +81,7 @@ def test_a_log_of_many_segments_is_one_log(tmp_path: Path, monkeypatch: pytest.M
     log.close()
 
 
-def test_commit_never_goes_back_and_never_beyond_the_log(tmp_path: Path) -> None:
+def test_commit_index_is_monotonic_and_bounded_by_last_index(tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     append(log, [source.transaction(), source.transaction()], 1)
     assert log.commit(3) == 3
@@ -102,7 +102,7 @@ def test_only_whole_transactions_become_visible(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_cancel_marks_fragments_in_all_segments_that_they_are_in(tmp_path: Path) -> None:
+def test_cancel_hides_fragments_across_segments(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=2)
     start = source.position
     write(log, source.fragment(first=True), *(source.fragment((900,)) for _ in range(12)), NOOP, term=1)
@@ -131,7 +131,7 @@ def test_a_cancel_marks_fragments_in_all_segments_that_they_are_in(tmp_path: Pat
     log.close()
 
 
-def test_a_conflicting_tail_is_cut_across_segments(tmp_path: Path) -> None:
+def test_conflicting_tail_is_truncated_across_segments(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=5)
     keep, position, number = content(log), source.position, source.number
     append(log, [source.transaction((500, 500)) for _ in range(30)], 1)
@@ -152,7 +152,7 @@ def test_a_conflicting_tail_is_cut_across_segments(tmp_path: Path) -> None:
     log.close()
 
 
-def test_cutting_to_a_segments_first_entry_keeps_the_segment(tmp_path: Path) -> None:
+def test_truncation_at_first_entry_of_segment(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096)
     append(log, [source.transaction((500, 500)) for _ in range(10)], 1)
     first = list_segments(tmp_path)[-1]
@@ -169,7 +169,7 @@ def test_cutting_to_a_segments_first_entry_keeps_the_segment(tmp_path: Path) -> 
     log.close()
 
 
-def test_a_cut_that_crashed_half_way_leaves_a_log_that_opens(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_opens_after_crash_during_truncation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path, transactions=5)
     keep = content(log)
     append(log, [source.transaction() for _ in range(5)], 1)
@@ -188,7 +188,7 @@ def test_a_cut_that_crashed_half_way_leaves_a_log_that_opens(tmp_path: Path, mon
     log.close()
 
 
-def test_committed_entries_cannot_be_cut(tmp_path: Path) -> None:
+def test_committed_entries_cannot_be_truncated(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path, transactions=5)
     with pytest.raises(StoreError, match="up to 7 is committed"):
         log.truncate_from(7)
@@ -196,7 +196,7 @@ def test_committed_entries_cannot_be_cut(tmp_path: Path) -> None:
     log.close()
 
 
-def test_entries_travel_as_they_are_stored(tmp_path: Path) -> None:
+def test_follower_appends_raw_entry_bytes_from_leader(tmp_path: Path) -> None:
     leader, source = new_log(tmp_path / "leader", segment_bytes=8192)
     write(leader, *(source.transaction((79, 500, 31)) for _ in range(60)), NOOP, source.transaction((60_000,)))
     follower = Log.open(tmp_path / "follower", segment_bytes=4096)
@@ -213,7 +213,7 @@ def test_entries_travel_as_they_are_stored(tmp_path: Path) -> None:
     follower.close()
 
 
-def test_a_damaged_or_misplaced_entry_from_another_node_is_refused(tmp_path: Path) -> None:
+def test_corrupt_or_out_of_order_replicated_entry_is_rejected(tmp_path: Path) -> None:
     leader, _ = new_log(tmp_path / "leader", transactions=10)
     follower = Log.open(tmp_path / "follower")
     data = bytearray(leader.entry_bytes(1, 12, 1 << 20))
@@ -227,7 +227,7 @@ def test_a_damaged_or_misplaced_entry_from_another_node_is_refused(tmp_path: Pat
     follower.close()
 
 
-def test_a_purge_drops_whole_segments_up_to_the_oldest_retained_file(tmp_path: Path) -> None:
+def test_purge_drops_segments_before_oldest_retained_file(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=30)
     for _ in range(3):
         write(log, source.end_of_file(), source.file(), *(source.transaction() for _ in range(30)))
@@ -257,9 +257,7 @@ def test_a_purge_drops_whole_segments_up_to_the_oldest_retained_file(tmp_path: P
     log.close()
 
 
-def test_a_purge_that_crashed_half_way_is_finished_at_the_next_start(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_purge_completes_on_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=60)
     write(log, source.end_of_file(), source.file(), source.transaction())
     real = Path.unlink
@@ -284,7 +282,7 @@ def test_a_purge_that_crashed_half_way_is_finished_at_the_next_start(
     log.close()
 
 
-def test_one_writer_at_a_time(tmp_path: Path) -> None:
+def test_log_allows_only_one_writer(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path)
     with pytest.raises(LogLockedError):
         Log.open(tmp_path)
@@ -295,7 +293,7 @@ def test_one_writer_at_a_time(tmp_path: Path) -> None:
     Log.open(tmp_path).close()
 
 
-def test_term_and_vote_are_kept(tmp_path: Path) -> None:
+def test_term_and_vote_survive_reopen(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
     assert log.hard_state == HardState(0, None)
     log.set_hard_state(HardState(4, "node-2:7401"))
@@ -305,7 +303,7 @@ def test_term_and_vote_are_kept(tmp_path: Path) -> None:
     log.close()
 
 
-def test_an_entry_notes_how_many_before_it_were_not_durable_yet(tmp_path: Path) -> None:
+def test_entry_header_counts_preceding_unsynced_entries(tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     append(log, [source.transaction(), source.transaction()], 1)
     append(log, [source.transaction()], 1)
@@ -344,7 +342,7 @@ def test_memory_does_not_grow_with_entries_and_files(tmp_path: Path) -> None:
     log.close()
 
 
-def test_an_entry_too_big_is_refused(tmp_path: Path) -> None:
+def test_oversized_entry_is_rejected(tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     entry = Entry(Kind.STATE, meta=Meta(json={"x": "y" * (64 << 20)}))
     with pytest.raises(InvalidEntryError, match="at most"):
@@ -354,7 +352,7 @@ def test_an_entry_too_big_is_refused(tmp_path: Path) -> None:
     log.close()
 
 
-def test_the_newest_entries_are_found_without_reading_where_the_index_has_them(tmp_path: Path) -> None:
+def test_cached_entry_locations_match_index(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=20_000)
     for size in (30, 3_000, 30, 9_000, 50, 5_000, 5_000, 30, 100):
         append(log, [source.transaction((size,))], 1)
@@ -377,7 +375,7 @@ def test_the_newest_entries_are_found_without_reading_where_the_index_has_them(t
     log.close()
 
 
-def test_what_was_cut_off_is_not_remembered(tmp_path: Path) -> None:
+def test_truncation_invalidates_cached_entry_locations(tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     append(log, [source.transaction((100,)), source.transaction((200,))], 1)
     last = log.last_index
@@ -392,7 +390,7 @@ def test_what_was_cut_off_is_not_remembered(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("unreadable", [False, True], ids=["damaged", "unreadable"])
-def test_a_log_whose_oldest_events_are_damaged_still_tells_its_size(
+def test_stats_tolerate_corrupt_oldest_entry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, unreadable: bool
 ) -> None:
     log, _ = new_log(tmp_path, transactions=3)

@@ -63,7 +63,7 @@ def test_a_finished_segment_ends_with_its_last_entry(tmp_path: Path, finish: obj
     log.close()
 
 
-def test_verify_does_not_take_padding_for_corruption(tmp_path: Path) -> None:
+def test_verify_does_not_report_padding_as_corruption(tmp_path: Path) -> None:
     log, _, _ = padded(tmp_path)
     report = verify(tmp_path)
     assert report.entries == log.last_index
@@ -71,7 +71,7 @@ def test_verify_does_not_take_padding_for_corruption(tmp_path: Path) -> None:
     log.close()
 
 
-def test_verify_finds_a_last_entry_that_is_zeros(tmp_path: Path) -> None:
+def test_verify_detects_zeroed_last_entry(tmp_path: Path) -> None:
     log, source, path = padded(tmp_path)
     start = log._active.end
     write(log, source.transaction())
@@ -97,7 +97,7 @@ def test_recovery_warns_of_a_torn_tail_but_not_of_padding(
     log.close()
 
 
-def test_recovery_refuses_durable_entries_that_have_become_zeros(tmp_path: Path) -> None:
+def test_recovery_rejects_zeroed_durable_entry(tmp_path: Path) -> None:
     log, source, path = padded(tmp_path)
     start = log._active.end
     write(log, source.transaction())
@@ -107,7 +107,7 @@ def test_recovery_refuses_durable_entries_that_have_become_zeros(tmp_path: Path)
         Log.open(tmp_path)
 
 
-def test_recovery_refuses_zeros_before_an_entry_that_was_written_after_their_sync(tmp_path: Path) -> None:
+def test_recovery_rejects_zeroed_entry_proven_durable_by_later_entry(tmp_path: Path) -> None:
     log, source, path = padded(tmp_path)
     start = log._active.end
     append(log, [source.transaction()])
@@ -120,7 +120,7 @@ def test_recovery_refuses_zeros_before_an_entry_that_was_written_after_their_syn
         Log.open(tmp_path)
 
 
-def test_a_disk_without_space_for_padding_still_takes_entries(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_append_succeeds_without_space_for_padding(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path)
     real, limit, refusals = os.pwritev, 100_000, []
 

@@ -45,7 +45,7 @@ def _follow(directory: Path, pipe: Connection) -> None:
     pipe.send((count, str(reader.state().executed), [info.end_pos for info in reader.files()]))
 
 
-def test_processes_read_whole_transactions_while_another_writes(tmp_path: Path) -> None:
+def test_reader_processes_see_only_whole_transactions(tmp_path: Path) -> None:
     """Readers get the exact bytes, and never a transaction that is later cancelled."""
     context = multiprocessing.get_context("spawn")
     log, source = new_log(tmp_path, segment_bytes=32 << 10)
@@ -102,7 +102,7 @@ def _read_until_purged(directory: Path, pipe: Connection) -> None:
     pipe.send(None if oldest is None else oldest.id)
 
 
-def test_a_purge_in_another_process_gives_a_clear_error(tmp_path: Path) -> None:
+def test_purge_by_another_process_raises_purged_error(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=100)
     write(log, source.end_of_file(), source.file(), source.transaction())
     context = multiprocessing.get_context("spawn")
@@ -121,7 +121,7 @@ def test_a_purge_in_another_process_gives_a_clear_error(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_new_writer_after_a_restart_serves_the_same_readers_directory(tmp_path: Path) -> None:
+def test_reader_sees_writes_after_log_is_reopened(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=5)
     log.close()
     log = Log.open(tmp_path)

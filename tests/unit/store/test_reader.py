@@ -36,7 +36,7 @@ from kingbus_node.store.segment import list_segments, log_path
 @pytest.mark.fuzz
 @examples(3)
 @given(plans, st.sampled_from([4096, 20_000, 1 << 20]), st.sampled_from([65536, 66_000, 1 << 20]), st.booleans())
-def test_a_cursor_gives_every_committed_event_once_in_order(
+def test_cursor_returns_every_committed_event_once_in_order(
     plan: list[tuple[str, int]], segment_bytes: int, max_bytes: int, gather: bool
 ) -> None:
     with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
@@ -98,7 +98,7 @@ def test_every_event_is_found_by_file_and_position(plan: list[tuple[str, int]], 
 @pytest.mark.fuzz
 @examples(5)
 @given(plans, st.data())
-def test_reading_from_a_position_gives_what_is_behind_it(plan: list[tuple[str, int]], data: st.DataObject) -> None:
+def test_cursor_from_position_returns_all_later_events(plan: list[tuple[str, int]], data: st.DataObject) -> None:
     with generated_log(plan, 4096) as (directory, story):
         reader = LogReader(directory)
         number = data.draw(st.integers(0, len(story.served) - 1))
@@ -139,7 +139,7 @@ def test_files_and_their_executed_sets(plan: list[tuple[str, int]], segment_byte
         assert str(reader.state().executed) == executed(story.source.number)
 
 
-def test_packets_of_a_big_event_come_in_pieces_that_split_no_header(tmp_path: Path) -> None:
+def test_large_event_chunks_never_split_a_header(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=1 << 20)
     sizes = (40, 0xFFFFFF - 1, 50)
     entry = source.transaction(sizes)
@@ -169,7 +169,7 @@ def test_packets_of_a_big_event_come_in_pieces_that_split_no_header(tmp_path: Pa
     log.close()
 
 
-def test_events_that_do_not_say_where_they_end_are_found(tmp_path: Path) -> None:
+def test_locate_finds_events_with_zero_log_pos(tmp_path: Path) -> None:
     """MariaDB 11.8 and newer leave log_pos at 0 inside transactions, and one entry holds many of those."""
     log, source = new_log(tmp_path)
     sizes = (42, 60, 50, 31) * 6
@@ -205,7 +205,7 @@ def test_positions_beyond_4_gib_are_found(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_position_before_left_out_bytes_means_the_event_behind_them(tmp_path: Path) -> None:
+def test_position_at_start_of_skipped_range_locates_next_event(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=1)
     edge = source.position
     reader = LogReader(tmp_path)
@@ -228,7 +228,7 @@ def test_a_position_before_left_out_bytes_means_the_event_behind_them(tmp_path: 
     assert list(LogReader(tmp_path).files()) == files
 
 
-def test_a_position_in_a_later_entry_of_an_event_tells_where_the_event_begins(tmp_path: Path) -> None:
+def test_position_inside_multi_entry_event_reports_event_start(tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     size = 2 * MAX_PACKET + 1000
     whole = source.transaction((79, size, 31))
@@ -269,7 +269,7 @@ def test_a_position_in_a_later_entry_of_an_event_tells_where_the_event_begins(tm
     log.close()
 
 
-def test_a_new_log_has_nothing_to_read(tmp_path: Path) -> None:
+def test_new_log_is_empty(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         LogReader(tmp_path)
     log = Log.open(tmp_path)
@@ -285,7 +285,7 @@ def test_a_new_log_has_nothing_to_read(tmp_path: Path) -> None:
     log.close()
 
 
-def test_files_are_found_by_name_after_a_change_of_names(tmp_path: Path) -> None:
+def test_file_by_name_after_basename_change(tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     names = ["binlog.000009", "mysql-bin.000010", "mysql-bin.000011", "plain", "mysql-bin.000012"]
     for name in names:
@@ -340,7 +340,7 @@ def test_uncommitted_entries_and_open_transactions_are_not_read(tmp_path: Path) 
     log.close()
 
 
-def test_a_cursor_survives_a_purge_to_the_end_of_its_segment(tmp_path: Path) -> None:
+def test_cursor_survives_purge_until_end_of_its_segment(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
     cursor, late = reader.cursor(1), reader.cursor(1)
@@ -361,7 +361,7 @@ def test_a_cursor_survives_a_purge_to_the_end_of_its_segment(tmp_path: Path) -> 
     log.close()
 
 
-def test_what_was_purged_is_not_kept_open_by_an_idle_reader(tmp_path: Path) -> None:
+def test_idle_reader_closes_purged_segments(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
     assert reader.state().executed
@@ -374,7 +374,7 @@ def test_what_was_purged_is_not_kept_open_by_an_idle_reader(tmp_path: Path) -> N
     log.close()
 
 
-def test_nor_are_the_files_of_a_log_that_another_one_has_replaced(tmp_path: Path) -> None:
+def test_idle_reader_closes_segments_after_log_reset(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     reader = LogReader(tmp_path)
     log.on_drop = reader.close_purged
@@ -394,7 +394,7 @@ def held_although_removed(directory: Path) -> list[str]:
     return [link for link in links if link.startswith(str(directory)) and link.endswith("(deleted)")]
 
 
-def test_a_truncated_or_foreign_log_under_a_cursor_is_noticed(tmp_path: Path) -> None:
+def test_cursor_detects_truncated_or_zeroed_segment(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=5)
     content = log_path(tmp_path, 1).read_bytes()
     reader = LogReader(tmp_path)
@@ -408,7 +408,7 @@ def test_a_truncated_or_foreign_log_under_a_cursor_is_noticed(tmp_path: Path) ->
     log.close()
 
 
-def test_wrong_use_is_refused(tmp_path: Path) -> None:
+def test_invalid_arguments_and_use_after_close_are_rejected(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path, transactions=1)
     reader = LogReader(tmp_path)
     cursor = reader.cursor(1)
@@ -427,7 +427,7 @@ def test_wrong_use_is_refused(tmp_path: Path) -> None:
     log.close()
 
 
-def test_the_state_that_was_handed_out_does_not_change(tmp_path: Path) -> None:
+def test_returned_state_is_not_changed_by_later_writes(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=1)
     reader = LogReader(tmp_path)
     state, again = reader.state(), reader.state()
@@ -450,7 +450,7 @@ def test_executed_sets_are_exact_after_a_gap_and_a_second_uuid(tmp_path: Path) -
     log.close()
 
 
-def test_a_state_is_folded_on_from_an_earlier_one(tmp_path: Path) -> None:
+def test_state_after_resumes_from_earlier_state(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096)
     write(log, *(source.transaction() for _ in range(40)), source.end_of_file(), source.file(), source.transaction())
     assert len(list_segments(tmp_path)) > 2
@@ -468,7 +468,7 @@ def test_a_state_is_folded_on_from_an_earlier_one(tmp_path: Path) -> None:
     log.close()
 
 
-def test_many_threads_read_one_reader_while_it_grows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_threads_share_one_reader_while_log_grows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 50)
     log, source = new_log(tmp_path)
     reader = LogReader(tmp_path)

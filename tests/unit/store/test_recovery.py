@@ -46,7 +46,7 @@ def boundaries(log: Log) -> list[int]:
 @pytest.mark.fuzz
 @examples(3)
 @given(st.data())
-def test_a_torn_tail_is_cut_to_the_longest_durable_prefix(data: st.DataObject) -> None:
+def test_torn_tail_is_truncated_to_longest_intact_prefix(data: st.DataObject) -> None:
     """After a machine crash, any part of the unsynced region may be missing or hold arbitrary bytes."""
     with scratch() as directory:
         log, source = new_log(directory, transactions=data.draw(st.integers(0, 3)))
@@ -91,7 +91,7 @@ def test_a_torn_tail_is_cut_to_the_longest_durable_prefix(data: st.DataObject) -
 @pytest.mark.fuzz
 @examples(3)
 @given(st.data())
-def test_damage_below_the_mark_is_never_cut(data: st.DataObject) -> None:
+def test_corruption_below_durable_mark_is_reported_not_truncated(data: st.DataObject) -> None:
     """If a durable byte changes, opening the log or reading that entry reports it. Nothing is lost silently."""
     with scratch() as directory:
         log, _ = new_log(directory, transactions=5)
@@ -124,7 +124,7 @@ def test_damage_below_the_mark_is_never_cut(data: st.DataObject) -> None:
             log.close()
 
 
-def test_a_file_shorter_than_its_durable_part_is_refused(tmp_path: Path) -> None:
+def test_open_rejects_file_shorter_than_durable_mark(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path, transactions=5)
     log.close()
     path = log_path(tmp_path, 1)
@@ -133,7 +133,7 @@ def test_a_file_shorter_than_its_durable_part_is_refused(tmp_path: Path) -> None
         Log.open(tmp_path)
 
 
-def test_damage_that_a_later_entry_proves_to_have_been_durable_is_refused(tmp_path: Path) -> None:
+def test_open_rejects_corrupt_entry_proven_durable_by_later_entry(tmp_path: Path) -> None:
     """The mark was lost with the page cache, but each entry records what had been synced before it."""
     log, source = new_log(tmp_path, transactions=3)
     write(log, source.transaction())
@@ -158,7 +158,7 @@ def test_damage_that_a_later_entry_proves_to_have_been_durable_is_refused(tmp_pa
     log.close()
 
 
-def test_a_missing_segment_is_refused(tmp_path: Path) -> None:
+def test_open_rejects_missing_segment(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=60)
     log.close()
     firsts = list_segments(tmp_path)
@@ -181,7 +181,7 @@ def every_index(directory: Path) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("damage", ["missing", "short", "long", "odd", "behind"])
-def test_the_index_is_made_again_from_the_log(tmp_path: Path, damage: str) -> None:
+def test_index_is_rebuilt_from_log(tmp_path: Path, damage: str) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=10)
     position = source.position
     write(log, source.fragment(first=True), *(source.fragment((700,)) for _ in range(8)), CANCEL, NOOP)
@@ -206,9 +206,7 @@ def test_the_index_is_made_again_from_the_log(tmp_path: Path, damage: str) -> No
     log.close()
 
 
-def test_a_damaged_record_is_noticed_by_readers_and_mended_from_the_log(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_reader_rebuilds_corrupt_index_from_log(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=30)
     write(log, source.fragment(first=True), source.fragment((3000,)), source.fragment((3000,)), CANCEL)
     data = read_all(tmp_path)
@@ -227,7 +225,7 @@ def test_a_damaged_record_is_noticed_by_readers_and_mended_from_the_log(
 
 
 @pytest.mark.parametrize("damage", ["missing", "short", "garbled", "header", "stale"])
-def test_the_catalogue_is_made_again_from_the_log(tmp_path: Path, damage: str) -> None:
+def test_catalogue_is_rebuilt_from_log(tmp_path: Path, damage: str) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     path = tmp_path / "files.cat"
     stale = path.read_bytes()
@@ -254,7 +252,7 @@ def test_the_catalogue_is_made_again_from_the_log(tmp_path: Path, damage: str) -
     log.close()
 
 
-def test_a_catalogue_that_loses_its_end_is_made_again_by_whoever_reads_it(tmp_path: Path) -> None:
+def test_truncated_catalogue_is_rebuilt_on_read(tmp_path: Path) -> None:
     """While the log is open, a source file that is missing from the catalogue is not treated as nonexistent."""
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     for _ in range(20):
@@ -277,7 +275,7 @@ def test_a_catalogue_that_loses_its_end_is_made_again_by_whoever_reads_it(tmp_pa
     log.close()
 
 
-def test_leftovers_of_a_crash_are_removed(tmp_path: Path) -> None:
+def test_open_removes_crash_leftovers(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path)
     log.close()
     (tmp_path / "00000000000000000003.log.tmp").write_bytes(b"half")
@@ -305,7 +303,7 @@ def short_write(fd: int, buffers: list[bytes], offset: int) -> int:
 
 
 @pytest.mark.parametrize("failing", [no_space, short_write])
-def test_a_full_disk_refuses_entries_and_loses_nothing(
+def test_full_disk_rejects_writes_without_data_loss(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: Callable[..., int]
 ) -> None:
     log, source = new_log(tmp_path, transactions=5)
@@ -332,7 +330,7 @@ def test_a_full_disk_refuses_entries_and_loses_nothing(
 
 
 @pytest.mark.parametrize("failing", [no_space, quota])
-def test_a_segment_that_finds_no_room_is_begun_later(
+def test_segment_roll_on_full_disk_can_be_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, failing: Callable[..., None]
 ) -> None:
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 6)
@@ -353,9 +351,7 @@ def test_a_segment_that_finds_no_room_is_begun_later(
         log.close()
 
 
-def test_a_sync_that_finds_no_room_writes_again_what_was_not_durable(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sync_after_enospc_rewrites_unsynced_data(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After the failure the pages count as clean, so another fsync alone would do nothing."""
     log, source = new_log(tmp_path, transactions=2)
     synced = log_path(tmp_path, 1).stat().st_size
@@ -387,7 +383,7 @@ def test_a_sync_that_finds_no_room_writes_again_what_was_not_durable(
 
 
 @pytest.mark.parametrize("full", [True, False], ids=["full", "broken"])
-def test_a_segment_is_not_ended_beside_a_sync_that_fails(
+def test_segment_roll_waits_for_concurrent_failing_sync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, full: bool
 ) -> None:
     """The kernel reports a failed write to only one of two concurrent fsyncs; the other one succeeds."""
@@ -426,7 +422,7 @@ def test_a_segment_is_not_ended_beside_a_sync_that_fails(
         assert begun.wait(60)
         entries = [source.transaction(), source.transaction()]
         if full:
-            assert append(log, entries, 1) == 8  # the seventh begins another segment
+            assert append(log, entries, 1) == 8  # entry 7 starts a new segment
         else:
             with pytest.raises(LogFailedError):
                 append(log, entries, 1)
@@ -440,9 +436,7 @@ def test_a_segment_is_not_ended_beside_a_sync_that_fails(
     log.close()
 
 
-def test_what_the_cache_lost_after_a_sync_without_room_is_not_taken_for_durable(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_data_lost_from_cache_after_enospc_fails_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path, transactions=2)
     synced = log_path(tmp_path, 1).stat().st_size
     append(log, [source.transaction((300,))], 1)
@@ -460,7 +454,7 @@ def test_what_the_cache_lost_after_a_sync_without_room_is_not_taken_for_durable(
 
 
 @pytest.mark.parametrize("what", ["file", "cancel"])
-def test_a_commit_that_finds_no_room_is_shown_once_there_is_some(
+def test_commit_on_full_disk_becomes_visible_after_retry(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, what: str
 ) -> None:
     log, source = new_log(tmp_path, transactions=2)
@@ -488,7 +482,7 @@ def test_a_commit_that_finds_no_room_is_shown_once_there_is_some(
     log.close()
 
 
-def test_a_mark_that_finds_no_room_is_done_without(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_enospc_on_mark_write_does_not_fail_sync_or_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path, transactions=2)
     append(log, [source.transaction()], 1)
     with monkeypatch.context() as patched:
@@ -501,7 +495,7 @@ def test_a_mark_that_finds_no_room_is_done_without(tmp_path: Path, monkeypatch: 
     log.close()
 
 
-def test_an_fsync_that_failed_is_never_tried_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_fsync_is_never_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path, transactions=2)
     append(log, [source.transaction()], 1)
     calls = []
@@ -521,9 +515,7 @@ def test_an_fsync_that_failed_is_never_tried_again(tmp_path: Path, monkeypatch: 
     assert len(calls) == 1
 
 
-def test_what_a_failed_fsync_left_is_written_again_when_opening(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_open_rewrites_unsynced_tail(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """After a failed fsync the cache may hold bytes that the disk lacks, and that another fsync would skip."""
     log, source = new_log(tmp_path, transactions=2)
     synced = log_path(tmp_path, 1).stat().st_size
@@ -548,9 +540,7 @@ def test_what_a_failed_fsync_left_is_written_again_when_opening(
     assert written == []
 
 
-def test_opening_reads_payloads_only_behind_the_last_known_good_point(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_open_reads_payloads_only_after_durable_mark(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path, segment_bytes=32 << 20, transactions=2)
     write(log, *(source.transaction((1 << 20,)) for _ in range(50)))
     append(log, [source.transaction((1 << 20,))], 1)
@@ -572,7 +562,7 @@ def test_opening_reads_payloads_only_behind_the_last_known_good_point(
 
 
 @pytest.mark.parametrize("scenario", ["append", "roll", "cancel", "truncate", "purge"])
-def test_a_kill_at_any_system_call_leaves_what_was_synced(
+def test_kill_at_any_system_call_keeps_synced_entries(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scenario: str
 ) -> None:
     """Run a scenario repeatedly, killing it at its first, second, third … system call, and reopen the log each time."""
@@ -648,7 +638,7 @@ def _writer(directory: Path, pipe: Connection) -> None:
         pipe.send((last, source.number))
 
 
-def test_a_writer_killed_again_and_again_loses_nothing_durable(tmp_path: Path) -> None:
+def test_repeated_sigkill_loses_no_durable_entry(tmp_path: Path) -> None:
     """Repeated kills leave only whole transactions, each exactly once and in order."""
     context = multiprocessing.get_context("spawn")
     told = (0, 0)

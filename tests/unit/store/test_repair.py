@@ -98,7 +98,7 @@ DAMAGES: dict[str, Callable[[Log, int], object]] = {
 
 @pytest.mark.parametrize("which", ["oldest", "second", "newest"])
 @pytest.mark.parametrize("kind", DAMAGES)
-def test_damage_is_found_and_mended_where_it_lies(logs: tuple[Log, Other], kind: str, which: str) -> None:
+def test_corruption_is_detected_and_repaired_in_place(logs: tuple[Log, Other], kind: str, which: str) -> None:
     log, other = logs
     reader = LogReader(log.directory)
     whole = read_all(reader)
@@ -128,7 +128,7 @@ def test_damage_is_found_and_mended_where_it_lies(logs: tuple[Log, Other], kind:
     assert verify(log.directory).damages == []
 
 
-def test_only_what_is_damaged_is_fetched(logs: tuple[Log, Other]) -> None:
+def test_repair_fetches_only_corrupt_entries(logs: tuple[Log, Other]) -> None:
     log, other = logs
     for index in (5, 50):
         path, offset, _ = entry_at(log, index)
@@ -137,7 +137,7 @@ def test_only_what_is_damaged_is_fetched(logs: tuple[Log, Other]) -> None:
     assert other.asked == [5, 50]
 
 
-def test_what_is_damaged_elsewhere_as_well_stays_as_it_is(logs: tuple[Log, Other]) -> None:
+def test_repair_fails_if_peer_entry_is_also_corrupt(logs: tuple[Log, Other]) -> None:
     log, other = logs
     for one in (log, other.log):
         path, offset, _ = entry_at(one, 5)
@@ -149,7 +149,7 @@ def test_what_is_damaged_elsewhere_as_well_stays_as_it_is(logs: tuple[Log, Other
         repair_segment(log, 2, other)
 
 
-def test_a_segment_that_was_cut_does_not_keep_a_log_from_opening(logs: tuple[Log, Other]) -> None:
+def test_log_opens_with_truncated_segments_and_repairs_them(logs: tuple[Log, Other]) -> None:
     log, other = logs
     firsts = [segment.first_index for segment in log.segment_files()]
     reader = LogReader(log.directory)
@@ -168,7 +168,7 @@ def test_a_segment_that_was_cut_does_not_keep_a_log_from_opening(logs: tuple[Log
     again.close()
 
 
-def test_readers_go_on_when_it_is_mended_while_they_wait(logs: tuple[Log, Other]) -> None:
+def test_reader_resumes_after_on_corruption_repairs_segment(logs: tuple[Log, Other]) -> None:
     log, other = logs
     whole = read_all(LogReader(log.directory))
     told: list[int | None] = []
@@ -190,7 +190,7 @@ def read_to_end(cursor: Cursor) -> None:
         pass
 
 
-def test_what_was_checked_is_checked_again_for_the_next_reader(logs: tuple[Log, Other]) -> None:
+def test_each_cursor_verifies_checksums_again(logs: tuple[Log, Other]) -> None:
     """A client such as mysqlbinlog verifies nothing, and a replica that does verify stops permanently."""
     log, _ = logs
     reader = LogReader(log.directory)
@@ -202,7 +202,7 @@ def test_what_was_checked_is_checked_again_for_the_next_reader(logs: tuple[Log, 
         read_to_end(reader.cursor(3))
 
 
-def test_what_changes_while_a_big_entry_is_handed_out_is_noticed(tmp_path: Path) -> None:
+def test_corruption_during_large_entry_read_is_detected(tmp_path: Path) -> None:
     """A slow replica can take hours to read one entry."""
     log, source = new_log(tmp_path, segment_bytes=1 << 20)
     write(log, source.transaction([1_000_000]))
@@ -217,7 +217,7 @@ def test_what_changes_while_a_big_entry_is_handed_out_is_noticed(tmp_path: Path)
     log.close()
 
 
-def test_what_the_disk_cannot_read_is_damage(logs: tuple[Log, Other], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_eio_on_read_is_reported_as_corruption(logs: tuple[Log, Other], monkeypatch: pytest.MonkeyPatch) -> None:
     log, _ = logs
     path, bad, _ = entry_at(log, 9)
     read, scatter = os.pread, os.preadv

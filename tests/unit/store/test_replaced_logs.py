@@ -27,7 +27,7 @@ def state_behind(directory: Path) -> LogState:
     return state
 
 
-def test_a_cursor_never_gives_what_the_replaced_log_held_uncommitted(tmp_path: Path) -> None:
+def test_cursor_never_returns_uncommitted_entries_after_reset(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "here", transactions=3)
     reader = LogReader(tmp_path / "here")
     cursor = reader.cursor(1)
@@ -44,7 +44,7 @@ def test_a_cursor_never_gives_what_the_replaced_log_held_uncommitted(tmp_path: P
     log.close()
 
 
-def test_a_log_that_begins_behind_a_purged_file_has_no_current_file_until_one_begins(tmp_path: Path) -> None:
+def test_reset_log_has_no_current_file_until_next_file_starts(tmp_path: Path) -> None:
     log = Log.open(tmp_path / "here")
     reader = LogReader(tmp_path / "here")
     state = state_behind(tmp_path / "there")
@@ -67,7 +67,7 @@ def test_a_log_that_begins_behind_a_purged_file_has_no_current_file_until_one_be
     log.close()
 
 
-def test_the_catalogue_forgets_purged_files(tmp_path: Path) -> None:
+def test_catalogue_compaction_drops_purged_files(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=64 << 10)
     for _ in range(2599):
         append(log, [source.end_of_file(), source.file()], 1)

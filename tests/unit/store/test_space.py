@@ -32,28 +32,28 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
     return Disk(monkeypatch)
 
 
-def test_it_is_full_once_retention_had_its_chance_and_until_there_is_a_quarter_more(disk: Disk) -> None:
+def test_low_space_has_grace_period_and_hysteresis(disk: Disk) -> None:
     answers = [disk.full(free) for free in (1000, 999, 999, 999, 999, 1000, 1249, 1250, 999)]
     assert answers == [False, False, False, False, True, True, True, False, False]
 
 
-def test_room_that_is_made_in_time_keeps_it_going(disk: Disk) -> None:
+def test_space_freed_within_grace_period_is_not_low(disk: Disk) -> None:
     answers = [disk.full(free) for free in (999, 999, 1000, 999, 999, 999, 1001)]
     assert answers == [False] * 7
 
 
-def test_with_half_of_the_minimum_it_is_full_at_once(disk: Disk) -> None:
+def test_below_half_of_minimum_is_low_immediately(disk: Disk) -> None:
     assert [disk.full(free) for free in (500, 499, 999, 1250)] == [False, True, True, False]
 
 
-def test_a_refusal_is_believed_for_a_while_whatever_the_disk_says(disk: Disk) -> None:
+def test_recent_enospc_overrides_reported_free_space(disk: Disk) -> None:
     """statvfs does not show a quota."""
     disk.refused = disk.now
     assert disk.full(10_000, after=0.5)
     assert not disk.full(10_000, after=1.0)
 
 
-def test_a_few_mib_are_enough_for_orders_however_large_the_minimum_is(disk: Disk) -> None:
+def test_exhausted_threshold_is_a_few_mib_despite_large_minimum(disk: Disk) -> None:
     disk.space.min_free_bytes = 1 << 30
     assert disk.full(30 << 20)
     assert not disk.space.exhausted
@@ -61,7 +61,7 @@ def test_a_few_mib_are_enough_for_orders_however_large_the_minimum_is(disk: Disk
     assert disk.space.exhausted
 
 
-def test_it_says_why(disk: Disk) -> None:
+def test_description_gives_free_bytes_and_resume_threshold(disk: Disk) -> None:
     disk.free = 17
     assert disk.space.describe() == (
         "the disk of /d is full: 17 bytes free; writes resume at 1250 bytes free (1.25 x storage.min_free_bytes)"

@@ -16,7 +16,7 @@ from kingbus_node.store.state import LogState
 
 
 class Folded:
-    """A state that makes a round trip through a snapshot after each entry, which must not change it."""
+    """A log state that round-trips through a snapshot after each entry, and checks that this changes nothing."""
 
     def __init__(self) -> None:
         self.state = LogState()
@@ -43,7 +43,7 @@ def begun() -> tuple[Folded, Source]:
     return folded, source
 
 
-def test_a_transaction_counts_when_it_ends() -> None:
+def test_transaction_is_executed_only_after_last_fragment() -> None:
     folded, source = begun()
     state = folded.add(source.transaction(), source.transaction())
     assert str(state.executed) == executed(2)
@@ -59,7 +59,7 @@ def test_a_transaction_counts_when_it_ends() -> None:
     assert state.end_pos == source.position
 
 
-def test_a_cancelled_transaction_was_never_there() -> None:
+def test_cancelled_transaction_leaves_no_trace_in_state() -> None:
     folded, source = begun()
     before = folded.add(source.transaction()).copy()
     state = folded.add(source.fragment(first=True), source.fragment(), NOOP, CANCEL)
@@ -70,14 +70,14 @@ def test_a_cancelled_transaction_was_never_there() -> None:
     assert str(state.executed) == executed(2)
 
 
-def test_a_cancel_with_nothing_open_changes_nothing() -> None:
+def test_cancel_without_open_transaction_is_noop() -> None:
     folded, source = begun()
     before = folded.add(source.transaction()).copy()
     after = folded.add(CANCEL)
     assert after == replace(before, index=before.index + 1)
 
 
-def test_files_follow_one_another() -> None:
+def test_new_file_follows_closed_file() -> None:
     folded, source = begun()
     state = folded.add(source.transaction(), source.end_of_file())
     assert state.file is not None
@@ -87,7 +87,7 @@ def test_files_follow_one_another() -> None:
     assert (state.file.id, state.file.name, state.file.start_index, state.file.closed) == (2, "other.000009", 5, False)
 
 
-def test_what_may_not_follow_is_refused_and_changes_nothing() -> None:
+def test_invalid_entry_is_rejected_without_changing_state() -> None:
     folded, source = Folded(), Source()
     folded.refuse(source.file(), "flavor")
     source = Source()
@@ -120,7 +120,7 @@ def test_what_may_not_follow_is_refused_and_changes_nothing() -> None:
     folded.refuse(NOOP, "term 4", term=4)
 
 
-def test_an_entry_out_of_turn_or_of_a_newer_release_is_refused() -> None:
+def test_wrong_index_or_unknown_kind_is_rejected() -> None:
     state = LogState()
     header, _ = encode(NOOP, 2, 1, 0)
     with pytest.raises(InvalidEntryError, match="expected entry 1, found entry 2"):
@@ -129,7 +129,7 @@ def test_an_entry_out_of_turn_or_of_a_newer_release_is_refused() -> None:
         state.apply(header._replace(index=1, kind=77), Meta())
 
 
-def test_facts_are_merged_and_null_removes_one() -> None:
+def test_metadata_is_merged_and_null_deletes_key() -> None:
     folded, source = begun()
     state = folded.add(Entry(Kind.STATE, meta=Meta(json={"a": [1, {"b": None}], "source_version": None})))
     assert state.metadata == {"flavor": "mysql", "a": [1, {"b": None}]}
@@ -139,7 +139,7 @@ def test_facts_are_merged_and_null_removes_one() -> None:
     folded.add(source.transaction())
 
 
-def test_what_the_source_had_purged_counts_as_executed_and_purged() -> None:
+def test_source_gtid_purged_counts_as_executed_and_purged() -> None:
     folded, source = Folded(), Source()
     folded.refuse(Entry(Kind.STATE, meta=Meta(json={"purged": f"{UUID}:1-9"})), "before the flavor")
     base = Entry(Kind.STATE, meta=Meta(json={"flavor": "mysql", "purged": f"{UUID}:1-9"}))
@@ -172,7 +172,7 @@ def test_a_mariadb_log_keeps_the_whole_binlog_state() -> None:
     assert state.executed.last_sequence(0, 11) == 7
 
 
-def test_a_purge_moves_the_oldest_file_and_never_back() -> None:
+def test_purge_only_advances_oldest_file() -> None:
     folded, source = begun()
     folded.add(source.transaction(), source.end_of_file(), source.file(), source.transaction())
 
@@ -188,7 +188,7 @@ def test_a_purge_moves_the_oldest_file_and_never_back() -> None:
     assert (state.oldest_file, state.first_index, str(state.purged)) == (2, 5, executed(1))
 
 
-def test_what_was_accepted_as_purged_stays_so_when_older_files_are_purged() -> None:
+def test_accepted_purged_gtids_survive_later_purge() -> None:
     folded, source = begun()
     accepted = f"{UUID}:70-80"
     folded.add(source.transaction(), source.end_of_file(), source.file(), source.transaction())
@@ -198,14 +198,14 @@ def test_what_was_accepted_as_purged_stays_so_when_older_files_are_purged() -> N
     assert str(state.purged) == f"{executed(1)}:70-80"
 
 
-def test_what_was_accepted_as_purged_is_the_newest_of_its_domain_if_it_was_written_last() -> None:
+def test_purged_mariadb_gtid_advances_domain_only_if_newer() -> None:
     folded = Folded()
     folded.add(Entry(Kind.STATE, meta=Meta(json={"flavor": "mariadb", "purged": "0-2-8,0-1-10,1-1-5"})))
     state = folded.add(Entry(Kind.STATE, meta=Meta(json={"purged": "0-3-25,1-2-4"})))
     assert str(state.executed) == "0-3-25,1-1-5"
 
 
-def test_a_log_that_begins_anew_holds_nothing_but_what_follows() -> None:
+def test_log_reset_discards_earlier_gtids_and_files() -> None:
     folded, source = begun()
     folded.add(source.transaction(), source.transaction())
     anew: dict[str, Json] = {"anew": 2, "purged": f"{UUID}:70-80"}
@@ -216,7 +216,7 @@ def test_a_log_that_begins_anew_holds_nothing_but_what_follows() -> None:
     assert folded.add(source.file()).file_id == 2
 
 
-def test_a_copy_does_not_change_with_its_original() -> None:
+def test_state_copy_is_independent() -> None:
     folded, source = begun()
     copy = folded.add(source.transaction()).copy()
     folded.add(source.transaction(), Entry(Kind.STATE, meta=Meta(json={"x": 1})))

@@ -72,7 +72,7 @@ def same_segments(one: Log, other: Log) -> None:
 
 
 @pytest.mark.parametrize("purge", [0, 3])
-def test_an_adopted_copy_is_the_log(tmp_path: Path, purge: int) -> None:
+def test_installed_copy_matches_original_log(tmp_path: Path, purge: int) -> None:
     origin, source = peer(tmp_path / "origin", purge=purge)
     log = Log.open(tmp_path / "new", segment_bytes=4096)
     reader = LogReader(tmp_path / "new")
@@ -106,7 +106,7 @@ def test_an_adopted_copy_is_the_log(tmp_path: Path, purge: int) -> None:
     origin.close()
 
 
-def test_a_copy_whose_catalogue_finds_no_room_is_not_adopted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_enospc_on_catalogue_fails_copy_but_keeps_segments(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     origin, _ = peer(tmp_path / "origin")
     log = Log.open(tmp_path / "new", segment_bytes=4096)
     with monkeypatch.context() as patched:
@@ -123,7 +123,7 @@ def test_a_copy_whose_catalogue_finds_no_room_is_not_adopted(tmp_path: Path, mon
     origin.close()
 
 
-def test_a_copy_goes_on_where_it_was_interrupted(tmp_path: Path) -> None:
+def test_interrupted_copy_resumes(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
     first, second = wanted[:2]
@@ -144,7 +144,7 @@ def test_a_copy_goes_on_where_it_was_interrupted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("at", [5, 20, 300, 2000, -1])
-def test_a_damaged_copy_is_noticed_and_fetched_again(tmp_path: Path, at: int) -> None:
+def test_corrupt_copy_is_detected_and_fetched_again(tmp_path: Path, at: int) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
     intake = SegmentReceiver(tmp_path, wanted)
@@ -163,7 +163,7 @@ def test_a_damaged_copy_is_noticed_and_fetched_again(tmp_path: Path, at: int) ->
     origin.close()
 
 
-def test_segments_of_different_logs_make_no_log(tmp_path: Path) -> None:
+def test_discontinuous_segments_are_rejected(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
     intake = SegmentReceiver(tmp_path, wanted)
@@ -184,7 +184,7 @@ def test_segments_of_different_logs_make_no_log(tmp_path: Path) -> None:
     origin.close()
 
 
-def test_only_what_is_sealed_and_committed_is_offered(tmp_path: Path) -> None:
+def test_only_sealed_and_committed_segments_are_offered(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=5)
     assert offers(log) == []
     append(log, [source.transaction() for _ in range(60)], 1)
@@ -199,7 +199,7 @@ def test_only_what_is_sealed_and_committed_is_offered(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_log_that_is_as_long_is_not_replaced(tmp_path: Path) -> None:
+def test_install_rejects_copy_shorter_than_local_log(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
     log, source = new_log(tmp_path / "new")
     write(log, *[NOOP] * origin.last_index)
@@ -215,22 +215,20 @@ def test_a_log_that_is_as_long_is_not_replaced(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "value", [None, [], [1, 2], [0, 1, 5], [3, 2, 5], [1, 2, 0], [1, 2, 3, -1], ["1", 2, 3], {"a": 1}]
 )
-def test_what_offers_nothing_is_refused(value: object) -> None:
+def test_invalid_segment_offer_is_rejected(value: object) -> None:
     with pytest.raises(ValueError, match="invalid segment offer"):
         SegmentOffer.from_json(value)  # type: ignore[arg-type]
     assert SegmentOffer.from_json(SegmentOffer(1, 2, 3).to_json()) == SegmentOffer(1, 2, 3)
 
 
-def test_ages_are_for_who_asks_for_them() -> None:
+def test_offer_age_is_serialized_only_on_request() -> None:
     offer = SegmentOffer(1, 2, 3, 4)
     assert SegmentOffer.from_json(offer.to_json(age=True)).age == 4
     assert offer.to_json() == SegmentOffer(1, 2, 3).to_json(age=True) == [1, 2, 3]
     assert offer == SegmentOffer(1, 2, 3)  # age does not count, because it differs between nodes
 
 
-def test_a_kill_at_any_system_call_of_an_adoption_leaves_one_log_or_the_other(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_install_is_atomic_under_kill_at_any_system_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     origin, _ = peer(tmp_path / "origin", purge=3)
     adopted: LogState | None = None
     kept = finished = 0
@@ -260,7 +258,7 @@ def test_a_kill_at_any_system_call_of_an_adoption_leaves_one_log_or_the_other(
     origin.close()
 
 
-def test_a_copy_may_begin_with_the_end_of_a_cancelled_transaction(tmp_path: Path) -> None:
+def test_copy_may_start_inside_cancelled_transaction(tmp_path: Path) -> None:
     origin, source = new_log(tmp_path / "origin", segment_bytes=4096)
     position, number = source.position, source.number
     parts = 1
@@ -288,7 +286,7 @@ def test_a_copy_may_begin_with_the_end_of_a_cancelled_transaction(tmp_path: Path
 @pytest.mark.fuzz
 @examples(10)
 @given(st.data())
-def test_any_log_can_be_copied_from_any_peer_in_any_pieces(data: st.DataObject) -> None:
+def test_any_log_can_be_copied_with_any_block_size(data: st.DataObject) -> None:
     with scratch() as directory:
         origin, source = new_log(directory / "origin", segment_bytes=4096)
         for what in data.draw(st.lists(st.sampled_from("ttttttcfnbp"), min_size=20, max_size=60)):
@@ -328,7 +326,7 @@ def test_any_log_can_be_copied_from_any_peer_in_any_pieces(data: st.DataObject) 
         assert executed(source.number) == str(origin.state.executed)
 
 
-def test_a_copied_log_is_as_old_as_the_original(tmp_path: Path) -> None:
+def test_copy_preserves_segment_mtime(tmp_path: Path) -> None:
     """Retention by age uses each segment's mtime, and a leader on a new disk has only its own copies to go by."""
     origin, _ = peer(tmp_path / "origin")
     for number, offer in enumerate(offers(origin)):

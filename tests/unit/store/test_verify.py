@@ -35,7 +35,7 @@ def files(directory: Path) -> list[Path]:
     return [log_path(directory, first) for first in list_segments(directory)]
 
 
-def test_a_whole_log_has_nothing_to_complain_about(tmp_path: Path) -> None:
+def test_intact_log_has_no_corruption_or_gaps(tmp_path: Path) -> None:
     filled(tmp_path)
     progress: list[tuple[int, int]] = []
     report = verify(tmp_path, lambda checked, total: progress.append((checked, total)))
@@ -46,7 +46,7 @@ def test_a_whole_log_has_nothing_to_complain_about(tmp_path: Path) -> None:
     assert report.bytes == sum(path.stat().st_size for path in files(tmp_path))
 
 
-def test_fragments_and_cancelled_ones_are_no_damage(tmp_path: Path) -> None:
+def test_cancelled_fragments_are_not_corruption(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=3)
     write(log, source.fragment(first=True), source.fragment(), Entry(Kind.CANCEL))
     log.close()
@@ -61,7 +61,7 @@ def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @given(st.data())
-def test_any_changed_byte_is_found(whole: Path, data: st.DataObject) -> None:
+def test_any_changed_byte_is_detected(whole: Path, data: st.DataObject) -> None:
     path = data.draw(st.sampled_from(files(whole)))
     content = path.read_bytes()
     at = data.draw(st.integers(0, len(content) - 1))
@@ -76,7 +76,7 @@ def test_any_changed_byte_is_found(whole: Path, data: st.DataObject) -> None:
     assert found.damages[0].file == path.name
 
 
-def test_the_damaged_entry_is_named_and_the_rest_is_read(whole: Path) -> None:
+def test_verify_names_corrupt_entry_and_continues(whole: Path) -> None:
     path = files(whole)[1]
     content = path.read_bytes()
     changed = bytearray(content)
@@ -93,9 +93,7 @@ def test_the_damaged_entry_is_named_and_the_rest_is_read(whole: Path) -> None:
 
 
 @pytest.mark.parametrize("sector", ["a header's", "a body's", "the file's head"])
-def test_what_the_disk_cannot_read_is_damage_like_any_other(
-    whole: Path, monkeypatch: pytest.MonkeyPatch, sector: str
-) -> None:
+def test_eio_on_read_is_reported_as_corruption(whole: Path, monkeypatch: pytest.MonkeyPatch, sector: str) -> None:
     path, read = files(whole)[1], os.pread
     with closing(FileHandle(path, os.O_RDONLY)) as file:
         start = read_header(file, list_segments(whole)[1]).data_start
@@ -120,7 +118,7 @@ def test_what_the_disk_cannot_read_is_damage_like_any_other(
         assert (damage.entry, damage.offset, found.transactions) == (entry.header.index, entry.offset, 220)
 
 
-def test_another_error_of_the_disk_is_no_damage(whole: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_os_errors_propagate(whole: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def pread(_fd: int, _size: int, _offset: int) -> bytes:
         raise OSError(errno.ENOMEM, "Cannot allocate memory")
 
@@ -129,7 +127,7 @@ def test_another_error_of_the_disk_is_no_damage(whole: Path, monkeypatch: pytest
         verify(whole)
 
 
-def test_gtids_that_are_there_twice_and_missing_ones_are_told(tmp_path: Path) -> None:
+def test_duplicate_and_missing_gtids_are_reported(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=3)
     source.number += 4
     write(log, source.transaction())
@@ -142,7 +140,7 @@ def test_gtids_that_are_there_twice_and_missing_ones_are_told(tmp_path: Path) ->
     assert damage.problem == f"duplicate GTIDs: {UUID}:2"
 
 
-def test_a_log_may_be_written_meanwhile(tmp_path: Path) -> None:
+def test_verify_of_open_log_covers_only_committed_entries(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=64 * 1024, transactions=10)
     try:
         before = verify(tmp_path)
@@ -155,7 +153,7 @@ def test_a_log_may_be_written_meanwhile(tmp_path: Path) -> None:
     assert (before.transactions, after.transactions) == (10, 20)
 
 
-def test_as_a_process_it_prints_its_report(whole: Path) -> None:
+def test_verify_module_prints_json_report(whole: Path) -> None:
     command = [sys.executable, "-m", "kingbus_node.store.verify", str(whole)]
     output = subprocess.run(command, check=True, capture_output=True, text=True, timeout=120).stdout
     report = json.loads(output.splitlines()[-1])
