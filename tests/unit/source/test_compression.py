@@ -21,7 +21,7 @@ BOTH = pytest.mark.parametrize("algorithm", list(Algorithm))
 
 
 def receiver(data: bytes, portions: Iterator[int]) -> Callable[[memoryview], int]:
-    """A fake socket that returns a fixed number of bytes per read, and then closes."""
+    """Return a fake socket read that delivers `data` in the given portions, and then reports a disconnect."""
     left = memoryview(data)
 
     def receive(room: memoryview) -> int:
@@ -57,11 +57,13 @@ def read(stream: CompressedStream, receive: Callable[[memoryview], int], room: i
         (["uncompressed", "zlib"], ZLIB, None),
     ],
 )
-def test_the_first_that_is_offered_is_chosen(allowed: list[str], offered: int, chosen: Algorithm | None) -> None:
+def test_first_allowed_algorithm_that_source_offers_is_chosen(
+    allowed: list[str], offered: int, chosen: Algorithm | None
+) -> None:
     assert choose_algorithm(allowed, offered) is chosen
 
 
-def test_nothing_that_is_allowed_is_a_refusal_that_names_both_sides() -> None:
+def test_no_common_algorithm_is_refused_naming_both_sides() -> None:
     with pytest.raises(Refused, match="allows zstd, but the source offers zlib and uncompressed only"):
         choose_algorithm(["zstd"], ZLIB)
     with pytest.raises(Refused, match="allows zstd, zlib, but the source offers uncompressed only"):
@@ -75,7 +77,7 @@ def test_nothing_that_is_allowed_is_a_refusal_that_names_both_sides() -> None:
     portions=st.lists(st.integers(1, 100), min_size=1, max_size=9),
     room=st.integers(1, 5000),
 )
-def test_what_was_compressed_comes_out_however_it_is_cut(
+def test_compressed_stream_round_trips_for_any_read_size(
     algorithm: Algorithm, buffers: list[bytes], portions: list[int], room: int
 ) -> None:
     sent = b"".join(Compression(algorithm).deflate(buffers))
@@ -86,7 +88,7 @@ def test_what_was_compressed_comes_out_however_it_is_cut(
 @pytest.mark.fuzz
 @BOTH
 @given(data=st.binary(max_size=200), at=st.integers(0, 3000), bits=st.integers(0, 255))
-def test_what_is_no_compressed_stream_ends_with_a_clear_error_or_with_the_connection(
+def test_invalid_stream_ends_in_stream_error_or_disconnect(
     algorithm: Algorithm, data: bytes, at: int, bits: int
 ) -> None:
     sent = bytearray(b"".join(Compression(algorithm).deflate([b"event" * 300, data, b"event" * 300])))
@@ -97,7 +99,7 @@ def test_what_is_no_compressed_stream_ends_with_a_clear_error_or_with_the_connec
 
 
 @BOTH
-def test_a_piece_that_is_damaged_is_an_error_that_says_so(algorithm: Algorithm) -> None:
+def test_corrupt_compressed_packet_raises_stream_error(algorithm: Algorithm) -> None:
     sent = bytearray(b"".join(Compression(algorithm).deflate([b"event" * 300])))
     sent[9] ^= 0xFF
     with pytest.raises(StreamError, match="compressed stream cannot be read"):
@@ -105,7 +107,7 @@ def test_a_piece_that_is_damaged_is_an_error_that_says_so(algorithm: Algorithm) 
 
 
 @BOTH
-def test_a_stream_that_expands_a_thousandfold_takes_the_memory_of_two_pieces(algorithm: Algorithm) -> None:
+def test_memory_is_bounded_for_highly_compressed_stream(algorithm: Algorithm) -> None:
     piece = b"".join(Compression(algorithm).deflate([bytes(256 << 10)]))
     stream, buffer = CompressedStream(algorithm), memoryview(bytearray(1 << 16))
     total, expected = 0, 400 * (256 << 10)
@@ -121,7 +123,7 @@ def test_a_stream_that_expands_a_thousandfold_takes_the_memory_of_two_pieces(alg
     assert most < 4 << 20
 
 
-def test_each_command_begins_a_new_count_of_pieces() -> None:
+def test_each_command_resets_compressed_sequence_id() -> None:
     stream = CompressedStream(Algorithm.ZLIB)
     for _ in range(3):
         assert stream.command(b"\x01\0\0\0\x0e")[:7] == bytes((5, 0, 0, 0, 0, 0, 0))

@@ -16,11 +16,11 @@ def settings(file: Path | None) -> SourceSettings:
     return SourceSettings(endpoints=(Address("db", 3306),), user="configured", user_file=file)
 
 
-def test_without_a_file_it_is_what_is_configured() -> None:
+def test_configured_user_is_used_without_user_file() -> None:
     assert read_user(settings(None)) == "configured"
 
 
-def test_the_file_counts_and_is_followed(tmp_path: Path) -> None:
+def test_user_file_overrides_user_and_is_reloaded(tmp_path: Path) -> None:
     file = tmp_path / "username"
     file.write_text("repl\n")
     assert read_user(settings(file)) == "repl"
@@ -29,7 +29,7 @@ def test_the_file_counts_and_is_followed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [None, b"", b" \n", b"\xff"])
-def test_a_file_that_names_nobody_is_told(tmp_path: Path, content: bytes | None) -> None:
+def test_missing_empty_or_invalid_user_file_is_refused(tmp_path: Path, content: bytes | None) -> None:
     file = tmp_path / "username"
     if content is not None:
         file.write_bytes(content)

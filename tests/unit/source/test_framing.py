@@ -18,7 +18,7 @@ from kingbus_node.source.framing import Buffers, Framer
 
 
 def event(size: int, filler: int = 0x55) -> bytes:
-    """An event of `size` bytes."""
+    """Build an event of `size` bytes."""
     return make_event(EventType.WRITE_ROWS, bytes([filler]) * (size - 19), server_id=1, checksum=False)
 
 
@@ -61,7 +61,7 @@ def forever(portion: int) -> Iterator[int]:
     wanted=st.sets(st.integers(0, 40)),
     release=st.booleans(),
 )
-def test_small_events_come_out_as_they_are_stored(
+def test_small_events_are_framed_in_stored_form(
     semi_sync: bool, sizes: list[int], portions: list[int], wanted: set[int], release: bool
 ) -> None:
     events = [event(size, i) for i, size in enumerate(sizes)]
@@ -76,9 +76,7 @@ def test_small_events_come_out_as_they_are_stored(
 @SEMI_SYNC
 @pytest.mark.parametrize("extra", [-4, -3, -2, -1, 0, 1, 2, 3, MAX_PACKET - 1, MAX_PACKET, MAX_PACKET + 2])
 @pytest.mark.parametrize("portion", [pytest.param(1 << 30, marks=pytest.mark.long), 5_000_011])
-def test_events_around_the_longest_packet_are_split_as_without_semi_sync(
-    semi_sync: bool, extra: int, portion: int
-) -> None:
+def test_events_near_max_packet_are_split_as_without_semi_sync(semi_sync: bool, extra: int, portion: int) -> None:
     events = [event(40), event(MAX_PACKET - 1 + extra, 7), event(41), event(42)]
     data = stream(events, semi_sync=semi_sync, wanted=[events[1], events[3]])
     framer = Framer(semi_sync=semi_sync)
@@ -112,7 +110,7 @@ def test_memory_is_bounded_by_a_packet_and_a_block() -> None:
 
 
 def checked(size: int, filler: int) -> bytes:
-    """An event of `size` bytes that ends in its CRC32."""
+    """Build an event of `size` bytes that ends in its CRC32."""
     return make_event(EventType.WRITE_ROWS, bytes([filler]) * (size - 23), server_id=1, checksum=True)
 
 
@@ -131,7 +129,7 @@ BIG = [checked(17_000 + 1000 * i, i) for i in range(5)]
 
 
 @SEMI_SYNC
-def test_big_events_are_checked_as_they_come_from_the_second_frame_on(semi_sync: bool) -> None:
+def test_large_events_are_verified_on_arrival_after_first_frame(semi_sync: bool) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = stream(BIG, semi_sync=semi_sync)
     half = len(data) - 5000  # the last event is incomplete when the others are framed
@@ -140,7 +138,7 @@ def test_big_events_are_checked_as_they_come_from_the_second_frame_on(semi_sync:
 
 @SEMI_SYNC
 @pytest.mark.parametrize("portion", [7001, 1 << 30])
-def test_big_events_come_out_as_they_are_stored(semi_sync: bool, portion: int) -> None:
+def test_large_events_are_framed_in_stored_form(semi_sync: bool, portion: int) -> None:
     data = stream(BIG, semi_sync=semi_sync, wanted=[BIG[1], BIG[4]])
     out, acks = received(Framer(semi_sync=semi_sync, buffers=Buffers(4096)), data, forever(portion))
     assert out == b"".join(packetize(one) for one in BIG)
@@ -149,7 +147,7 @@ def test_big_events_come_out_as_they_are_stored(semi_sync: bool, portion: int) -
 
 @SEMI_SYNC
 @pytest.mark.parametrize("at", [30, 17_000, 50_000, -1])
-def test_a_big_event_with_a_wrong_byte_is_not_sound(semi_sync: bool, at: int) -> None:
+def test_corrupt_large_event_is_not_marked_verified(semi_sync: bool, at: int) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = bytearray(stream(BIG, semi_sync=semi_sync))
     sound(framer, bytes(data))
@@ -158,14 +156,14 @@ def test_a_big_event_with_a_wrong_byte_is_not_sound(semi_sync: bool, at: int) ->
 
 
 @SEMI_SYNC
-def test_events_without_checksums_are_never_sound(semi_sync: bool) -> None:
+def test_events_without_checksums_are_never_marked_verified(semi_sync: bool) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = stream([event(len(one)) for one in BIG], semi_sync=semi_sync)
     assert not any(sound(framer, data) for _ in range(3))
 
 
 @SEMI_SYNC
-def test_events_of_several_packets_and_what_comes_with_them_are_not_known_to_be_sound(semi_sync: bool) -> None:
+def test_frame_with_multi_packet_event_is_not_marked_verified(semi_sync: bool) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = stream(BIG, semi_sync=semi_sync)
     long = stream([*BIG, checked(MAX_PACKET + 5, 9)], semi_sync=semi_sync)
@@ -178,13 +176,13 @@ def test_events_of_several_packets_and_what_comes_with_them_are_not_known_to_be_
 
 
 @SEMI_SYNC
-def test_small_events_are_not_summed_as_they_come(semi_sync: bool) -> None:
+def test_small_events_are_not_verified_on_arrival(semi_sync: bool) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = stream([checked(100, i) for i in range(250)], semi_sync=semi_sync)
     assert not any(sound(framer, data) for _ in range(2))
 
 
-def test_released_stretches_do_not_change_any_more() -> None:
+def test_released_views_are_never_overwritten() -> None:
     framer = Framer(semi_sync=False)
     events = [event(100_000, i) for i in range(10)]
     views: list[memoryview] = []
@@ -196,7 +194,7 @@ def test_released_stretches_do_not_change_any_more() -> None:
     assert all(view.readonly for view in views)
 
 
-def test_memory_that_nobody_looks_at_is_used_again_and_no_other() -> None:
+def test_only_unreferenced_buffers_are_reused() -> None:
     buffers = Buffers(8192)
     first = buffers.get(1)
     first[0] = 7
@@ -209,7 +207,7 @@ def test_memory_that_nobody_looks_at_is_used_again_and_no_other() -> None:
     assert buffers.get(1)[0] == 7  # the first buffer's memory is reused without clearing
 
 
-def test_an_error_packet_ends_the_stream_behind_the_events_before_it() -> None:
+def test_error_packet_after_events_raises_dump_error() -> None:
     framer = Framer(semi_sync=False)
     payload = b"\xff\xd4\x04#HY000Could not find"
     data = packetize(event(50)) + len(payload).to_bytes(3, "little") + b"\x02" + payload
@@ -218,7 +216,7 @@ def test_an_error_packet_ends_the_stream_behind_the_events_before_it() -> None:
     assert (info.value.code, info.value.sqlstate, info.value.text) == (1236, "HY000", "Could not find")
 
 
-def test_eof_is_a_source_that_shuts_down() -> None:
+def test_eof_packet_raises_disconnected() -> None:
     with pytest.raises(Disconnected):
         received(Framer(semi_sync=True), b"\x05\0\0\x01\xfe\0\0\x02\0", forever(100))
 
@@ -226,7 +224,7 @@ def test_eof_is_a_source_that_shuts_down() -> None:
 @pytest.mark.parametrize(
     "payload", [b"\x01abc" * 10, b"\xfe" * 30, b"\xff"], ids=["another status", "long EOF", "cut ERR"]
 )
-def test_what_is_neither_event_nor_end_is_refused(payload: bytes) -> None:
+def test_malformed_packet_raises_stream_error(payload: bytes) -> None:
     data = len(payload).to_bytes(3, "little") + b"\x01" + payload
     with pytest.raises(StreamError):
         received(Framer(semi_sync=False), data, forever(1 << 20))

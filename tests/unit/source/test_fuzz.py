@@ -73,7 +73,7 @@ def test_changed_bytes_never_reach_the_log(
     changes=st.lists(st.tuples(st.integers(0, 3000), st.integers(1, 255)), min_size=1, max_size=4),
     semi_sync=st.booleans(),
 )
-def test_changed_bytes_without_checksums_are_at_worst_a_clear_error(
+def test_corruption_without_checksums_raises_only_source_errors(
     flavor: Flavor, changes: list[tuple[int, int]], semi_sync: bool
 ) -> None:
     def damage(data: bytes) -> bytes:
@@ -93,7 +93,7 @@ def test_changed_bytes_without_checksums_are_at_worst_a_clear_error(
     count=st.integers(1, 300),
     again=st.booleans(),
 )
-def test_bytes_left_out_or_repeated_never_reach_the_log(flavor: Flavor, low: int, count: int, again: bool) -> None:
+def test_dropped_or_repeated_bytes_never_reach_the_log(flavor: Flavor, low: int, count: int, again: bool) -> None:
     def damage(data: bytes) -> bytes:
         return data[: low + count] + data[low:] if again else data[:low] + data[low + count :]
 

@@ -7,7 +7,7 @@ import pytest
 from kingbus_node.source.names import comes_after, following, served_name, split
 
 
-def test_a_name_is_a_base_and_a_number() -> None:
+def test_split_returns_basename_and_number() -> None:
     assert split("binlog.000007") == ("binlog", 7)
     assert split("mysql-bin.v2.1000000") == ("mysql-bin.v2", 1_000_000)
     assert split("nothing") == ("nothing", None)
@@ -28,7 +28,7 @@ def test_a_later_file_has_a_higher_number_or_another_base(name: str, other: str,
     assert comes_after(name, other) is after
 
 
-def test_the_next_names_keep_the_width_until_it_does_not_suffice() -> None:
+def test_following_names_keep_width_until_overflow() -> None:
     assert list(following("b.098", 3)) == ["b.099", "b.100", "b.101"]
     assert list(following("b.999999", 1)) == ["b.1000000"]
     assert list(following("b", 3)) == []
@@ -53,5 +53,5 @@ def test_the_next_names_keep_the_width_until_it_does_not_suffice() -> None:
         ("single", "single", "single.000001"),
     ],
 )
-def test_replicas_see_the_source_names_as_long_as_they_rise(source: str, previous: str | None, served: str) -> None:
+def test_served_name_is_source_name_while_names_increase(source: str, previous: str | None, served: str) -> None:
     assert served_name(source, previous) == served

@@ -52,7 +52,7 @@ def batch(size: int, position: int | None = None, *first: Entry) -> Batch:
     return Batch([*first, entry], 0, None if position is None else ("file", position))
 
 
-def test_small_proposals_are_made_at_once_and_bulk_by_another_thread() -> None:
+def test_small_batches_are_proposed_inline_and_large_in_thread() -> None:
     consensus = Consensus()
     me = threading.current_thread().name
     with ProposalQueue(consensus, lambda: None) as outbox:
@@ -64,7 +64,7 @@ def test_small_proposals_are_made_at_once_and_bulk_by_another_thread() -> None:
     assert [entry.kind for entry in consensus.entries] == [Kind.DATA, Kind.STATE, Kind.DATA]
 
 
-def test_what_is_small_waits_behind_bulk() -> None:
+def test_small_batch_waits_for_earlier_large_batch() -> None:
     consensus = Consensus()
     consensus.open.clear()
     with ProposalQueue(consensus, lambda: None) as outbox:
@@ -76,7 +76,7 @@ def test_what_is_small_waits_behind_bulk() -> None:
     assert [entry.timestamp for entry in consensus.entries] == [1, 2, 3, 4, 5, 6, 7, 8]
 
 
-def test_its_end_waits_until_everything_is_proposed() -> None:
+def test_exit_waits_until_all_batches_are_proposed() -> None:
     consensus = Consensus()
     consensus.open.clear()
     with ProposalQueue(consensus, lambda: None) as outbox:
@@ -86,7 +86,7 @@ def test_its_end_waits_until_everything_is_proposed() -> None:
     assert len(consensus.entries) == 5
 
 
-def test_putting_in_waits_while_it_is_full() -> None:
+def test_put_blocks_while_queue_is_full() -> None:
     consensus = Consensus()
     consensus.open.clear()
     done = threading.Event()
@@ -106,7 +106,7 @@ def test_putting_in_waits_while_it_is_full() -> None:
     assert len(consensus.entries) == 4
 
 
-def test_places_may_be_acknowledged_once_their_entries_are_committed() -> None:
+def test_ack_position_is_returned_once_its_entry_commits() -> None:
     consensus = Consensus()
     with ProposalQueue(consensus, lambda: None) as outbox:
         outbox.put(
@@ -125,18 +125,18 @@ def test_places_may_be_acknowledged_once_their_entries_are_committed() -> None:
         assert outbox.committed(9) is None
 
 
-def test_it_wakes_when_all_is_proposed_although_the_commit_came_before() -> None:
+def test_wakes_reader_when_commit_precedes_propose_return() -> None:
     consensus = Consensus()
     woken = threading.Event()
     with ProposalQueue(consensus, woken.set) as outbox:
-        consensus.commit_index = 1  # before the outbox knows that entry 1 is its own
+        consensus.commit_index = 1  # before the queue knows that entry 1 is its own
         outbox.put(batch(INLINE, 100))
         assert woken.wait(PATIENCE)
         assert outbox.idle
         assert outbox.committed(1) == ("file", 100)
 
 
-def test_what_fails_in_its_thread_is_raised_by_the_next_call_and_ends_it() -> None:
+def test_background_error_is_raised_by_every_later_call() -> None:
     consensus = Consensus()
     consensus.refusal = NotLeaderError("another")
     woken = threading.Event()
@@ -149,14 +149,14 @@ def test_what_fails_in_its_thread_is_raised_by_the_next_call_and_ends_it() -> No
     assert consensus.entries == []
 
 
-def test_an_outbox_that_is_empty_because_it_has_failed_takes_nothing_more() -> None:
+def test_queue_emptied_by_failure_rejects_next_batch() -> None:
     """Free space may return soon, and a later entry would then hide the gap before it."""
     consensus = Consensus()
     consensus.open.clear()
 
     class Emptied(deque[Batch]):
         def __bool__(self) -> bool:
-            """The queue's thread fails exactly while the caller checks the queue."""
+            """Make the queue's thread fail exactly while the caller checks the queue."""
             if threading.current_thread().name != "source-outbox" and len(self):
                 consensus.refusal = NoSpaceError("full")
                 consensus.open.set()
@@ -172,7 +172,7 @@ def test_an_outbox_that_is_empty_because_it_has_failed_takes_nothing_more() -> N
     assert consensus.entries == []
 
 
-def test_bulk_goes_without_a_thread_where_there_is_none_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_batch_is_proposed_inline_if_thread_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(_: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 

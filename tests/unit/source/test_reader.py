@@ -1,4 +1,4 @@
-"""The reader's thread: its states, what it refuses, how it comes back, what it acknowledges and when."""
+"""The source reader thread: states, refused sources, reconnects and semi-sync acknowledgements."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from kingbus_node.util.addresses import Address
 
 OUR_UUID = "77777777-e697-11f1-8268-02fc00000001"
 HEARTBEAT = 5.0
-"""Seconds. A source that is silent for some of these is given up: where none is to be, its thread may stand still."""
+"""Seconds. Long enough that a stalled thread on a busy machine does not look like missed heartbeats."""
 SHORT_HEARTBEAT = 0.1
 
 
@@ -108,7 +108,7 @@ def is_connected(reader: SourceReader) -> Callable[[], bool]:
 
 
 def refusal(reader: SourceReader) -> str:
-    """What a reader says once it is refused: the state is told a moment before the reason."""
+    """Wait until the reader is refused and return the reason, which may be published just after the state."""
 
     def told() -> str | None:
         status = reader.status()
@@ -121,7 +121,7 @@ def holds_all(setup: Setup) -> Callable[[], bool]:
     return lambda: setup.log.files() == {file.name: file.bytes for file in setup.source.origin.files}
 
 
-def test_a_reader_connects_and_the_log_holds_what_the_source_has(setup: Setup) -> None:
+def test_reader_connects_and_copies_source_binlogs(setup: Setup) -> None:
     reader = setup.reader()
     assert reader.status().state is SourceState.STOPPED
     reader.start()
@@ -147,12 +147,12 @@ def test_a_reader_connects_and_the_log_holds_what_the_source_has(setup: Setup) -
     assert reader.status().state is SourceState.STOPPED
 
 
-def test_a_mariadb_source_is_read_as_well(mariadb: Setup) -> None:
+def test_reader_copies_mariadb_source(mariadb: Setup) -> None:
     mariadb.started()
     eventually(holds_all(mariadb), "the log to hold the files")
 
 
-def test_a_mysql_source_is_asked_in_the_words_of_a_mysql_replica(setup: Setup) -> None:
+def test_mysql_handshake_matches_native_replica(setup: Setup) -> None:
     eventually(is_connected(setup.started()), "a connection")
     said = [text for text in setup.source.statements if "UTF8" not in text.upper()]
     assert said[:3] == [
@@ -179,7 +179,7 @@ def test_a_mysql_source_is_asked_in_the_words_of_a_mysql_replica(setup: Setup) -
         ({"gtid_executed": "nonsense"}, "cannot parse the GTIDs"),
     ],
 )
-def test_a_source_that_cannot_be_ours_is_refused_until_it_can(
+def test_misconfigured_source_is_refused_until_fixed(
     setup: Setup, variables: dict[str, str | None], words: str
 ) -> None:
     setup.source.variables = variables
@@ -200,8 +200,8 @@ def test_a_mariadb_with_binlog_storage_engine_is_refused_by_name(mariadb: Setup)
     eventually(holds_all(mariadb), "the source's binlog")
 
 
-def test_nobody_sees_half_of_a_change(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A refusal without its reason, or a connection with one, would be told to people as it is."""
+def test_status_state_and_error_change_atomically(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Users must never see REFUSED without a reason, or CONNECTED with an error."""
     seen: set[tuple[SourceState, str | None]] = set()
 
     def set_and_look(reader: SourceReader, name: str, value: object) -> None:
@@ -221,7 +221,7 @@ def test_nobody_sees_half_of_a_change(setup: Setup, monkeypatch: pytest.MonkeyPa
     assert (SourceState.CONNECTED, None) in seen
 
 
-def test_a_source_with_another_binlog_format_is_read_with_a_warning(setup: Setup) -> None:
+def test_non_row_binlog_format_gives_warning(setup: Setup) -> None:
     setup.source.variables = {"binlog_format": "MIXED"}
     reader = setup.started()
     eventually(is_connected(reader), "a connection")
@@ -246,7 +246,7 @@ def test_a_missing_privilege_is_not_blamed_on_the_password(setup: Setup, monkeyp
     assert refusal(setup.started()).endswith("cannot register as a replica: Access denied")
 
 
-def test_a_wrong_password_is_refused_and_a_changed_file_is_read_again(
+def test_wrong_password_is_refused_and_password_file_is_reloaded(
     setup: Setup, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -264,7 +264,7 @@ def test_a_wrong_password_is_refused_and_a_changed_file_is_read_again(
 
 
 @pytest.mark.parametrize(("content", "hint"), [("open sesame \r\n", "has trailing spaces"), ("\n", "is empty")])
-def test_denied_login_mentions_what_is_odd_about_the_password(setup: Setup, content: str, hint: str) -> None:
+def test_denied_login_hints_at_empty_or_padded_password(setup: Setup, content: str, hint: str) -> None:
     setup.password_file.write_text(content)
     setup.source.refusal = (1045, "Access denied for user 'repl'@'localhost'")
     message = refusal(setup.started())
@@ -272,7 +272,7 @@ def test_denied_login_mentions_what_is_odd_about_the_password(setup: Setup, cont
     assert "sesame" not in message
 
 
-def test_a_password_file_that_is_missing_is_named(setup: Setup) -> None:
+def test_missing_password_file_is_named_in_refusal(setup: Setup) -> None:
     setup.password_file.unlink()
     reader = setup.started()
     assert str(setup.password_file) in refusal(reader)
@@ -296,7 +296,7 @@ def test_a_password_is_never_sent_in_clear(setup: Setup) -> None:
     assert not any(b"sesame" in login for login in source.logins)
 
 
-def test_a_source_that_goes_away_is_read_again_when_it_is_back(setup: Setup) -> None:
+def test_reader_reconnects_after_disconnect(setup: Setup) -> None:
     reader = setup.started()
     eventually(is_connected(reader), "a connection")
     setup.source.origin.write(b"two")
@@ -305,7 +305,7 @@ def test_a_source_that_goes_away_is_read_again_when_it_is_back(setup: Setup) -> 
     eventually(lambda: reader.status().reconnects == 1, "one more connection")
 
 
-def test_a_source_that_is_silent_counts_as_gone(setup: Setup) -> None:
+def test_missed_heartbeats_cause_reconnect(setup: Setup) -> None:
     setup.heartbeat = SHORT_HEARTBEAT
     reader = setup.started()
     eventually(is_connected(reader), "a connection")
@@ -319,12 +319,12 @@ def test_a_source_that_is_silent_counts_as_gone(setup: Setup) -> None:
     eventually(noticed, "silence to be noticed")
     setup.source.heartbeat = 0.05
     setup.source.origin.write(b"two")
-    setup.source.disconnect()  # if it has connected again, it was sent what there was then
+    setup.source.disconnect()  # a reader that has already reconnected got only the earlier events
     eventually(holds_all(setup), "the log to hold the files")
 
 
-def test_a_source_that_has_not_said_where_it_is_may_be_far_ahead(setup: Setup) -> None:
-    """It is silent while it looks for the place in its binlogs."""
+def test_lag_is_not_zero_before_first_heartbeat(setup: Setup) -> None:
+    """A source sends nothing while it searches its binlogs for the start position, and may be far ahead."""
     first = setup.started()
     eventually(holds_all(setup), "the log to hold the files")
     assert first.stop(60)
@@ -338,7 +338,7 @@ def test_a_source_that_has_not_said_where_it_is_may_be_far_ahead(setup: Setup) -
 
 
 def test_heartbeats_keep_an_idle_connection(setup: Setup) -> None:
-    setup.heartbeat = 1.0  # so short that the silence would be noticed, and so long that no thread oversleeps it
+    setup.heartbeat = 1.0  # short enough to time out in this test, long enough to survive a stalled thread
     reader = setup.started()
     eventually(is_connected(reader), "a connection")
     began = time.monotonic()
@@ -348,19 +348,17 @@ def test_heartbeats_keep_an_idle_connection(setup: Setup) -> None:
     assert reader.status().reconnects == 0
 
 
-def test_the_next_endpoint_is_tried_when_the_first_is_gone(setup: Setup) -> None:
+def test_next_endpoint_is_tried_when_first_is_unreachable(setup: Setup) -> None:
     with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # and does not listen, nor does anybody else there as long as it is open
+        nobody.bind(("127.0.0.1", 0))  # not listening, and nothing else can take the port while it is bound
         gone = Address("127.0.0.1", nobody.getsockname()[1])
         reader = setup.started(gone, setup.source.endpoint)
         eventually(is_connected(reader), "a connection")
         assert reader.status().endpoint == setup.source.endpoint
 
 
-def test_an_address_of_a_kind_that_the_kernel_lacks_is_passed_over(
-    setup: Setup, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """A name with both kinds of addresses, IPv6 first, on a machine that was started without IPv6."""
+def test_unsupported_address_family_is_skipped(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The host name resolves to IPv6 first, then IPv4, on a machine booted without IPv6."""
     port = setup.source.endpoint.port
     without_ipv6(monkeypatch, port)
     reader = setup.started(Address("source.example", port))
@@ -368,7 +366,7 @@ def test_an_address_of_a_kind_that_the_kernel_lacks_is_passed_over(
     assert reader.status().error is None
 
 
-def test_an_endpoint_that_lacks_what_the_log_holds_is_refused_for_the_next(setup: Setup) -> None:
+def test_endpoint_with_missing_gtids_is_skipped(setup: Setup) -> None:
     reader = setup.started()
     eventually(holds_all(setup), "the log to hold the files")
     assert reader.stop()
@@ -381,7 +379,7 @@ def test_an_endpoint_that_lacks_what_the_log_holds_is_refused_for_the_next(setup
 
 
 @FLAVORS
-def test_stop_and_start_go_on_where_the_log_ends(flavor: Flavor, tmp_path: Path) -> None:
+def test_restarted_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) -> None:
     for setup in _setup(tmp_path, flavor):
         reader = setup.started()
         eventually(holds_all(setup), "the log to hold the files")
@@ -394,7 +392,7 @@ def test_stop_and_start_go_on_where_the_log_ends(flavor: Flavor, tmp_path: Path)
         assert len(setup.log.entries) > entries
 
 
-def test_stop_does_not_wait_for_a_source_that_says_nothing(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_does_not_wait_for_unresponsive_source(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "CONNECT_TIMEOUT", 300.0)
     setup.source.mute = True
     reader = setup.started()
@@ -402,7 +400,7 @@ def test_stop_does_not_wait_for_a_source_that_says_nothing(setup: Setup, monkeyp
     assert reader.stop(60)
 
 
-def test_a_lost_leadership_stops_the_reader_and_is_no_error(setup: Setup) -> None:
+def test_leadership_loss_stops_reader_without_error(setup: Setup) -> None:
     setup.log.refusal = NotLeaderError("node-2")
     reader = setup.started()
     eventually(lambda: reader.status().state is SourceState.STOPPED, "the end of the thread")
@@ -416,7 +414,7 @@ def test_a_failed_log_stops_the_reader(setup: Setup) -> None:
     assert "the disk is broken" in (reader.status().error or "")
 
 
-def test_a_purged_source_is_refused_with_what_is_missing(setup: Setup) -> None:
+def test_purged_source_is_refused_with_missing_gtids(setup: Setup) -> None:
     setup.source.variables = {"gtid_purged": f"{setup.source.origin.server_uuid}:1"}
     reader = setup.started(start=f"{setup.source.origin.server_uuid}:2")
     assert refusal(reader)
@@ -424,10 +422,10 @@ def test_a_purged_source_is_refused_with_what_is_missing(setup: Setup) -> None:
     assert reader.status().missing == f"{setup.source.origin.server_uuid}:1"
 
 
-# Semi-sync (promise 3: the acknowledgement goes out after the commit, never before)
+# Semi-sync: an acknowledgement is sent after the Raft commit, never before
 
 
-def test_a_transaction_is_acknowledged_when_it_is_committed_and_not_before(setup: Setup) -> None:
+def test_semi_sync_ack_is_sent_only_after_commit(setup: Setup) -> None:
     origin, source = setup.source.origin, setup.source
     source.semi_sync = True
     source.wanted = [origin.files[0].events[-1].data]
@@ -445,7 +443,7 @@ def test_a_transaction_is_acknowledged_when_it_is_committed_and_not_before(setup
     assert source.acks == [semi_sync_ack("binlog.000001", origin.files[0].end)[4:]]
 
 
-def test_one_acknowledgement_covers_all_that_one_commit_made_durable(setup: Setup) -> None:
+def test_one_semi_sync_ack_covers_whole_commit_batch(setup: Setup) -> None:
     origin, source = setup.source.origin, setup.source
     source.semi_sync = True
     for _ in range(20):
@@ -456,7 +454,7 @@ def test_one_acknowledgement_covers_all_that_one_commit_made_durable(setup: Setu
     assert source.acks == [semi_sync_ack("binlog.000001", origin.files[0].end)[4:]]
 
 
-def test_what_is_repeated_after_a_cut_is_acknowledged_again(setup: Setup) -> None:
+def test_resent_transaction_is_acknowledged_after_reconnect(setup: Setup) -> None:
     origin, source = setup.source.origin, setup.source
     reader = setup.started(semi_sync=False)
     eventually(holds_all(setup), "the log to hold the files")
@@ -478,9 +476,7 @@ def test_disabled_semi_sync_is_reported_as_off_and_negotiated_with_mysql_only(se
 
 
 class Trickle:
-    """A link that brings a burst, and then a little at a time for ever, each time just before it would be waited for
-    in vain.
-    """
+    """A fake socket that delivers a burst, then endless small reads, each just before the wait would time out."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = 100.0
@@ -497,7 +493,7 @@ class Trickle:
         return True
 
 
-def test_a_trickle_behind_a_burst_does_not_hold_the_burst_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trickle_after_burst_does_not_delay_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     link, framer = Trickle(monkeypatch), Framer(semi_sync=False)
     begun = link.clock
     taken = SourceReader._read(cast("DumpSocket", link), framer)
@@ -505,7 +501,7 @@ def test_a_trickle_behind_a_burst_does_not_hold_the_burst_up(monkeypatch: pytest
     assert link.clock - begun < MAX_COLLECT_TIME + LINGER
 
 
-def test_where_there_is_no_room_the_source_is_left_alone(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_reader_does_not_connect_while_disk_is_full(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     full = threading.Event()
     full.set()
 

@@ -1,4 +1,4 @@
-"""Wherever a dump is cut, the log stays a byte-exact copy of the source's files, or the source is refused."""
+"""After a disconnect anywhere in a dump, the log stays a byte-exact copy of the binlogs or the source is refused."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ KINDS = pytest.mark.parametrize(
 
 @FLAVORS
 @pytest.mark.parametrize("checksum", [True, False], ids=["CRC32", "NONE"])
-def test_a_whole_dump_is_the_source_files(flavor: Flavor, checksum: bool) -> None:
+def test_full_dump_matches_source_binlogs(flavor: Flavor, checksum: bool) -> None:
     origin, harness = small_source(flavor, checksum=checksum), Harness()
     assert isinstance(harness.session(origin), Disconnected)
     assert_holds(harness, origin)
@@ -43,7 +43,7 @@ def test_a_whole_dump_is_the_source_files(flavor: Flavor, checksum: bool) -> Non
 @FLAVORS
 @SEMI_SYNC
 @pytest.mark.long(but="plain-mariadb")
-def test_a_dump_cut_at_any_byte_goes_on_exactly(flavor: Flavor, semi_sync: bool) -> None:
+def test_dump_resumes_exactly_after_disconnect_at_any_byte(flavor: Flavor, semi_sync: bool) -> None:
     origin = small_source(flavor)
     for cut in range(0, Harness().length(origin) + 1, 3 if semi_sync else 1):
         harness = Harness(entry_bytes=300)
@@ -52,7 +52,7 @@ def test_a_dump_cut_at_any_byte_goes_on_exactly(flavor: Flavor, semi_sync: bool)
         assert_holds(harness, origin)
 
 
-def test_events_without_positions_within_transactions_go_on_exactly() -> None:
+def test_resume_is_exact_for_events_with_zero_log_pos() -> None:
     origin = small_source(Flavor.MARIADB, legacy_positions=False)
     for cut in range(0, Harness().length(origin) + 1, 3):
         harness = Harness(entry_bytes=300)
@@ -71,7 +71,7 @@ def small_positions(monkeypatch: pytest.MonkeyPatch) -> int:
 
 
 @KINDS
-def test_files_whose_positions_no_longer_fit_their_events_go_on_exactly_wherever_they_are_cut(
+def test_resume_is_exact_after_log_pos_wraps_around(
     small_positions: int, flavor: Flavor, legacy_positions: bool
 ) -> None:
     origin = SourceModel(flavor, wrap=small_positions, legacy_positions=legacy_positions)
@@ -92,7 +92,7 @@ def test_files_whose_positions_no_longer_fit_their_events_go_on_exactly_wherever
 
 
 @FLAVORS
-def test_a_start_far_into_a_file_is_at_the_right_place(small_positions: int, flavor: Flavor) -> None:
+def test_start_far_into_file_gets_correct_position(small_positions: int, flavor: Flavor) -> None:
     """The gap exceeds half the position range. Only MySQL can report a gap beyond the whole range."""
     origin = SourceModel(flavor, wrap=small_positions)
     for size in (500, 600) if flavor is Flavor.MARIADB else (500, 600, 700, 800):
@@ -110,7 +110,7 @@ def test_a_start_far_into_a_file_is_at_the_right_place(small_positions: int, fla
 
 
 @FLAVORS
-def test_fragments_of_a_cut_transaction_are_cancelled_and_fetched_again(flavor: Flavor) -> None:
+def test_interrupted_transaction_is_cancelled_and_fetched_again(flavor: Flavor) -> None:
     origin = SourceModel(flavor)
     origin.write(b"before")
     origin.write(*[bytes(100) for _ in range(20)])
@@ -129,7 +129,7 @@ def test_fragments_of_a_cut_transaction_are_cancelled_and_fetched_again(flavor: 
 
 
 @FLAVORS
-def test_fragments_are_small_however_much_of_a_transaction_comes_at_once(flavor: Flavor) -> None:
+def test_fragment_size_is_bounded_for_large_reads(flavor: Flavor) -> None:
     origin, harness = SourceModel(flavor), Harness(entry_bytes=500)
     origin.write(*[bytes(100) for _ in range(300)])
     harness.session(origin, chunks=chunks_of(25_000))
@@ -140,7 +140,7 @@ def test_fragments_are_small_however_much_of_a_transaction_comes_at_once(flavor:
 
 
 @FLAVORS
-def test_a_source_that_was_restarted_goes_on_in_its_next_file(flavor: Flavor) -> None:
+def test_resume_in_next_file_after_source_restart(flavor: Flavor) -> None:
     origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     origin.restart()
@@ -150,7 +150,7 @@ def test_a_source_that_was_restarted_goes_on_in_its_next_file(flavor: Flavor) ->
 
 
 @FLAVORS
-def test_a_source_that_was_killed_leaves_a_file_without_rotate(flavor: Flavor) -> None:
+def test_resume_after_source_crash_without_rotate_event(flavor: Flavor) -> None:
     origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     origin.new_file()
@@ -172,7 +172,7 @@ def test_files_without_transactions_are_not_lost(flavor: Flavor) -> None:
 
 
 @FLAVORS
-def test_a_log_that_ends_with_a_file_goes_on_with_the_next(flavor: Flavor) -> None:
+def test_resume_in_next_file_when_log_ends_with_rotate(flavor: Flavor) -> None:
     origin, harness = small_source(flavor), Harness()
     rotated = harness.length(origin)
     origin.rotate()
@@ -186,7 +186,7 @@ def test_a_log_that_ends_with_a_file_goes_on_with_the_next(flavor: Flavor) -> No
 
 
 @FLAVORS
-def test_only_the_end_of_the_log_is_repeated(flavor: Flavor) -> None:
+def test_resume_fetches_only_the_log_tail_again(flavor: Flavor) -> None:
     origin, harness = SourceModel(flavor), Harness(entry_bytes=300)
     for _ in range(50):
         origin.write(b"row")
@@ -198,7 +198,7 @@ def test_only_the_end_of_the_log_is_repeated(flavor: Flavor) -> None:
     assert_holds(harness, origin)
 
 
-def test_positions_beyond_32_bits_go_on_exactly() -> None:
+def test_resume_is_exact_beyond_4_gib() -> None:
     origin, harness = SourceModel(Flavor.MYSQL), Harness()
     harness.session(origin)
     origin.write(b"row")
@@ -222,7 +222,7 @@ def test_positions_beyond_32_bits_go_on_exactly() -> None:
 
 
 @FLAVORS
-def test_earliest_counts_what_the_source_has_purged_as_executed_and_purged(flavor: Flavor) -> None:
+def test_start_earliest_adopts_source_gtid_purged(flavor: Flavor) -> None:
     origin, harness = small_source(flavor), Harness()
     origin.purge(1)
     harness.session(origin)
@@ -231,7 +231,7 @@ def test_earliest_counts_what_the_source_has_purged_as_executed_and_purged(flavo
 
 
 @KINDS
-def test_current_begins_with_what_comes_now(flavor: Flavor, legacy_positions: bool) -> None:
+def test_start_current_skips_existing_transactions(flavor: Flavor, legacy_positions: bool) -> None:
     origin, harness = small_source(flavor, legacy_positions=legacy_positions), Harness(start="current")
     harness.session(origin)
     state = harness.log.state
@@ -248,7 +248,7 @@ def test_current_begins_with_what_comes_now(flavor: Flavor, legacy_positions: bo
 
 
 @FLAVORS
-def test_a_gtid_set_as_start_leaves_out_what_is_in_it(flavor: Flavor) -> None:
+def test_start_gtid_set_skips_its_transactions(flavor: Flavor) -> None:
     origin = SourceModel(flavor)
     gtids = [origin.write(b"row") for _ in range(5)]
     start = gtids[2] if flavor is Flavor.MARIADB else f"{origin.server_uuid}:1-3"
@@ -261,7 +261,7 @@ def test_a_gtid_set_as_start_leaves_out_what_is_in_it(flavor: Flavor) -> None:
     assert str(harness.log.state.purged) == start
 
 
-def test_a_gtid_set_with_holes_as_start_is_filled_up() -> None:
+def test_start_gtid_set_with_gaps_fetches_missing_transactions() -> None:
     origin = SourceModel(Flavor.MYSQL)
     for _ in range(9):
         origin.write(b"row")
@@ -278,7 +278,7 @@ def test_a_start_of_the_wrong_flavor_is_refused() -> None:
 
 
 @FLAVORS
-def test_a_start_that_the_source_has_purged_is_refused_with_what_is_missing(flavor: Flavor) -> None:
+def test_purged_start_position_is_refused_with_missing_gtids(flavor: Flavor) -> None:
     origin = small_source(flavor)
     start = "0-1-1" if flavor is Flavor.MARIADB else f"{origin.server_uuid}:1"
     origin.purge(1)
@@ -293,7 +293,7 @@ def test_a_start_that_the_source_has_purged_is_refused_with_what_is_missing(flav
 
 
 @KINDS
-def test_a_file_purged_at_the_source_is_left_for_the_next(flavor: Flavor, legacy_positions: bool) -> None:
+def test_resume_in_next_file_when_source_purged_current_file(flavor: Flavor, legacy_positions: bool) -> None:
     origin, harness = small_source(flavor, legacy_positions=legacy_positions), Harness()
     harness.session(origin)
     held = harness.log.files()
@@ -321,7 +321,7 @@ def damaged(number: int) -> Callable[[bytes], bytes]:
 
 
 @SEMI_SYNC
-def test_no_event_where_the_log_has_one_is_another_file(semi_sync: bool) -> None:
+def test_bad_event_at_resume_position_is_divergence(semi_sync: bool) -> None:
     """A reset source may have any bytes at that position, so the event that MySQL sends has a wrong checksum."""
     origin, harness = small_source(Flavor.MYSQL), Harness(entry_bytes=300)
     for number in range(10):
@@ -338,7 +338,7 @@ def test_no_event_where_the_log_has_one_is_another_file(semi_sync: bool) -> None
 
 
 @SEMI_SYNC
-def test_a_damaged_event_behind_good_ones_is_told_with_its_place(semi_sync: bool) -> None:
+def test_checksum_error_reports_binlog_position(semi_sync: bool) -> None:
     origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
     end = origin.files[-1].end
@@ -382,7 +382,7 @@ def test_transactions_purged_at_the_source_are_named_in_the_refusal(flavor: Flav
         ("0-1-10,3-1-4", "0-2-14,3-1-4,7-2-9", "domain 0: after 0-1-10, up to 0-2-14; domain 7: up to 7-2-9"),
     ],
 )
-def test_what_a_mariadb_source_has_purged_is_told_by_domain(ours: str, purged: str, missing: str) -> None:
+def test_purged_mariadb_gtids_are_described_per_domain(ours: str, purged: str, missing: str) -> None:
     assert describe_purged(MariadbState.parse(ours), MariadbState.parse(purged)) == missing
 
 
@@ -401,7 +401,7 @@ def test_what_a_mariadb_source_has_purged_is_told_by_domain(ours: str, purged: s
         ("3-9-1", "", "0-1-10,7-2-4"),
     ],
 )
-def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applied: str, missing: str) -> None:
+def test_mariadb_missing_gtids_consider_binlog_state_and_slave_pos(state: str, applied: str, missing: str) -> None:
     origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     facts = replace(origin.info(), applied=MariadbState.parse(applied))
     assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts) == missing
@@ -411,13 +411,13 @@ def test_a_mariadb_server_has_what_a_replica_could_go_on_from(state: str, applie
     ("state", "applied", "missing"),
     [("0-1-12", "", ""), ("0-1-12", "7-2-3", "7-2-4"), ("", "", "0-1-10,7-2-4")],
 )
-def test_a_domain_that_the_source_has_deleted_need_not_be_known(state: str, applied: str, missing: str) -> None:
+def test_deleted_domain_is_not_reported_missing(state: str, applied: str, missing: str) -> None:
     origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     facts = replace(origin.info(), applied=MariadbState.parse(applied))
     assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts, deleted={7}) == missing
 
 
-def test_a_source_tells_at_the_head_of_a_file_which_domains_it_has_deleted() -> None:
+def test_deleted_domains_are_detected_from_gtid_list_event() -> None:
     origin, harness = SourceModel(Flavor.MARIADB), Harness(entry_bytes=200)
     for domain in (0, 7):
         origin.write(b"row", domain=domain)
@@ -448,7 +448,7 @@ def test_a_source_tells_at_the_head_of_a_file_which_domains_it_has_deleted() -> 
         ("0-1-9,7-1-4", "0-1-9", "", "7-1-1 to 7-1-4", "0-1-9,7-1-4"),  # from before the domain began
     ],
 )
-def test_a_mariadb_server_that_went_back_is_told_where_to_go_on(
+def test_mariadb_gtid_reuse_risk_suggests_gtid_slave_pos(
     ours: str, state: str, applied: str, gtids: str, position: str
 ) -> None:
     origin = SourceModel(Flavor.MARIADB, server_id=1, executed=MariadbState.parse(state))
@@ -457,7 +457,7 @@ def test_a_mariadb_server_that_went_back_is_told_where_to_go_on(
     assert found == ((gtids, f"SET GLOBAL gtid_slave_pos = '{position}'") if gtids else None)
 
 
-def test_numbers_that_a_restored_server_gives_again_are_not_taken_from_its_replica_either() -> None:
+def test_reused_mariadb_gtids_are_refused_through_replica() -> None:
     origin, harness = small_source(Flavor.MARIADB), Harness()  # 0-1-1 to 0-1-3
     harness.session(origin)
     harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-1-3"}}))])
@@ -475,7 +475,7 @@ def test_numbers_that_a_restored_server_gives_again_are_not_taken_from_its_repli
 
 
 @pytest.mark.parametrize("connected", [False, True])
-def test_numbers_that_a_restored_mysql_gives_again_are_not_taken_from_its_replica_either(connected: bool) -> None:
+def test_reused_mysql_gtids_are_refused_through_replica(connected: bool) -> None:
     origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
     lost = f"{origin.server_uuid}:2-3"
@@ -507,7 +507,7 @@ def test_numbers_that_a_restored_mysql_gives_again_are_not_taken_from_its_replic
     assert harness.log.files() != before
 
 
-def test_what_both_have_does_not_come_again_from_a_source_that_never_knew_the_last_server() -> None:
+def test_forced_switch_does_not_duplicate_shared_mariadb_gtids() -> None:
     first, second, harness = (
         SourceModel(Flavor.MARIADB),
         SourceModel(Flavor.MARIADB, server_id=2, base="second"),
@@ -535,21 +535,21 @@ def test_what_both_have_does_not_come_again_from_a_source_that_never_knew_the_la
         ("", None, ""),
     ],
 )
-def test_what_a_mariadb_source_has_forgotten_to_have_purged(purged: str, first: str | None, missing: str) -> None:
+def test_mariadb_purged_gtids_are_inferred_from_first_gtid(purged: str, first: str | None, missing: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(purged))
     facts = replace(origin.info(), first=None if first is None else MariadbGtid.parse(first))
     assert describe_purged(ours, purged_position(ours, facts)) == missing
 
 
 @pytest.mark.parametrize("state", ["", "0-2-22"])
-def test_what_a_mariadb_server_has_replicated_and_not_logged_is_in_no_binlog_either(state: str) -> None:
+def test_mariadb_applied_but_unlogged_gtids_count_as_purged(state: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     for applied, missing in (("0-1-21", "domain 0: after 0-1-17, up to 0-1-21"), ("0-1-17", ""), ("9-1-4", "")):
         facts = replace(origin.info(), applied=MariadbState.parse(applied), purged=MariadbState())
         assert describe_purged(ours, purged_position(ours, facts)) == missing
 
 
-def test_a_mariadb_source_that_lacks_our_newest_by_force_is_asked_for_what_follows_its_own_newest() -> None:
+def test_forced_mariadb_switch_resumes_from_last_shared_gtid() -> None:
     origin, harness = small_source(Flavor.MARIADB), Harness()
     harness.session(origin)
     second = SourceModel(Flavor.MARIADB, server_id=2, base="second")
@@ -579,7 +579,7 @@ def test_a_reset_source_is_refused(flavor: Flavor) -> None:
 
 
 @FLAVORS
-def test_a_reset_source_is_refused_even_when_it_has_as_many_transactions_again(flavor: Flavor) -> None:
+def test_reset_source_is_refused_even_after_gtids_catch_up(flavor: Flavor) -> None:
     origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     before = list(harness.log.entries)
@@ -592,7 +592,7 @@ def test_a_reset_source_is_refused_even_when_it_has_as_many_transactions_again(f
 
 
 @FLAVORS
-def test_the_same_file_name_and_creation_with_other_bytes_is_refused(flavor: Flavor) -> None:
+def test_same_file_name_and_timestamp_with_other_bytes_is_refused(flavor: Flavor) -> None:
     origin, other = SourceModel(flavor), SourceModel(flavor)
     origin.write(b"one")
     other.write(b"two")
@@ -605,7 +605,7 @@ def test_the_same_file_name_and_creation_with_other_bytes_is_refused(flavor: Fla
     assert harness.log.entries == before
 
 
-def test_a_source_that_lost_its_newest_transactions_is_refused_with_what_it_lacks() -> None:
+def test_source_that_lost_newest_transactions_is_refused() -> None:
     origin, harness = small_source(Flavor.MYSQL), Harness()
     origin.write(b"lost")
     harness.session(origin)
@@ -617,7 +617,7 @@ def test_a_source_that_lost_its_newest_transactions_is_refused_with_what_it_lack
     assert harness.log.entries == before
 
 
-def test_a_transaction_that_waits_for_our_acknowledgement_is_no_reason_to_refuse() -> None:
+def test_transaction_awaiting_semi_sync_ack_is_not_divergence() -> None:
     # With semi-sync AFTER_SYNC the source has sent a transaction that it has not executed yet.
     origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
@@ -627,7 +627,7 @@ def test_a_transaction_that_waits_for_our_acknowledgement_is_no_reason_to_refuse
     assert isinstance(harness.session(origin), Disconnected)
 
 
-def test_a_server_with_another_uuid_that_holds_everything_is_followed() -> None:
+def test_new_mysql_source_with_all_gtids_is_accepted() -> None:
     origin, harness = small_source(Flavor.MYSQL), Harness()
     origin.write(b"shared")
     harness.session(origin)
@@ -649,7 +649,7 @@ def test_a_server_with_another_uuid_that_holds_everything_is_followed() -> None:
 
 
 @FLAVORS
-def test_a_crash_right_behind_the_note_of_a_new_source_does_not_take_its_files_for_the_old_ones(flavor: Flavor) -> None:
+def test_crash_after_recording_new_source_keeps_binlogs_apart(flavor: Flavor) -> None:
     origin, harness = small_source(flavor), Harness()
     harness.session(origin)
     if flavor is Flavor.MYSQL:
@@ -675,7 +675,7 @@ def test_a_crash_right_behind_the_note_of_a_new_source_does_not_take_its_files_f
     assert list(after.log.files().values())[-1] == promoted.files[-1].bytes
 
 
-def test_a_crash_right_behind_the_note_of_a_gap_leaves_no_way_over_it() -> None:
+def test_crash_after_recording_gap_still_skips_next_file_name() -> None:
     """A replica that uses file positions already has the next file's name, and would silently continue there."""
     origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
@@ -697,7 +697,7 @@ def test_a_crash_right_behind_the_note_of_a_gap_leaves_no_way_over_it() -> None:
     assert after.log.files() == harness.log.files()
 
 
-def test_a_server_with_another_uuid_that_lacks_something_is_refused() -> None:
+def test_new_mysql_source_with_missing_gtids_is_refused() -> None:
     origin, harness = small_source(Flavor.MYSQL), Harness()
     executed = origin.executed.copy()
     origin.write(b"only there")
@@ -710,7 +710,7 @@ def test_a_server_with_another_uuid_that_lacks_something_is_refused() -> None:
     assert harness.log.entries == before
 
 
-def test_a_mariadb_server_with_another_id_that_holds_everything_is_followed() -> None:
+def test_new_mariadb_source_with_all_gtids_is_accepted() -> None:
     origin, harness = small_source(Flavor.MARIADB), Harness()
     harness.session(origin)
     held = harness.log.files()
@@ -723,7 +723,7 @@ def test_a_mariadb_server_with_another_id_that_holds_everything_is_followed() ->
     assert str(harness.log.state.executed) == "0-2-4"
 
 
-def test_a_mariadb_source_with_several_domains_goes_on_exactly() -> None:
+def test_multi_domain_mariadb_resume_is_exact() -> None:
     origin, harness = SourceModel(Flavor.MARIADB), Harness(entry_bytes=200)
     for i in range(12):
         origin.write(b"row %d" % i, domain=i % 3, server_id=1 + i % 2)
@@ -735,7 +735,7 @@ def test_a_mariadb_source_with_several_domains_goes_on_exactly() -> None:
     assert_holds(harness, origin)
 
 
-def test_a_mariadb_source_with_several_domains_is_followed_by_gtid_when_the_file_is_gone() -> None:
+def test_multi_domain_mariadb_resumes_by_gtid_after_purge() -> None:
     origin, harness = SourceModel(Flavor.MARIADB), Harness()
     for i in range(6):
         origin.write(b"row %d" % i, domain=i % 3)
@@ -766,7 +766,7 @@ STEPS = st.lists(
 
 @FLAVORS
 @given(steps=STEPS, entry_bytes=st.integers(50, 3000))
-def test_any_story_of_writes_rotations_crashes_and_cuts_ends_well(
+def test_log_matches_source_after_any_random_history(
     flavor: Flavor, steps: list[tuple[str, object]], entry_bytes: int
 ) -> None:
     origin, harness = SourceModel(flavor), Harness(entry_bytes=entry_bytes)

@@ -36,7 +36,7 @@ def ends_of_transactions(origin: SourceModel) -> list[bytes]:
 
 
 def one_transaction_at_a_time(origin: SourceModel, *, semi_sync: bool) -> list[int]:
-    """Return the sizes of the pieces of a dump that is cut behind every XID event."""
+    """Return the chunk sizes that split a dump after every XID event."""
     events = list(origin.dump(Harness()._plan(origin, origin.info()).command))
     ends = accumulate(len(stream([event], semi_sync=semi_sync)) for event in events)
     cuts = [end for end, event in zip(ends, events, strict=True) if event[4] == EventType.XID]
@@ -84,7 +84,7 @@ def test_both_parsers_make_the_same_entries(flavor: Flavor, semi_sync: bool, dat
 
 @FLAVORS
 @SEMI_SYNC
-def test_a_changed_byte_has_the_same_effect_on_both_paths(flavor: Flavor, semi_sync: bool) -> None:
+def test_corrupt_byte_has_same_effect_on_both_parsers(flavor: Flavor, semi_sync: bool) -> None:
     origin = SourceModel(flavor)
     for row in (b"first", b"second", b"third"):
         origin.write(row)
@@ -111,7 +111,7 @@ def without_position(event: bytes) -> bytes:
 
 
 def compare_with_tracker(flavor: Flavor, events: list[bytes]) -> int:
-    """Assert that what the scalar parser accepts is what the tracker finds. Returns the number of transactions."""
+    """Assert that the scalar parser agrees with the tracker on what it accepts. Return the transaction count."""
     found = ScalarParser(flavor, (), semi_sync=False).parse(stream(events), 0, checksums=True)
     if found is None:
         return 0
@@ -127,7 +127,7 @@ def compare_with_tracker(flavor: Flavor, events: list[bytes]) -> int:
 
 
 @FLAVORS
-def test_boundaries_in_real_binlogs_are_those_of_the_tracker(flavor: Flavor) -> None:
+def test_boundaries_in_real_binlogs_match_tracker(flavor: Flavor) -> None:
     events = [without_position(event) for event in captured.events(REAL_FILES[flavor])]
     runs = (events[start : start + length] for start in range(len(events)) for length in range(1, 12))
     assert sum(compare_with_tracker(flavor, run) for run in runs) > 100
@@ -136,7 +136,7 @@ def test_boundaries_in_real_binlogs_are_those_of_the_tracker(flavor: Flavor) -> 
 @pytest.mark.fuzz
 @FLAVORS
 @given(data=st.data())
-def test_real_events_in_any_order_are_judged_as_by_the_tracker(flavor: Flavor, data: st.DataObject) -> None:
+def test_shuffled_real_events_parse_same_as_tracker(flavor: Flavor, data: st.DataObject) -> None:
     events = [without_position(event) for event in captured.events(REAL_FILES[flavor])]
     gtids = [event for event in events if event[4] in (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)]
     rest = data.draw(st.lists(st.sampled_from(events), max_size=5))
@@ -144,7 +144,7 @@ def test_real_events_in_any_order_are_judged_as_by_the_tracker(flavor: Flavor, d
 
 
 @FLAVORS
-def test_a_gtid_that_the_log_holds_is_left_to_the_vectorised_parser(flavor: Flavor) -> None:
+def test_already_logged_gtid_falls_back_to_vectorised_parser(flavor: Flavor) -> None:
     origin = SourceModel(flavor)
     gtid, start = origin.write(b"row"), next(event.start for event in origin.files[0].events if event.gtid)
     data = stream([event.data for event in origin.files[0].events if event.start >= start])

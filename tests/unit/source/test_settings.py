@@ -31,14 +31,14 @@ def facts(value: dict[str, Json]) -> dict[str, Json]:
     return {KEY_SETTINGS: json.loads(json.dumps(value))}
 
 
-def test_an_empty_log_leaves_the_configuration_as_it_is() -> None:
+def test_config_file_applies_when_log_has_no_settings() -> None:
     ours = config()
     assert settings.effective(ours, {}) == ours.source
     assert not settings.is_seeded({})
     assert not settings.is_stopped({})
 
 
-def test_the_seed_says_the_same_again_and_holds_no_secret_and_no_file() -> None:
+def test_seed_matches_config_and_omits_secrets_and_paths() -> None:
     ours = config()
     seed = settings.seed(ours)
     assert settings.effective(ours, facts(seed)) == ours.source
@@ -47,7 +47,7 @@ def test_the_seed_says_the_same_again_and_holds_no_secret_and_no_file() -> None:
     assert "pw" not in json.dumps(seed)
 
 
-def test_the_log_counts_and_files_stay_with_the_node() -> None:
+def test_stored_settings_win_but_paths_come_from_config_file() -> None:
     known = facts(settings.seed(config(endpoints=["db2:3307", "db3:3308"], user="other")))
     found = settings.effective(config(), known)
     assert found.endpoints == (Address("db2", 3307), Address("db3", 3308))
@@ -56,7 +56,7 @@ def test_the_log_counts_and_files_stay_with_the_node() -> None:
     assert found.tls.ca == Path("/etc/kingbus/ca.pem")
 
 
-def test_what_the_file_says_and_the_log_does_not_is_named() -> None:
+def test_overridden_config_file_values_are_reported() -> None:
     known = facts(settings.seed(config()))
     assert settings.ignored(config(), known) == []
     assert settings.ignored(config(), {}) == []
@@ -64,7 +64,7 @@ def test_what_the_file_says_and_the_log_does_not_is_named() -> None:
     assert sentence.startswith("source.endpoints is db9:3306 in the configuration file, but the cluster uses db1:3306")
 
 
-def test_a_change_keeps_the_rest() -> None:
+def test_change_keeps_other_settings() -> None:
     known = facts(settings.seed(config()))
     after = settings.changed(config(), known, {"semi_sync": False, "retry": {"max": "20s"}})
     found = settings.effective(config(), facts(after))
@@ -91,14 +91,14 @@ def test_a_change_keeps_the_rest() -> None:
         ({"retry": {"initial": "1m"}}, "is longer than source.retry.max"),
     ],
 )
-def test_what_can_not_be_used_is_refused_with_its_key(change: dict[str, Json], told: str) -> None:
+def test_invalid_change_is_rejected_naming_its_key(change: dict[str, Json], told: str) -> None:
     with pytest.raises(ConfigError) as refused:
         settings.changed(config(), facts(settings.seed(config())), change)
     assert told in str(refused.value)
     assert "hunter2" not in str(refused.value)
 
 
-def test_the_log_can_not_make_a_node_laxer_than_its_file() -> None:
+def test_stored_settings_cannot_weaken_configured_tls_mode() -> None:
     lax = settings.seed(config(tls={"mode": "disabled"}))
     ours = config(get_public_key=True)
     found = settings.effective(ours, facts(lax))
@@ -110,14 +110,14 @@ def test_the_log_can_not_make_a_node_laxer_than_its_file() -> None:
     assert settings.stopped(ours, facts(lax), value=True)["tls"] == {"mode": "disabled"}
 
 
-def test_the_log_can_not_name_another_authority_for_certificates() -> None:
+def test_stored_settings_cannot_replace_tls_ca() -> None:
     """The system's CAs sign a certificate for any owner of a host name."""
     fact = settings.seed(config()) | {"tls": {"mode": "verify-identity", "ca": "/etc/ssl/certs/ca-certificates.crt"}}
     found = settings.effective(config(), facts(fact)).tls
     assert (found.mode, found.ca) == ("verify-identity", Path("/etc/kingbus/ca.pem"))
 
 
-def test_who_is_trusted_without_proof_is_at_the_endpoints_of_the_file() -> None:
+def test_get_public_key_applies_only_to_configured_endpoints() -> None:
     tls = {"mode": "verify-identity", "ca": "ca.pem"}
     by_word = config(endpoints=["db1:3306", "db2:3306"], get_public_key=True)
     by_name = config(endpoints=["db1:3306", "db2:3306"], tls=tls)
@@ -135,7 +135,7 @@ def test_who_is_trusted_without_proof_is_at_the_endpoints_of_the_file() -> None:
     assert not settings.effective(by_authority, {}).get_public_key
 
 
-def test_stopped_lasts_until_it_is_started_or_switched() -> None:
+def test_stopped_flag_persists_until_start_or_switch() -> None:
     ours = config()
     known = facts(settings.stopped(ours, {}, value=True))
     assert settings.is_stopped(known)
@@ -144,7 +144,7 @@ def test_stopped_lasts_until_it_is_started_or_switched() -> None:
     assert not settings.is_stopped(facts(settings.switched(ours, known, {"endpoints": ["db2:3306"]})))
 
 
-def test_one_switch_differs_from_the_next_to_the_same_source() -> None:
+def test_repeated_switches_to_same_source_are_distinct() -> None:
     ours = config()
     known = facts(settings.seed(ours))
     first = settings.switched(ours, known, {"endpoints": ["db1:3306"]})
@@ -155,7 +155,7 @@ def test_one_switch_differs_from_the_next_to_the_same_source() -> None:
     assert settings.changed(ours, facts(second), {"user": "other"})["switches"] == 2
 
 
-def test_what_a_forced_switch_allowed_is_for_its_endpoints_only() -> None:
+def test_accept_missing_is_cleared_when_endpoints_change() -> None:
     ours = config()
     known = facts(settings.switched(ours, {}, {"endpoints": ["db2:3306"]}, accept_missing="0-1-7"))
     assert settings.accepted_missing(known) == "0-1-7"

@@ -16,7 +16,7 @@ RESET_AT_CLOSE = struct.pack("ii", 1, 0)
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_source_that_is_gone_before_tls_begins_leaves_no_socket_open() -> None:
+def test_reset_before_tls_handshake_leaks_no_socket() -> None:
     context = tls_context(SourceTls(mode="required"))
     assert context is not None
     with socket.create_server(("127.0.0.1", 0)) as server:

@@ -87,7 +87,7 @@ def test_gtid_state_is_not_a_change():
     assert polls == [True, False, False]
 
 
-def test_variable_that_keeps_changing_is_stored_again_when_it_rests():
+def test_volatile_variable_is_stored_again_once_stable():
     detector = ChangeDetector()
 
     def poll(counter, binlog_format="ROW"):
