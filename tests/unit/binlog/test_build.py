@@ -1,4 +1,4 @@
-"""The events that a source invents are byte for byte those that real sources were captured sending."""
+"""Artificial events match, byte for byte, those captured from real sources."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_rotate_of_mysql_9_7() -> None:
     assert rotate_event("binlog.000001", server_id=1, checksum=True).hex() == ROTATE
 
 
-def test_rotate_without_checksum_for_a_client_that_knows_none() -> None:
+def test_rotate_without_checksum() -> None:
     event = rotate_event("binlog.000001", server_id=1, checksum=False, position=2**40)
     assert len(event) == 40
     assert Rotate.parse(event, False).position == 2**40
@@ -67,19 +67,19 @@ def test_an_empty_gtid_list_is_as_long_as_a_real_one() -> None:
 
 
 @pytest.mark.parametrize("name", [*captured.MYSQL, *captured.MARIADB])
-def test_a_closed_file_begins_with_the_format_description_that_is_sent(name: str) -> None:
+def test_format_description_of_closed_file_is_sent_unchanged(name: str) -> None:
     event = captured.events(name)[0]
     assert fix_format_description(event) == event
 
 
-def test_a_format_description_is_sent_as_not_in_use() -> None:
+def test_format_description_is_sent_with_in_use_flag_cleared() -> None:
     closed = captured.events("mysql-9.7.4-000001")[0]
     in_use = bytearray(closed)
-    in_use[17] |= EventFlag.BINLOG_IN_USE  # as the server does, without making a new checksum
+    in_use[17] |= EventFlag.BINLOG_IN_USE  # like the server, without recomputing the checksum
     assert fix_format_description(in_use) == closed
 
 
-def test_a_format_description_in_the_middle_of_a_file() -> None:
+def test_mid_file_format_description_zeroes_position_and_time() -> None:
     original = captured.events("mysql-9.7.4-000001")[0]
     event = fix_format_description(original, zero_log_pos=True, zero_create_timestamp=True)
     parsed = FormatDescription.parse(event)

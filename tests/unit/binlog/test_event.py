@@ -1,4 +1,4 @@
-"""Single events decode to what the servers' own tools print for them, and damaged ones are refused."""
+"""Single events decode to the values that the servers' own tools print, and corrupt ones are rejected."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def test_gtid() -> None:
     assert (second.last_committed, second.sequence_number, second.flags) == (1, 2, 0)
     assert second.immediate_commit_timestamp == second.original_commit_timestamp
     assert second.immediate_commit_timestamp // 10**6 == 1795375388
-    assert second.transaction_length == 684 - 395  # its end less its beginning in the file
+    assert second.transaction_length == 684 - 395  # end position minus start position
 
 
 def test_a_replicated_transaction_has_two_commit_timestamps() -> None:
@@ -200,7 +200,7 @@ def test_compressed_query() -> None:
         (b"\x81\x05x\x9cKLJ\x06\x00\x02M\x01'", "expected 5 bytes of statement, found 3"),
     ],
 )
-def test_damaged_compressed_queries_are_refused(packed: bytes, message: str) -> None:
+def test_corrupt_compressed_queries_are_rejected(packed: bytes, message: str) -> None:
     event = make.Maker().event(EventType.QUERY_COMPRESSED, struct.pack("<IIBHH", 1, 0, 0, 0, 0) + b"\0" + packed)
     with pytest.raises(BinlogError, match=message):
         Query.parse(event, True)
@@ -247,7 +247,7 @@ def test_an_event_of_another_type_is_refused_by_name() -> None:
 
 
 @pytest.mark.parametrize("kind", sorted(PARSERS))
-def test_an_event_cut_short_anywhere_is_refused_or_shorter(kind: int) -> None:
+def test_truncated_event_never_crashes_parser(kind: int) -> None:
     names = ["mysql-9.7.4-000001", "mysql-9.7.4-000009", "mariadb-10.11.19-000001"]
     event = next(event for name in names for event in of_type(name, kind))
     for length in range(len(event)):
@@ -261,6 +261,6 @@ def test_an_event_cut_short_anywhere_is_refused_or_shorter(kind: int) -> None:
         assert length >= 23
 
 
-def test_a_size_field_that_lies_is_refused() -> None:
+def test_wrong_size_field_is_rejected() -> None:
     with pytest.raises(BinlogError, match="expected an event of 30 bytes, found size field 31"):
         Xid.parse(make.Maker().xid()[:-1], True)

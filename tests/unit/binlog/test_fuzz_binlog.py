@@ -1,6 +1,6 @@
-"""Arbitrary bytes give a BinlogError or a result: never another exception, a hang, or memory out of proportion.
+"""Arbitrary bytes give a result or a BinlogError: never another exception, a hang, or excessive memory use.
 
-Promise 9, bounded. `make fuzz` runs these for longer.
+`make fuzz` runs these tests for longer.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ PARSERS: dict[str, Parse] = {
 
 @st.composite
 def damaged_events(draw: st.DrawFn) -> bytes:
-    """A real event with some bytes changed, taken away or added, and mostly a size field that fits again."""
+    """Draw a real event with bytes changed, removed or inserted, usually with its size field corrected."""
     event = bytearray(draw(st.sampled_from(REAL_EVENTS)))
     for _ in range(draw(st.integers(0, 4))):
         event[draw(st.integers(0, len(event) - 1))] = draw(st.integers(0, 255))
@@ -64,13 +64,13 @@ def damaged_events(draw: st.DrawFn) -> bytes:
 
 @pytest.mark.parametrize("parse", PARSERS.values(), ids=PARSERS)
 @given(st.one_of(st.binary(max_size=300), damaged_events(), damaged_events().map(lambda event: event[19:])))
-def test_arbitrary_bytes_are_no_event(parse: Parse, data: bytes) -> None:
+def test_event_parsers_raise_only_binlog_error(parse: Parse, data: bytes) -> None:
     with contextlib.suppress(BinlogError):
         parse(data)
 
 
 @given(st.text(max_size=200))
-def test_arbitrary_text_is_no_gtid_set(text: str) -> None:
+def test_gtid_text_parsers_raise_only_binlog_error(text: str) -> None:
     with contextlib.suppress(BinlogError):
         GtidSet.parse(text)
     with contextlib.suppress(BinlogError):
@@ -78,14 +78,14 @@ def test_arbitrary_text_is_no_gtid_set(text: str) -> None:
 
 
 @given(st.lists(st.sampled_from(TOKENS)))
-def test_nearly_right_text_is_read_as_what_it_prints_or_refused(parts: list[str]) -> None:
+def test_nearly_valid_gtid_text_round_trips_or_is_rejected(parts: list[str]) -> None:
     with contextlib.suppress(BinlogError):
         gtids = GtidSet.parse("".join(parts))
         assert GtidSet.parse(str(gtids)) == gtids
 
 
 def scan(data: bytearray, flavor: Flavor, cuts: list[int]) -> None:
-    """The way of a block from the network to the log, in pieces."""
+    """Run a block, in pieces, through every step between the network and the log."""
     tracker = TransactionTracker(flavor, ChecksumAlgorithm.CRC32)
     verifier = BlockVerifier()
     start, missing, continued = 0, COMPLETE, False
@@ -119,7 +119,7 @@ def test_arbitrary_blocks_are_scanned_or_refused(flavor: Flavor, data: bytearray
         scan(data, flavor, cuts)
 
 
-def test_lengths_that_lie_cost_no_memory() -> None:
+def test_huge_length_fields_allocate_no_memory() -> None:
     tracemalloc.start()
     try:
         for word in (2**32, 2**40, 2**55, 2**62, 2**64 - 1):
@@ -137,7 +137,7 @@ def test_lengths_that_lie_cost_no_memory() -> None:
         tracemalloc.stop()
 
 
-def test_a_compressed_statement_is_not_expanded_beyond_what_it_says() -> None:
+def test_decompression_stops_at_declared_statement_size() -> None:
     event = make.Maker().compressed_query(bytes(60 << 20))
     lying = bytearray(event)
     at = lying.index(b"\x84")

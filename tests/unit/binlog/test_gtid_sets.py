@@ -1,4 +1,4 @@
-"""MySQL's GTID sets: text as MySQL reads and prints it, both binary forms, algebra like that of sets."""
+"""MySQL GTID sets: the text form as MySQL parses and prints it, both binary forms, and set operations."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def members_of(gtids: GtidSet) -> set[Member]:
     }
 
 
-# What MySQL 9.7.4 answers to SELECT GTID_SUBTRACT(text, '').
+# Results of SELECT GTID_SUBTRACT(text, '') on MySQL 9.7.4.
 READ = [
     (f"{U.upper()}:1-3:5", f"{U}:1-3:5"),
     (f"{U}:5:1-3,{U}:4", f"{U}:1-5"),
@@ -67,7 +67,7 @@ READ = [
     (f"{U}:1:1:1", f"{U}:1"),
 ]
 
-# What it refuses, with ER_MALFORMED_GTID_SET_SPECIFICATION.
+# Texts that MySQL rejects with ER_MALFORMED_GTID_SET_SPECIFICATION.
 REFUSED = [
     f"{U}:", f"{U}:0", f"{U}:0x10", f"{U}:9223372036854775807", f"{U}:1:2tag:3", f"{U}:{'a' * 33}:1", f"+{U}:1",
     f"{U}:+1", f"{U}:-1", f"{U}:1-", f"{U}:1--3", f"{U}:1 2", "x", f"{U}:1;", f"{U}::1", f"{U}:1e3",
@@ -85,19 +85,19 @@ def test_text_that_mysql_refuses_is_refused(text: str) -> None:
         GtidSet.parse(text)
 
 
-def test_an_error_in_text_says_where_and_what() -> None:
+def test_parse_error_gives_offset_and_cause() -> None:
     with pytest.raises(BinlogError, match=r"expected a number, an interval or a tag, found '7x' \(at offset 78\)"):
         GtidSet.parse(f"{V}:1-3,{V}:7x")
     with pytest.raises(BinlogError, match=r"expected a uuid like .*, found 'zz' \(at offset 41\)"):
         GtidSet.parse(f"{V}:1-3,zz:5")
 
 
-def test_uuids_can_be_printed_on_lines_of_their_own_as_mysql_does_in_messages() -> None:
+def test_format_accepts_custom_uuid_separator() -> None:
     assert GtidSet.parse(f"{U}:1,{V}:2").format(",\n") == f"{V}:2,\n{U}:1"
 
 
 @given(MEMBERS)
-def test_what_is_printed_is_read_back(members: set[Member]) -> None:
+def test_text_form_round_trips(members: set[Member]) -> None:
     gtids = made(members)
     assert members_of(gtids) == members
     assert GtidSet.parse(str(gtids)) == gtids
@@ -106,7 +106,7 @@ def test_what_is_printed_is_read_back(members: set[Member]) -> None:
 
 
 @given(MEMBERS)
-def test_both_binary_forms_are_read_back(members: set[Member]) -> None:
+def test_both_binary_forms_round_trip(members: set[Member]) -> None:
     gtids = made(members)
     assert GtidSet.decode(gtids.encode()) == gtids
     assert GtidSet.decode(gtids.encode(tagged=True)) == gtids
@@ -116,7 +116,7 @@ def test_both_binary_forms_are_read_back(members: set[Member]) -> None:
 
 
 @given(MEMBERS, MEMBERS)
-def test_algebra_is_that_of_sets(first: set[Member], second: set[Member]) -> None:
+def test_operators_match_python_sets(first: set[Member], second: set[Member]) -> None:
     left, right = made(first), made(second)
     assert members_of(left | right) == first | second
     assert members_of(left & right) == first & second
@@ -222,7 +222,7 @@ def test_tags_are_kept_in_lower_case() -> None:
         normalize_tag("1red")
 
 
-def test_thousands_of_intervals_are_no_burden() -> None:
+def test_operations_on_thousands_of_intervals_are_fast() -> None:
     uuid = parse_uuid(U)
     odd, even = GtidSet(), GtidSet()
     started = time.perf_counter()

@@ -30,7 +30,7 @@ def assert_canonical(intervals: Intervals) -> None:
 
 
 @given(PAIRS)
-def test_built_from_any_pairs_it_holds_their_numbers(pairs: list[tuple[int, int]]) -> None:
+def test_construction_from_pairs(pairs: list[tuple[int, int]]) -> None:
     intervals = Intervals(pairs)
     assert numbers(intervals) == naive(pairs)
     assert_canonical(intervals)
@@ -40,7 +40,7 @@ def test_built_from_any_pairs_it_holds_their_numbers(pairs: list[tuple[int, int]
 
 
 @given(st.lists(st.integers(1, 60), max_size=40))
-def test_built_from_numbers_it_holds_them(values: list[int]) -> None:
+def test_construction_from_numbers(values: list[int]) -> None:
     intervals = Intervals.from_numbers(np.array(values, dtype=np.int64))
     assert numbers(intervals) == set(values)
     assert_canonical(intervals)
@@ -78,7 +78,7 @@ SetOperation = Callable[[set[int], set[int]], set[int]]
     ids=["union", "intersection", "difference"],
 )
 @given(PAIRS, PAIRS)
-def test_algebra_is_that_of_sets(
+def test_operators_match_python_sets(
     operation: Operation, expected: SetOperation, first: list[tuple[int, int]], second: list[tuple[int, int]]
 ) -> None:
     left, right = Intervals(first), Intervals(second)
@@ -98,7 +98,7 @@ def test_update_is_union_in_place(first: list[tuple[int, int]], second: list[tup
 
 
 @given(PAIRS, PAIRS)
-def test_comparisons_are_those_of_sets(first: list[tuple[int, int]], second: list[tuple[int, int]]) -> None:
+def test_comparisons_match_python_sets(first: list[tuple[int, int]], second: list[tuple[int, int]]) -> None:
     assert (Intervals(first) >= Intervals(second)) == (naive(first) >= naive(second))
     assert (Intervals(first) == Intervals(second)) == (naive(first) == naive(second))
 
@@ -118,7 +118,7 @@ def test_a_copy_is_independent(pairs: list[tuple[int, int]]) -> None:
     assert numbers(intervals) == naive(pairs)
 
 
-def test_the_whole_range_of_mysql_fits() -> None:
+def test_full_range_of_mysql_gtid_numbers_fits() -> None:
     intervals = Intervals([(1, 2**63 - 1)])
     intervals -= Intervals([(5, 6)])
     assert list(intervals) == [(1, 5), (6, 2**63 - 1)]

@@ -19,7 +19,7 @@ GTIDS = st.lists(
 )
 
 
-# As set in @@gtid_slave_pos of MariaDB 10.11.19, and printed by it.
+# Each text was set as @@gtid_slave_pos on MariaDB 10.11.19 and read back.
 @pytest.mark.parametrize(
     ("text", "printed"),
     [
@@ -46,12 +46,12 @@ def test_positions_are_read_and_printed_as_mariadb_does(text: str, printed: str)
         "0-1-5;1-1-1", "0-1-5,,1-1-1", "0-1-\u0665", "-1-1-1", "0-1-" + "9" * 5000,
     ],
 )  # fmt: skip
-def test_what_mariadb_refuses_is_refused(text: str) -> None:
+def test_positions_that_mariadb_rejects_are_rejected(text: str) -> None:
     with pytest.raises(BinlogError):
         MariadbState.parse(text, position=True)
 
 
-def test_an_error_in_text_says_where_and_what() -> None:
+def test_parse_error_gives_offset_and_cause() -> None:
     with pytest.raises(BinlogError, match=r"expected a MariaDB GTID .* like 0-1-5, found '1-x' \(at offset 6\)"):
         MariadbState.parse("0-1-5,1-x")
     with pytest.raises(BinlogError, match="found a second one of domain 0"):
@@ -79,7 +79,7 @@ def test_state_after_executing_transactions(gtids: list[MariadbGtid]) -> None:
 
 
 @given(GTIDS)
-def test_binary_form_and_text_keep_everything(gtids: list[MariadbGtid]) -> None:
+def test_state_round_trips_through_binary_and_text(gtids: list[MariadbGtid]) -> None:
     state = MariadbState(gtids)
     assert MariadbState.decode(state.encode()) == state
     assert MariadbState.from_json(state.to_json()) == state
@@ -98,7 +98,7 @@ def test_a_delta_executes_its_gtids_and_a_copy_is_independent(
     assert copy == MariadbState(first)
 
 
-def test_the_captured_list_of_a_file_head() -> None:
+def test_captured_gtid_list_event_decodes() -> None:
     data = bytes.fromhex(
         "03000000070000000b000000010000000000000007000000630000000200000000000000000000000b0000002700000000000000"
     )
@@ -117,7 +117,7 @@ def test_malformed_lists_are_refused(data: bytes) -> None:
         MariadbState.decode(data)
 
 
-def test_both_flavors_have_the_same_interface_for_what_was_executed() -> None:
+def test_executed_sets_of_both_flavors_share_one_interface() -> None:
     mysql, mariadb = executed_set(Flavor.MYSQL), executed_set(Flavor.MARIADB)
     assert (mysql.flavor, mariadb.flavor) == (Flavor.MYSQL, Flavor.MARIADB)
     mysql.apply_delta(GtidSet.parse("00000000-0000-0000-0000-000000000001:1-3").encode())

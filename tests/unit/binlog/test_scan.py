@@ -1,4 +1,4 @@
-"""Packets and event headers are found in any block, however the stream is cut."""
+"""Finding packets and event headers in a block, however the stream is split."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from kingbus_node.binlog.scan import (
 )
 
 FULL = MAX_PACKET - 1
-"""Bytes of the shortest event that needs a second packet."""
+"""Size in bytes of the shortest event that needs a second packet."""
 
 
 def big_event(size: int) -> bytes:
@@ -46,7 +46,7 @@ def naive_packets(data: bytes, start: int, end: int, continued: bool) -> tuple[l
 
 
 @given(st.lists(st.integers(0, 300), max_size=30), st.integers(0, 50), st.integers(0, 50), st.booleans())
-def test_the_same_packets_as_a_naive_walk_finds(sizes: list[int], ahead: int, cut: int, continued: bool) -> None:
+def test_packet_offsets_match_naive_scan(sizes: list[int], ahead: int, cut: int, continued: bool) -> None:
     data = bytes(ahead) + b"".join(size.to_bytes(3, "little") + b"\7" + bytes(size) for size in sizes)
     end = max(ahead, len(data) - cut)
     offsets, following = packet_offsets(data, ahead, end, continued)
@@ -92,14 +92,14 @@ def test_an_event_may_come_one_packet_at_a_time(size: int) -> None:
     assert missing == COMPLETE
 
 
-def test_where_the_first_packet_belongs_may_be_unknown() -> None:
+def test_gather_skips_leading_continuation_of_unknown_event() -> None:
     data = make.stream([big_event(MAX_PACKET + 50), make.Maker().xid()])
     packets, _ = packet_offsets(data, 0, len(data))
     table = Events.gather(data, packets[1:], missing=None)
     assert table.type.tolist() == [16]
 
 
-def test_the_rest_of_an_event_must_have_the_size_that_its_header_said() -> None:
+def test_continuation_must_match_event_size_in_header() -> None:
     data = make.stream([big_event(MAX_PACKET + 50), make.Maker().xid()])
     packets, _ = packet_offsets(data, 0, len(data))
     missing = Events.gather(data, packets[:1]).missing
@@ -112,7 +112,7 @@ def test_the_rest_of_an_event_must_have_the_size_that_its_header_said() -> None:
         Events.gather(data, packets[1:], COMPLETE)
 
 
-def test_a_size_field_that_does_not_fit_its_packet_is_refused_with_its_offset() -> None:
+def test_size_field_mismatch_is_rejected_with_offset() -> None:
     data = make.stream([make.Maker().xid(), make.Maker().xid()])
     data[36 + 5 + 9] += 1
     packets, _ = packet_offsets(data, 0, len(data))
@@ -123,7 +123,7 @@ def test_a_size_field_that_does_not_fit_its_packet_is_refused_with_its_offset() 
     assert e.value.offset == 41
 
 
-def test_an_error_packet_is_not_taken_for_an_event() -> None:
+def test_error_packet_is_not_parsed_as_event() -> None:
     data = bytearray(packetize(make.Maker().xid()))
     data[4] = 0xFF
     packets, _ = packet_offsets(data, 0, len(data))
@@ -132,32 +132,32 @@ def test_an_error_packet_is_not_taken_for_an_event() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 1, 19])
-def test_a_packet_without_room_for_an_event_is_refused(length: int) -> None:
+def test_packet_shorter_than_event_header_is_rejected(length: int) -> None:
     data = length.to_bytes(3, "little") + b"\0" + bytes(length)
     packets, _ = packet_offsets(data, 0, len(data))
     with pytest.raises(BinlogError, match="expected an event of at least 19 bytes"):
         Events.gather(data, packets)
 
 
-def test_type_zero_is_no_event() -> None:
+def test_event_type_zero_is_rejected() -> None:
     data = make.stream([make.Maker().event(0)])
     packets, _ = packet_offsets(data, 0, len(data))
     with pytest.raises(BinlogError, match="found type 0"):
         Events.gather(data, packets)
 
 
-def test_nothing_is_a_block_too() -> None:
+def test_empty_block_has_no_events() -> None:
     packets, end = packet_offsets(b"", 0, 0)
     table = Events.gather(b"", packets)
     assert (len(packets), end, len(table), table.missing) == (0, 0, 0, COMPLETE)
 
 
-def test_a_range_outside_of_the_buffer_is_a_mistake_of_the_caller() -> None:
+def test_range_outside_buffer_raises_value_error() -> None:
     with pytest.raises(ValueError, match="expected 0 <= start <= end <= 3"):
         packet_offsets(b"abc", 0, 4)
 
 
-def test_each_file_says_whether_its_events_have_checksums() -> None:
+def test_format_description_sets_checksum_algorithm() -> None:
     maker, bare = make.Maker(), make.Maker(checksum=False)
     events = [
         maker.xid(), maker.format_description(), maker.xid(), maker.format_description(algorithm=0), bare.xid(),
@@ -169,7 +169,7 @@ def test_each_file_says_whether_its_events_have_checksums() -> None:
 
 
 @pytest.mark.parametrize("name", ["mysql-9.7.4-000003", "mariadb-10.11.19-000003"])
-def test_real_files_without_checksums_are_known_by_their_first_event(name: str) -> None:
+def test_real_files_without_checksums_are_detected(name: str) -> None:
     block = make.block(captured.events(name))
     marks, algorithm = block.events.checksummed(block.data, ChecksumAlgorithm.CRC32)
     assert algorithm is ChecksumAlgorithm.NONE
@@ -183,7 +183,7 @@ def test_real_files_without_checksums_are_known_by_their_first_event(name: str) 
         ("5.3.0-MariaDB", True), ("5.2.14-MariaDB", False), ("10.11.19-MariaDB-0+deb12u1-log", True),
     ],
 )  # fmt: skip
-def test_servers_older_than_checksums_are_known_by_their_version(version: str, has: bool) -> None:
+def test_checksum_support_is_derived_from_server_version(version: str, has: bool) -> None:
     assert has_checksums(version) is has
     event = make.Maker().format_description(version)
     assert format_checksum(event) is (ChecksumAlgorithm.CRC32 if has else ChecksumAlgorithm.UNDEFINED)
@@ -194,5 +194,5 @@ def test_an_unknown_checksum_algorithm_is_refused() -> None:
         format_checksum(make.Maker().format_description(algorithm=2))
 
 
-def test_flavors_are_the_words_of_the_configuration() -> None:
+def test_flavor_names_match_config_values() -> None:
     assert [str(flavor) for flavor in Flavor] == ["mysql", "mariadb"]

@@ -29,7 +29,7 @@ def test_integers_of_one_to_nine_bytes(data: bytes, value: int) -> None:
 
 
 @given(st.integers(0, 2**56 - 1))
-def test_integers_are_as_short_as_they_can_be(value: int) -> None:
+def test_integer_encoding_has_minimal_length(value: int) -> None:
     data = make.varlen(value)
     assert read_varlen(memoryview(data), 0) == (value, len(data))
     assert len(data) == max(1, -(-value.bit_length() // 7))
@@ -53,7 +53,7 @@ def test_uuid_number_and_tag_are_read(uuid: bytes, number: int, tag: str) -> Non
 
 
 def message(fields: bytes, *, version: int = 1, required: int = 0, longer: int = 0) -> bytes:
-    """A message of the serialization library, short enough that each of its head's integers is one byte."""
+    """Build a serialized message, short enough that each header integer takes one byte."""
     return bytes((version << 1, (len(fields) + 3 + longer) << 1, required << 1)) + fields
 
 
@@ -71,11 +71,11 @@ def test_the_order_of_fields_and_their_defaults() -> None:
     assert (replicated.immediate_server_version, replicated.original_server_version) == (4, 2)
 
 
-def test_fields_of_a_newer_server_are_passed_over() -> None:
+def test_unknown_optional_fields_are_skipped() -> None:
     assert decode_tagged(message(UUID + NUMBER + TAG + b"\x18\x02\x1a\x04")).number == 5
 
 
-def test_unless_they_may_not_be() -> None:
+def test_unknown_required_field_is_rejected() -> None:
     with pytest.raises(BinlogError, match="found field 12, which may not be ignored"):
         decode_tagged(message(UUID + NUMBER + TAG + b"\x18\x02", required=12))
 
@@ -97,7 +97,7 @@ def test_unless_they_may_not_be() -> None:
         (message(UUID + NUMBER + b"\x08\x03\x00"), "expected a variable-length integer of 3 bytes, found the end"),
     ],
 )
-def test_damage_is_refused(data: bytes, error: str) -> None:
+def test_malformed_body_is_rejected(data: bytes, error: str) -> None:
     with pytest.raises(BinlogError, match=error):
         decode_tagged(data)
 
@@ -110,7 +110,7 @@ NUMBERS = st.one_of(st.integers(1, 300), st.integers(1, MAX_NUMBER))
 
 
 @given(st.lists(st.tuples(SOURCES, NUMBERS), max_size=30))
-def test_identities_are_read_alike_from_first_and_later_events_of_a_source(
+def test_reader_gives_same_gtid_for_new_and_cached_sources(
     gtids: list[tuple[tuple[bytes, str], int]],
 ) -> None:
     identities = TaggedGtidReader()
@@ -120,7 +120,7 @@ def test_identities_are_read_alike_from_first_and_later_events_of_a_source(
 
 
 @given(st.lists(st.tuples(SOURCES, NUMBERS), min_size=1, max_size=5), st.data())
-def test_what_was_read_before_does_not_hide_damage_before_the_tag(
+def test_reader_cache_does_not_hide_changed_uuid_or_tag(
     gtids: list[tuple[tuple[bytes, str], int]], draw: st.DataObject
 ) -> None:
     identities = TaggedGtidReader()

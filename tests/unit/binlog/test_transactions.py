@@ -1,4 +1,4 @@
-"""Promise 4, whole transactions: where they begin and end, and which GTIDs they carry, however the stream is cut."""
+"""Transaction boundaries and GTIDs are tracked exactly, however the stream is split into blocks."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ FLAVORS = pytest.mark.parametrize("flavor", list(Flavor))
 
 
 def transaction_of(found: Boundaries) -> Ints:
-    """For each event the number of its transaction: 0 .. len - 1 as in `ends`, len for the open one, else -1."""
+    """Return each event's transaction number: an index into `ends`, `len(ends)` for the open one, otherwise -1."""
     events = np.arange(len(found.safe))
     which = np.searchsorted(found.ends, events)
     first = np.append(found.starts, len(events) if found.open_start is None else found.open_start)
@@ -32,7 +32,7 @@ def transaction_of(found: Boundaries) -> Ints:
 
 
 def fed(stream: Stream, cuts: list[int], tracker: TransactionTracker) -> list[tuple[int, make.Block, Boundaries]]:
-    """Feed a stream in blocks. For each block: index of its first event, the block, what the tracker said."""
+    """Feed a stream in blocks. Return for each block its first event's index, the block and the tracker's result."""
     out = []
     at = 0
     for block in make.blocks(stream.events, cuts):
@@ -47,7 +47,7 @@ def tracker_of(flavor: Flavor) -> TransactionTracker:
 
 @FLAVORS
 @given(st.data(), CUTS)
-def test_boundaries_are_exact_however_the_stream_is_cut(flavor: Flavor, data: st.DataObject, cuts: list[int]) -> None:
+def test_boundaries_are_exact_for_any_block_split(flavor: Flavor, data: st.DataObject, cuts: list[int]) -> None:
     stream = data.draw(streams(flavor))
     tracker = tracker_of(flavor)
     ends: list[int] = []
@@ -71,9 +71,7 @@ def test_boundaries_are_exact_however_the_stream_is_cut(flavor: Flavor, data: st
 
 @FLAVORS
 @given(st.data(), CUTS)
-def test_the_deltas_hold_the_gtids_of_the_transactions_that_end(
-    flavor: Flavor, data: st.DataObject, cuts: list[int]
-) -> None:
+def test_deltas_hold_gtids_of_completed_transactions(flavor: Flavor, data: st.DataObject, cuts: list[int]) -> None:
     stream = data.draw(streams(flavor))
     total = executed_set(flavor)
     number = 0
@@ -98,7 +96,7 @@ def union(flavor: Flavor, deltas: list[ExecutedSet]) -> ExecutedSet:
 
 @FLAVORS
 @given(st.data(), CUTS)
-def test_each_event_is_known_to_belong_to_its_transaction(flavor: Flavor, data: st.DataObject, cuts: list[int]) -> None:
+def test_each_event_is_assigned_to_its_transaction(flavor: Flavor, data: st.DataObject, cuts: list[int]) -> None:
     stream = data.draw(streams(flavor))
     owners = stream.owners()
     for first, boundary in stream.abandoned:
@@ -119,9 +117,7 @@ def test_each_event_is_known_to_belong_to_its_transaction(flavor: Flavor, data: 
 
 @FLAVORS
 @given(st.data(), st.integers(0, 400))
-def test_after_a_cut_connection_the_stream_goes_on_at_a_transaction(
-    flavor: Flavor, data: st.DataObject, cut: int
-) -> None:
+def test_reset_discards_open_transaction(flavor: Flavor, data: st.DataObject, cut: int) -> None:
     first, second = data.draw(streams(flavor)), data.draw(streams(flavor))
     tracker = tracker_of(flavor)
     kept = first.events[: cut % (len(first.events) + 1)]
@@ -136,7 +132,7 @@ def test_after_a_cut_connection_the_stream_goes_on_at_a_transaction(
 
 @FLAVORS
 @given(st.data(), st.integers(0, 400))
-def test_a_block_that_is_refused_leaves_the_tracker_as_it_was(flavor: Flavor, data: st.DataObject, cut: int) -> None:
+def test_rejected_block_leaves_tracker_unchanged(flavor: Flavor, data: st.DataObject, cut: int) -> None:
     stream = data.draw(streams(flavor))
     at = cut % (len(stream.events) + 1)
     tracker = tracker_of(flavor)
@@ -150,7 +146,7 @@ def test_a_block_that_is_refused_leaves_the_tracker_as_it_was(flavor: Flavor, da
     assert not tracker.open
 
 
-# What SHOW BINLOG EVENTS of the servers shows for the captured files.
+# Transaction boundaries in the captured files, according to the servers' SHOW BINLOG EVENTS.
 REAL = {
     "mysql-9.7.4-000001": [
         (2, 3), (4, 8), (9, 10), (11, 15), (16, 23), (24, 29), (30, 31), (32, 37), (38, 39), (40, 45), (46, 51),
@@ -222,7 +218,7 @@ def test_the_transactions_of_real_files(flavor: Flavor, name: str, size: int) ->
         ([M.event(EventType.GTID_TAGGED, b"\4")], "tagged GTID: expected serialization format 1, found 2"),
     ],
 )  # fmt: skip
-def test_what_no_server_writes_is_refused_with_the_offset(events: list[bytes], message: str) -> None:
+def test_invalid_event_sequence_is_rejected_with_offset(events: list[bytes], message: str) -> None:
     block = make.block([M.event(EventType.HEARTBEAT), *events])
     with pytest.raises(BinlogError, match=message) as caught:
         tracker_of(Flavor.MYSQL).feed(block.data, block.events)
@@ -236,7 +232,7 @@ def test_mysql_events_in_a_mariadb_stream_are_refused() -> None:
         tracker_of(Flavor.MARIADB).feed(block.data, block.events)
 
 
-def test_transactions_without_gtid_events_are_followed_too() -> None:
+def test_transactions_without_gtid_events_are_tracked() -> None:
     events = [M.query(b"BEGIN"), M.event(EventType.TABLE_MAP), M.xid(), M.query(b"create table t(a int)")]
     block = make.block(events)
     found = tracker_of(Flavor.MYSQL).feed(block.data, block.events)
@@ -244,7 +240,7 @@ def test_transactions_without_gtid_events_are_followed_too() -> None:
     assert GtidSet.decode(found.delta(0, 2)) == GtidSet()
 
 
-def test_events_without_checksums_are_told_by_the_file_that_they_are_in() -> None:
+def test_tracker_takes_checksum_algorithm_from_format_description() -> None:
     bare = make.Maker(checksum=False)
     tracker = tracker_of(Flavor.MYSQL)
     block = make.block([M.format_description(algorithm=0), bare.gtid(1), bare.query(b"BEGIN"), bare.query(b"COMMIT")])
@@ -266,7 +262,7 @@ def test_a_huge_transaction_may_span_many_blocks() -> None:
     assert str(GtidSet.decode(found.delta(0, 1))) == "00010203-0405-0607-0809-0a0b0c0d0e0f:7"
 
 
-def test_groups_are_compared_with_what_a_replica_has() -> None:
+def test_mysql_groups_are_matched_against_replica_gtid_set() -> None:
     events = [M.gtid(5), M.query(b"x"), M.tagged_gtid(5, "red"), M.query(b"x"), M.gtid(6), M.query(b"x")]
     block = make.block([*events, M.anonymous_gtid(), M.query(b"x"), M.gtid(5, b"\xff" * 16), M.query(b"x")])
     checksummed = np.ones(len(block.events), dtype=np.bool_)
