@@ -1,4 +1,4 @@
-"""What a leader does and, more so, what one that was deposed does not do any more."""
+"""The ingest manager runs the source reader on the leader, and stops all of its work when leadership is lost."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from kingbus_node.util.addresses import Address
 
 
 class MemoryCluster(MemoryLog):
-    """A consensus whose leadership the test gives and takes."""
+    """A fake consensus layer whose leadership the test grants and revokes."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,7 +78,7 @@ class MemoryCluster(MemoryLog):
             listener(self.current)
 
     def lose_uncommitted(self) -> None:
-        """Another leader had none of it."""
+        """Drop the uncommitted entries, as a new leader that never received them would."""
         del self.entries[self.commit_index :]
 
     def kinds(self) -> list[Kind]:
@@ -105,7 +105,7 @@ class Setup:
         self.work.start()
 
     def write(self, row: bytes) -> None:
-        """One more transaction; the fake source sends it on the next connection, so the present one is cut."""
+        """Write a transaction and disconnect, because the fake source sends new events only on a new connection."""
         self.source.origin.write(row)
         self.source.disconnect()
 
@@ -137,7 +137,7 @@ def is_reading(setup: Setup) -> bool:
     return setup.work.status().state is SourceState.CONNECTED
 
 
-def test_the_first_leader_writes_down_once_what_all_must_agree_on(setup: Setup) -> None:
+def test_first_leader_stores_settings_and_cluster_uuid_once(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     facts = setup.cluster.state.metadata
@@ -152,8 +152,8 @@ def test_the_first_leader_writes_down_once_what_all_must_agree_on(setup: Setup) 
     assert setup.cluster.kinds().count(Kind.STATE) == states
 
 
-def test_what_goes_on_from_a_log_is_another_server_than_the_cluster_that_has_written_it(setup: Setup) -> None:
-    """Both may read from one source, which sends away who has the server_uuid of a later one."""
+def test_force_new_cluster_gets_new_server_uuid(setup: Setup) -> None:
+    """Both clusters may read from one source, which drops a replica when another connects with its server_uuid."""
 
     def uuid() -> Json:
         return setup.cluster.state.metadata.get(KEY_CLUSTER_UUID)
@@ -173,13 +173,11 @@ def test_what_goes_on_from_a_log_is_another_server_than_the_cluster_that_has_wri
     assert uuid() == own
 
 
-def test_settings_that_are_made_while_the_first_leader_writes_down_its_own_stay(
-    setup: Setup, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_seeding_does_not_overwrite_concurrent_settings_change(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     wanted = seed(setup.config) | {"server_id": 77}
 
     def meanwhile(config: Config) -> dict[str, Json]:
-        """The leader has found that there are none, and is about to write."""
+        """Change the settings after the leader has found none, and before it proposes its own."""
         if KEY_SETTINGS not in setup.cluster.state.metadata:
             setup.change_settings(wanted)
         return seed(config)
@@ -190,7 +188,7 @@ def test_settings_that_are_made_while_the_first_leader_writes_down_its_own_stay(
     assert setup.cluster.state.metadata[KEY_SETTINGS] == wanted
 
 
-def test_what_the_leader_before_left_unfinished_is_cancelled_first(setup: Setup) -> None:
+def test_new_leader_cancels_unfinished_transaction(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     setup.cluster.lose()
@@ -206,12 +204,12 @@ def test_what_the_leader_before_left_unfinished_is_cancelled_first(setup: Setup)
 
 
 def fragment(like: Entry, position: int) -> Entry:
-    """The first part of a transaction of the same file."""
+    """Return a transaction's first fragment, in the same file as `like`."""
     return replace(like, flags=Flag.FIRST, start_pos=position, end_pos=position + 10, meta=Meta())
 
 
-def test_a_deposed_leader_acknowledges_nothing_even_if_its_index_is_committed(setup: Setup) -> None:
-    """Promise 3: the entry that is committed there is another leader's."""
+def test_deposed_leader_sends_no_ack_even_if_its_index_commits(setup: Setup) -> None:
+    """The entry committed at that index may be another leader's, so the source's transaction may not be durable."""
     setup.source.semi_sync = True
     setup.source.wanted = [setup.source.origin.files[0].events[-1].data]
     setup.cluster.lead(1)
@@ -229,8 +227,8 @@ def test_a_deposed_leader_acknowledges_nothing_even_if_its_index_is_committed(se
     assert len(setup.source.acks) == acks
 
 
-def test_what_was_lost_with_a_leadership_is_read_again(setup: Setup) -> None:
-    """Promise 5: the entries behind a lost one do not get in, the next leadership begins where the log ends."""
+def test_entries_lost_with_leadership_are_read_again(setup: Setup) -> None:
+    """No entry is accepted after a lost one, and the next leader term resumes at the end of the log."""
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     setup.cluster.held_back = True
@@ -247,13 +245,13 @@ def test_what_was_lost_with_a_leadership_is_read_again(setup: Setup) -> None:
 
 
 def rebuild(cluster: MemoryCluster) -> None:
-    """The state of the entries that are left."""
+    """Recompute the log state from the remaining entries."""
     entries, cluster.entries = cluster.entries, []
     cluster.folded = type(cluster.folded)()
     cluster.propose(entries)
 
 
-def test_work_that_fails_is_tried_again_as_long_as_the_reign_lasts(setup: Setup) -> None:
+def test_failed_proposal_is_retried_during_leader_term(setup: Setup) -> None:
     setup.cluster.refusal = ConsensusError("the leader is handing over")
     setup.cluster.lead(1)
     eventually(lambda: setup.cluster.refused >= 3, "some attempts")
@@ -261,7 +259,7 @@ def test_work_that_fails_is_tried_again_as_long_as_the_reign_lasts(setup: Setup)
     eventually(setup.holds_all, "the log to hold the source's file")
 
 
-def test_a_source_that_was_stopped_by_command_is_not_read_until_it_is_started(setup: Setup) -> None:
+def test_stopped_source_is_not_read_until_started(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     facts = setup.cluster.state.metadata
@@ -277,12 +275,12 @@ def test_a_source_that_was_stopped_by_command_is_not_read_until_it_is_started(se
     eventually(setup.holds_all, "the second transaction")
 
 
-def test_totals_go_on_over_reigns(setup: Setup) -> None:
+def test_counters_accumulate_across_leader_terms(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     before = setup.work.status()
     setup.cluster.lose()
-    setup.write(b"two")  # before the next reader comes: its connection is not cut
+    setup.write(b"two")  # before the next reader connects, so that this adds no reconnect
     setup.cluster.lead(2)
     eventually(setup.holds_all, "the second transaction")
     now = setup.work.status()
@@ -290,7 +288,7 @@ def test_totals_go_on_over_reigns(setup: Setup) -> None:
     assert now.reconnects == 1
 
 
-def test_a_pause_lasts_until_it_is_ended(setup: Setup) -> None:
+def test_pause_stops_reading_until_resume(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     assert setup.work.pause(setup.cluster.leader_term(), 60)
@@ -300,7 +298,7 @@ def test_a_pause_lasts_until_it_is_ended(setup: Setup) -> None:
     eventually(setup.holds_all, "the second transaction")
 
 
-def test_a_pause_that_takes_too_long_is_none(setup: Setup) -> None:
+def test_timed_out_pause_resumes_reading(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     setup.cluster.in_time = False
@@ -314,10 +312,10 @@ def switch_to(setup: Setup, endpoint: Address) -> Switch:
     return Switch(switched(setup.config, setup.cluster.state.metadata, {"endpoints": [str(endpoint)]}), endpoint)
 
 
-def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup: Setup) -> None:
+def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
-    with FakeSource(setup.source.origin) as other:  # by its identity the same server
+    with FakeSource(setup.source.origin) as other:  # same server_uuid, different endpoint
         leader_term = setup.cluster.leader_term()
         assert setup.work.pause(leader_term, 60)
         switch = switch_to(setup, other.endpoint)
@@ -339,7 +337,7 @@ def test_another_source_is_named_by_the_log_when_something_has_come_of_it(setup:
         eventually(lambda: is_reading(setup) and setup.work.status().endpoint == other.endpoint, "the next leader")
 
 
-def test_one_that_does_not_answer_changes_nothing(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_switch_to_unreachable_source_changes_nothing(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader, "FIRST_EVENT_TIMEOUT", 0.5)
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
@@ -355,7 +353,7 @@ def test_one_that_does_not_answer_changes_nothing(setup: Setup, monkeypatch: pyt
     eventually(setup.holds_all, "the old source to be read on")
 
 
-def test_a_switch_ends_with_the_leadership_that_it_began_in(setup: Setup) -> None:
+def test_switch_is_aborted_when_its_leader_term_ends(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     before = setup.cluster.state.metadata[KEY_SETTINGS]
@@ -372,7 +370,7 @@ def test_a_switch_ends_with_the_leadership_that_it_began_in(setup: Setup) -> Non
         assert setup.cluster.state.metadata[KEY_SETTINGS] == before
 
 
-def test_settings_that_are_committed_late_are_gone_by_then(setup: Setup) -> None:
+def test_settings_take_effect_only_once_committed(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(lambda: setup.holds_all() and is_reading(setup), "the log to hold the source's file")
     setup.cluster.held_back = True
@@ -387,8 +385,8 @@ def readers() -> int:
     return sum(thread.name == "source-reader" for thread in threading.enumerate())
 
 
-def test_there_is_no_second_reader_before_the_first_has_ended(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The log takes nothing, for its disk is full, say; when there is room again, it takes what waits for that."""
+def test_second_reader_starts_only_after_first_has_exited(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A reader blocked in propose (a full disk, say) still appends its entries once the log accepts writes again."""
     stop = SourceReader.stop
     stops: list[SourceReader] = []
 
@@ -410,8 +408,10 @@ def test_there_is_no_second_reader_before_the_first_has_ended(setup: Setup, monk
     eventually(setup.holds_all, "the second transaction")
 
 
-def test_nobody_else_reads_while_a_reader_does_not_end(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A log that takes nothing, as while a quorum of disks is full, holds the reader that proposes to it."""
+def test_pause_fails_and_no_new_dump_starts_while_reader_is_stuck(
+    setup: Setup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A log that accepts no writes, as when a quorum of disks is full, blocks the reader in propose."""
     monkeypatch.setattr(SourceReader, "stop", partialmethod(SourceReader.stop, timeout=0.01))
     stuck, free = threading.Event(), threading.Event()
     propose = setup.cluster.propose
@@ -425,7 +425,7 @@ def test_nobody_else_reads_while_a_reader_does_not_end(setup: Setup, monkeypatch
     monkeypatch.setattr(setup.cluster, "propose", slow)
     setup.cluster.lead(1)
     assert stuck.wait(60)
-    assert not setup.work.pause(setup.cluster.leader_term(), 0.3)  # True says that nothing is read any more
+    assert not setup.work.pause(setup.cluster.leader_term(), 0.3)  # True would mean that reading has stopped
     setup.work.resume()
     assert sum(command[0] in (0x12, 0x1E) for command in setup.source.commands) == 1  # binlog dumps
     free.set()
@@ -435,10 +435,10 @@ def test_nobody_else_reads_while_a_reader_does_not_end(setup: Setup, monkeypatch
 
 
 @pytest.mark.parametrize("step", [(SourceProbe, "__init__"), (SourceReader, "start"), (IngestManager, "_wait")])
-def test_whatever_fails_a_reader_does_not_outlive_its_work(
+def test_failure_at_any_step_leaks_no_reader_thread(
     setup: Setup, monkeypatch: pytest.MonkeyPatch, step: tuple[type, str]
 ) -> None:
-    """Another one begins then; the first, left alone, would read on, from a source that was left long ago."""
+    """The retry starts a new reader. A leaked one would keep reading, even from a source replaced long ago."""
     where, name = step
     real, failed = getattr(where, name), threading.Event()
 
@@ -459,8 +459,8 @@ def test_whatever_fails_a_reader_does_not_outlive_its_work(
     setup.work.resume()
 
 
-def test_a_reader_hears_of_the_commits_of_its_own_reign_only(setup: Setup) -> None:
-    """At the places of its last entries there may be another leader's."""
+def test_reader_is_notified_only_of_commits_in_its_leader_term(setup: Setup) -> None:
+    """The indexes of its last entries may now hold another leader's entries."""
     work, heard = IngestManager(setup.config, setup.cluster, str), list[int]()
     reader: Any = SimpleNamespace(committed=heard.append)
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
@@ -471,8 +471,8 @@ def test_a_reader_hears_of_the_commits_of_its_own_reign_only(setup: Setup) -> No
     assert heard == [0]
 
 
-def test_the_sources_clock_is_read_when_it_matters(setup: Setup) -> None:
-    """It may have been set since the dump began."""
+def test_source_clock_is_queried_on_demand(setup: Setup) -> None:
+    """The source's clock may have been changed since the dump began."""
     assert setup.work.source_clock(60) is None
     setup.source.variables["unix_timestamp()"] = "5000000000"
     setup.source.variables["lower(server_uuid)"] = str(setup.source.origin.server_uuid)
@@ -486,7 +486,7 @@ def test_the_sources_clock_is_read_when_it_matters(setup: Setup) -> None:
     assert (setup.work.status().clock or 0) < 2000, "and whoever looks at the metrics learns of it"
 
 
-def test_a_source_that_hangs_or_talks_nonsense_beside_its_dump_holds_nobody_up(setup: Setup) -> None:
+def test_hung_or_invalid_probe_response_blocks_nothing(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.holds_all, "the log to hold the source's file")
     for answer in ({}, {"lower(server_uuid)": "another"}, {"lower(server_uuid)": str(setup.source.origin.server_uuid)}):
