@@ -25,11 +25,11 @@ B = "082d8abb-ffc3-11f1-9b29-02fc00000001"
         (f"{B}:9#3,\n{A}:7#12", f"{A}:7,{B}:9"),
     ],
 )
-def test_what_sessions_are_about_to_commit(told: str, meant: str) -> None:
+def test_gtid_owned_is_parsed_as_gtid_set(told: str, meant: str) -> None:
     assert str(parse_gtid_owned(told)) == ",".join(sorted(meant.split(",")))
 
 
-def test_a_commit_that_waits_at_the_source_is_not_lost_there() -> None:
+def test_commit_awaiting_semi_sync_ack_is_not_reported_lost() -> None:
     """The log has a commit before the source gets the acknowledgement; long before, in a large commit group."""
     executed, waiting = GtidSet.parse(f"{A}:1-8"), parse_gtid_owned(f"{A}:10#31:9#30")
     look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", AccessMode.READ_WRITE, executed, committing=waiting)
@@ -40,7 +40,7 @@ def test_a_commit_that_waits_at_the_source_is_not_lost_there() -> None:
 @pytest.mark.parametrize(
     ("version", "privilege"), [("8.0.33", "SET_USER_ID"), ("8.1.0", "SET_USER_ID"), ("8.4.2-log", "SET_ANY_DEFINER")]
 )
-def test_the_definer_privilege_is_one_that_the_version_has(version, privilege):
+def test_definer_privilege_matches_mysql_version(version, privilege):
     assert definer_privilege(version) == privilege
 
 

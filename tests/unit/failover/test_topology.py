@@ -18,7 +18,7 @@ from kingbus_node.util.addresses import Address
 SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
 
 
-def test_a_server_that_is_tried_again_and_again_does_not_hide_the_source(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_change_of_one_server_keeps_source_status(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the metadata would keep calling the source protected, whatever its polls show."""
     look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.READ_WRITE, GtidSet())
     monkeypatch.setattr(Topology, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(look, None, time.monotonic() - 1)))
