@@ -1,5 +1,7 @@
-"""When a node was last in touch with a quorum, in virtual time: it may take that to be longer ago than it is, but never
-less long. A fence that goes by it lets ordinary changes of leaders go by (promise 9: late, never wrong).
+"""The time of a node's last quorum contact, in virtual time.
+
+A node may underestimate that time but must never overestimate it. The read lease that is based on it must survive an
+ordinary leader change.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ SEEDS = range(10)
 
 
 def led(seed: int, size: int) -> tuple[World, Node, list[Node]]:
-    """A leader and its followers, who have known one another for a while."""
+    """Return a simulated cluster with a stable leader, that leader, and its followers."""
     world = World(seed, size)
     assert world.run_until(lambda: world.leader() is not None, 30)
     world.run(5)
@@ -29,7 +31,7 @@ def led(seed: int, size: int) -> tuple[World, Node, list[Node]]:
 
 
 def believed(world: World, nodes: list[Node], seconds: float) -> list[float]:
-    """The latest contact that each node believes in while time passes, in the time of the world."""
+    """Run the simulation, and return the latest quorum contact that each node reported, in simulation time."""
     latest = [-math.inf] * len(nodes)
 
     def look() -> bool:
@@ -41,17 +43,17 @@ def believed(world: World, nodes: list[Node], seconds: float) -> list[float]:
 
 
 def cut(world: World, nodes: list[Node]) -> float:
-    """From now on nothing passes between these nodes and the others; gives the time."""
+    """Partition `nodes` from the others, and return the time of the partition."""
     away = {node.address for node in nodes}
     for one in sorted(away):
         for other in sorted(world.disks.keys() - away):
             world.network.hold(one, other, world.now + 1000)
             world.network.hold(other, one, world.now + 1000)
-    return world.now + 1e-5  # clocks are told in microseconds
+    return world.now + 1e-5  # clock readings are sent in microseconds
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_follower_that_is_cut_off_with_its_leader_does_not_take_it_for_a_quorum(seed: int) -> None:
+def test_minority_partition_with_leader_has_no_quorum_contact(seed: int) -> None:
     world, leader, followers = led(seed, 5)
     minority = [leader, followers[0]]
     moment = cut(world, minority)
@@ -61,7 +63,7 @@ def test_a_follower_that_is_cut_off_with_its_leader_does_not_take_it_for_a_quoru
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_has_waited_for_a_stopped_node_is_no_contact(seed: int) -> None:
+def test_messages_queued_for_paused_node_do_not_renew_contact(seed: int) -> None:
     world, _, followers = led(seed, 3)
     world.pause(followers[0].address, 60)
     world.run(2)
@@ -70,7 +72,7 @@ def test_what_has_waited_for_a_stopped_node_is_no_contact(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_votes_that_have_waited_for_a_stopped_candidate_are_no_contact(seed: int) -> None:
+def test_votes_queued_for_paused_candidate_do_not_renew_contact(seed: int) -> None:
     world, leader, followers = led(seed, 3)
     world.kill(leader.address, power=False)
     candidates: list[Node] = []
@@ -86,8 +88,8 @@ def test_votes_that_have_waited_for_a_stopped_candidate_are_no_contact(seed: int
     assert believed(world, candidates, 100)[0] <= moment
 
 
-def test_a_leader_of_release_0_1_0_is_taken_at_its_word() -> None:
-    """It does not say when a majority heard it; its followers have to be ready, or a rolling upgrade stops there."""
+def test_append_from_release_0_1_0_leader_counts_as_contact() -> None:
+    """That release sends no quorum contact time. Its followers must still become ready, or a rolling upgrade stalls."""
     world, leader, (follower, _) = led(0, 3)
     raft, now = follower.raft, world.clock(follower) + 0.5
     assert raft.quorum_contact < now
@@ -97,7 +99,7 @@ def test_a_leader_of_release_0_1_0_is_taken_at_its_word() -> None:
 
 @dataclass
 class Served:
-    """A node with a fence, which looks as often as the real one does."""
+    """A simulated node with a read lease, which is checked as often as on a real node."""
 
     world: World
     node: Node
@@ -129,7 +131,7 @@ class Served:
     waiting_for = None
 
     def publish_contact(self, _: int) -> None:
-        """Nobody is served here."""
+        """Do nothing: the simulation serves no replicas."""
 
 
 def _transfer(world: World, leader: Node) -> None:
@@ -144,7 +146,7 @@ CHANGES: dict[str, Callable[[World, Node], None]] = {
 
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("seed", SEEDS)
-def test_an_ordinary_change_of_leaders_goes_by_unnoticed(seed: int, change: str) -> None:
+def test_read_lease_survives_ordinary_leader_change(seed: int, change: str) -> None:
     world, leader, followers = led(seed, 3)
     served = [Served(world, node) for node in followers]
     world.run(1)
