@@ -1,4 +1,4 @@
-"""What a replica has, beside what the clients were told."""
+"""Comparing a replica's rows with the transaction outcomes that clients saw."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ BAD = ("lost", "repeated", "differing")
 
 
 def judged(told: Outcome, *there: Row) -> dict[str, int]:
-    """What is wrong, by name."""
+    """Return the nonzero error counts by name."""
     verdict = compare([Transaction(ROWS, told, 0.0, 1.0)], there)
     return {name: getattr(verdict, name) for name in BAD if getattr(verdict, name)}
 
@@ -32,13 +32,11 @@ def judged(told: Outcome, *there: Row) -> dict[str, int]:
         (Outcome.REFUSED, ROWS, {"differing": 1}),
     ],
 )
-def test_what_was_told_decides_what_has_to_be_there(
-    told: Outcome, there: tuple[Row, ...], wrong: dict[str, int]
-) -> None:
+def test_client_outcome_determines_expected_rows(told: Outcome, there: tuple[Row, ...], wrong: dict[str, int]) -> None:
     assert judged(told, *there) == wrong
 
 
-def test_all_are_counted() -> None:
+def test_every_outcome_is_counted() -> None:
     record = [Transaction((Row(1, number, 0, ""),), told, 0.0, 1.0) for number, told in enumerate(Outcome)]
     verdict = compare(record, [Row(1, 0, 0, "")])
     assert verdict == Counts(written=2, acknowledged=1, unknown=1, refused=1)
