@@ -41,7 +41,7 @@ def self_signed(directory: Path) -> tuple[Path, Path]:
 
 
 def write_certificate(directory: Path) -> int:
-    """A new certificate and key, put in place as a whole. Its serial number."""
+    """Install a new certificate and key, each atomically, and return the serial number."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
     now, serial = datetime.now(UTC), x509.random_serial_number()

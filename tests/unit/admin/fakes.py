@@ -1,4 +1,4 @@
-"""A node and its controls that answer what a test put in."""
+"""Fakes of a node and its admin commands, with responses that a test sets."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ REPLICA = Replica(
     connection=7,
 )
 AWAY = replace(REPLICA, id="w0-8", file="binlog.000001", position=300, connected=False, last_seen=1700000000)
-"""One that needs the oldest file."""
+"""A disconnected replica that needs the oldest file."""
 STATUS = Status(
     node="node-1",
     role="leader",
@@ -67,7 +67,7 @@ STATUS = Status(
 
 @dataclass
 class FakeNode:
-    """Answers what a test put in."""
+    """A node that returns the values of its fields."""
 
     now: Status = STATUS
     ready: Readiness = field(default_factory=lambda: Readiness(True))
@@ -185,7 +185,7 @@ PROMOTED = PromotionResult(
 
 @dataclass
 class FakeOrders:
-    """Notes what it was told."""
+    """A fake `AdminCommands` that records its calls."""
 
     told: list[tuple[object, ...]] = field(default_factory=list)
     refusal: CommandRejected | None = None

@@ -36,7 +36,7 @@ class Answer:
 
 
 NOBODY: Any = None
-"""Nobody gives orders."""
+"""A placeholder for `AdminCommands`, for tests that send no commands."""
 
 
 @contextmanager
@@ -90,7 +90,7 @@ NAMES = ("node-1", "node-2", "node-3")
 
 @dataclass
 class Trio:
-    """``node-1`` leads; the others follow."""
+    """Three admin servers, with ``node-1`` as the leader."""
 
     servers: dict[str, AdminServer]
     nodes: dict[str, FakeNode]
@@ -100,7 +100,7 @@ class Trio:
         return ask(self.servers[node], path, token, method, body)
 
     def knows(self, node: str, urls: dict[str, str | None], leader: str | None = "node-1") -> None:
-        """What a node believes of the others."""
+        """Set a node's view of the members and the leader."""
         members = [
             Member(name, f"10.0.0.{at}:7401", "leader" if name == leader else "follower", None, True, 0, urls[name])
             for at, name in enumerate(NAMES, 1)

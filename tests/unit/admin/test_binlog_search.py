@@ -1,4 +1,4 @@
-"""What is in binlog files whose events say little, and where there are none."""
+"""Listing and searching binlog files in an empty log, and in one with minimal events."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kingbus_node.store.log import Log
 from kingbus_node.util.errors import CommandRejected
 
 
-def test_an_empty_log_has_no_files_and_nothing_is_found_in_it(tmp_path: Path) -> None:
+def test_empty_log_lists_no_files_and_find_is_404(tmp_path: Path) -> None:
     with reading(Log.open(tmp_path)) as reader:
         assert BinlogIndex(reader).list_files() == []
         for question in ((1_700_000_000, None), (None, f"{UUID}:1")):
@@ -21,7 +21,7 @@ def test_an_empty_log_has_no_files_and_nothing_is_found_in_it(tmp_path: Path) ->
             assert refused.value.status == 404
 
 
-def test_files_whose_heads_say_nothing_are_listed_by_what_the_log_knows(tmp_path: Path) -> None:
+def test_files_with_minimal_headers_are_listed_from_log_metadata(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=3)
     write(log, source.end_of_file(), source.file(), source.transaction(), source.transaction())
     with reading(log) as reader:

@@ -21,12 +21,12 @@ _DEADLINE = 60.0
 
 
 def shown(server: AdminServer) -> int:
-    """The serial number of the certificate that a new connection sees."""
+    """Return the serial number of the certificate that a new connection sees."""
     pem = ssl.get_server_certificate((server.address.host, server.address.port), timeout=10)
     return x509.load_pem_x509_certificate(pem.encode()).serial_number
 
 
-def test_a_renewed_certificate_is_shown_without_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_renewed_certificate_is_served_without_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kingbus_node.admin.server._TLS_POLL_INTERVAL", 0.02)
     first = write_certificate(tmp_path)
     node = FakeNode()

@@ -234,14 +234,14 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     return made
 
 
-def test_a_change_is_proposed_and_gone_by(bench: Bench) -> None:
+def test_settings_change_is_proposed_and_applied(bench: Bench) -> None:
     bench.orders.set_source({"semi_sync": False})
     assert bench.settings["semi_sync"] is False
     assert bench.settings["endpoints"] == ["db1:3306"]
     assert bench.work.told == ["reconsider", "obeyed"]
 
 
-def test_what_is_so_already_is_not_proposed_again(bench: Bench) -> None:
+def test_unchanged_settings_are_not_proposed(bench: Bench) -> None:
     bench.orders.start_source()
     bench.orders.set_source({"semi_sync": True})
     assert "reconsider" not in bench.work.told
@@ -256,14 +256,14 @@ def test_stop_and_start_are_kept_in_the_log(bench: Bench) -> None:
     assert bench.settings["stopped"] is False
 
 
-def test_a_switch_leaves_the_old_source_first_and_asks_the_new_one(bench: Bench) -> None:
+def test_switch_pauses_ingest_and_checks_the_new_source(bench: Bench) -> None:
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert bench.asked[0].endpoints == (Address("db2", 3306),)
     assert bench.settings["endpoints"] == ["db2:3306"]
     assert bench.work.told == ["pause", "take"]
 
 
-def test_a_new_source_that_cannot_be_read_after_all_is_not_switched_to(bench: Bench) -> None:
+def test_switch_is_rolled_back_if_the_new_source_cannot_be_read(bench: Bench) -> None:
     before, bench.work.why_not = bench.settings, "connection refused"
     with pytest.raises(CommandRejected, match="cannot replicate from the new source: connection refused") as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
@@ -272,7 +272,7 @@ def test_a_new_source_that_cannot_be_read_after_all_is_not_switched_to(bench: Be
     assert bench.work.told == ["pause", "take", "resume"]
 
 
-def test_a_new_source_may_catch_up_while_it_is_asked(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_switch_waits_for_the_new_source_to_catch_up(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STALL_TIMEOUT", 60.0)
     monkeypatch.setattr(module, "_POLL_INTERVAL", 0.0)
     bench.answers = [replace(FOUND, missing=f"{UUID}:8-9"), replace(FOUND, missing=f"{UUID}:9"), FOUND]
@@ -281,7 +281,7 @@ def test_a_new_source_may_catch_up_while_it_is_asked(bench: Bench, monkeypatch: 
     assert bench.settings["accept_missing"] == ""
 
 
-def test_one_that_lacks_something_is_refused_with_what_it_lacks_and_nothing_changes(bench: Bench) -> None:
+def test_switch_to_source_with_missing_gtids_is_refused(bench: Bench) -> None:
     bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
     before = bench.settings
     with pytest.raises(CommandRejected, match=f"db2:3306 lacks {UUID}:8-9") as refused:
@@ -291,13 +291,13 @@ def test_one_that_lacks_something_is_refused_with_what_it_lacks_and_nothing_chan
     assert bench.work.told == ["pause", "resume"]
 
 
-def test_force_takes_it_and_notes_what_it_may_lack(bench: Bench) -> None:
+def test_forced_switch_records_the_missing_gtids(bench: Bench) -> None:
     bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
     bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert bench.settings["accept_missing"] == f"{UUID}:8-9"
 
 
-def test_a_mariadb_that_replicates_may_be_our_own_replica_and_force_knows_better(bench: Bench) -> None:
+def test_switch_to_possible_own_mariadb_replica_needs_force(bench: Bench) -> None:
     """Finding its server_id among the readers proves nothing, because readers choose their own ids."""
     reader = bench.readers.open(0, "10.0.0.9", 4711)
     bench.readers.apply_message(0, {"op": "login", "id": reader, "user": "cdc"})
@@ -312,7 +312,7 @@ def test_a_mariadb_that_replicates_may_be_our_own_replica_and_force_knows_better
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
 
 
-def test_one_that_has_purged_what_is_needed_is_refused_even_by_force(bench: Bench) -> None:
+def test_switch_to_source_with_purged_gtids_needs_accept_purged(bench: Bench) -> None:
     bench.answers = [replace(FOUND, purged=f"{UUID}:10-12")]
     for force in (False, True):
         with pytest.raises(CommandRejected, match="has purged binary logs that Kingbus needs") as refused:
@@ -329,9 +329,7 @@ def test_one_that_has_purged_what_is_needed_is_refused_even_by_force(bench: Benc
         (SourceRefused("db2 is mariadb, but the log holds the binlog of mysql"), 409, "is mariadb"),
     ],
 )
-def test_what_keeps_the_new_source_from_answering_is_told(
-    bench: Bench, error: Exception, status: int, told: str
-) -> None:
+def test_switch_reports_preflight_errors_and_resumes(bench: Bench, error: Exception, status: int, told: str) -> None:
     bench.answers = [error]
     with pytest.raises(CommandRejected, match=told) as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
@@ -339,7 +337,7 @@ def test_what_keeps_the_new_source_from_answering_is_told(
     assert bench.work.told[-1] == "resume"
 
 
-def test_a_source_whose_last_entries_cannot_be_committed_is_not_left(bench: Bench) -> None:
+def test_switch_times_out_if_pending_entries_do_not_commit(bench: Bench) -> None:
     bench.work.settles = False
     with pytest.raises(CommandRejected, match="check that there is a quorum") as refused:
         bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
@@ -347,7 +345,7 @@ def test_a_source_whose_last_entries_cannot_be_committed_is_not_left(bench: Benc
     assert bench.settings["endpoints"] == ["db1:3306"]
 
 
-def test_a_new_source_that_was_asked_under_another_leader_is_not_switched_to(bench: Bench) -> None:
+def test_switch_aborts_if_leadership_changes_during_preflight(bench: Bench) -> None:
     """The other leader may have read transactions from the old source that the new one lacks."""
 
     def overtaken() -> None:
@@ -360,9 +358,7 @@ def test_a_new_source_that_was_asked_under_another_leader_is_not_switched_to(ben
     assert bench.work.told[-1] == "resume"
 
 
-def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_source_commands_during_a_switch_get_503(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """The switch would undo the other command, or that command would invalidate the switch's checks."""
     refusals: list[CommandRejected] = []
 
@@ -387,7 +383,7 @@ def test_whoever_comes_while_the_source_is_being_switched_is_told_so(
     assert (bench.settings["endpoints"], bench.settings["stopped"]) == (["db2:3306"], True)
 
 
-def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_settings_changes_both_apply(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each command rewrites all settings, so the second must not read them before the first has written."""
     monkeypatch.setattr(module, "MAX_QUEUE_TIME", 60.0)
     turn, propose, waits = bench.orders._switcher.lock._changed, bench.cluster.propose, threading.Event()
@@ -411,13 +407,13 @@ def test_of_two_orders_at_once_both_are_carried_out(bench: Bench, monkeypatch: p
     assert (bench.settings["semi_sync"], bench.settings["stopped"]) == (False, True)
 
 
-def test_settings_that_cannot_be_used_are_422_with_the_key(bench: Bench) -> None:
+def test_invalid_settings_are_422_and_name_the_key(bench: Bench) -> None:
     with pytest.raises(CommandRejected, match=r"source\.endpoints\.0: 'no where'") as refused:
         bench.orders.switch_source({"endpoints": ["no where"]}, force=False)
     assert refused.value.status == 422
 
 
-def test_what_is_not_committed_in_time_is_said_to_be_open(bench: Bench) -> None:
+def test_commit_timeout_is_504_with_unknown_outcome(bench: Bench) -> None:
     bench.cluster.commits = False
     with pytest.raises(CommandRejected, match="but may still be") as refused:
         bench.orders.stop_source()
@@ -428,7 +424,7 @@ def test_what_is_not_committed_in_time_is_said_to_be_open(bench: Bench) -> None:
         bench.orders.stop_source()
 
 
-def test_members_are_named_by_their_address_until_they_tell_their_name(bench: Bench) -> None:
+def test_membership_commands_default_name_and_errors(bench: Bench) -> None:
     bench.orders.add_member("", "10.0.0.4:7401", "learner", 5)
     bench.orders.remove_member("node-2")
     assert bench.orders.transfer(None) == "node-2"
@@ -445,7 +441,7 @@ def test_members_are_named_by_their_address_until_they_tell_their_name(bench: Be
     assert refused.value.status == 409
 
 
-def test_a_purge_tells_what_went_and_what_replicas_kept(bench: Bench) -> None:
+def test_purge_returns_its_outcome_or_404_for_unknown_file(bench: Bench) -> None:
     assert bench.orders.purge("b.000002", None) == PurgeOutcome("b.000002", 1, 3)
     assert bench.orders.purge(None, 1.0) is None
     with pytest.raises(CommandRejected, match=r"there is no binlog b\.9") as refused:

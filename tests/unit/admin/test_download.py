@@ -1,4 +1,4 @@
-"""A binlog file comes out of the log as its source wrote it."""
+"""A downloaded binlog file has the bytes that the source wrote."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ MAX_PACKET = 0xFFFFFF
 
 
 def bytes_of(entry: Entry) -> bytes:
-    """The events of an entry, by the plainest way there is."""
+    """Return an entry's events without packet headers, as a simple reference implementation."""
     packets = entry.packets.tolist()
     starts = [packet & ~CONTINUATION for packet in packets]
     ends = [*starts[1:], len(entry.payload)]
@@ -37,7 +37,7 @@ def whole(reader: LogReader, name: str, position: int = 4) -> bytes:
     return b"".join(binlog(reader, name, position))
 
 
-def test_files_begin_with_their_magic_and_end_where_the_next_begins(tmp_path: Path) -> None:
+def test_download_starts_with_magic_and_ends_at_file_boundary(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=64 * 1024, transactions=300)
     write(log, source.end_of_file(), source.file(), *(source.transaction([5000]) for _ in range(50)))
     with reading(log) as reader:
@@ -47,7 +47,7 @@ def test_files_begin_with_their_magic_and_end_where_the_next_begins(tmp_path: Pa
 
 
 @pytest.mark.parametrize("size", [MAX_PACKET - 2, MAX_PACKET - 1, MAX_PACKET, 3 * MAX_PACKET])
-def test_events_of_several_packets_come_out_in_one_piece(size: int, tmp_path: Path) -> None:
+def test_multi_packet_events_are_reassembled(size: int, tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     write(log, source.transaction([79, size, 31]), source.transaction())
     with reading(log) as reader:
@@ -56,7 +56,7 @@ def test_events_of_several_packets_come_out_in_one_piece(size: int, tmp_path: Pa
         assert len(content) == source.position
 
 
-def test_from_a_position_on_the_files_head_comes_first(tmp_path: Path) -> None:
+def test_download_from_a_position_starts_with_the_file_header(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=10)
     with reading(log) as reader:
         content = whole(reader, "binlog.000001")
@@ -70,7 +70,7 @@ def test_from_a_position_on_the_files_head_comes_first(tmp_path: Path) -> None:
             assert refused.value.status == 400
 
 
-def test_what_is_cancelled_or_not_committed_is_not_in_it(tmp_path: Path) -> None:
+def test_cancelled_and_uncommitted_entries_are_excluded(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=2)
     before = expected(log, 1, log.last_index)
     position, number = source.position, source.number
@@ -84,7 +84,7 @@ def test_what_is_cancelled_or_not_committed_is_not_in_it(tmp_path: Path) -> None
         assert whole(reader, "binlog.000001") == MAGIC + before + after
 
 
-def test_a_file_that_is_written_meanwhile_ends_where_it_was_asked_for(tmp_path: Path) -> None:
+def test_download_excludes_events_written_after_the_request(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, transactions=3)
     with reading(log) as reader:
         pieces = binlog(reader, "binlog.000001", 4)
@@ -93,7 +93,7 @@ def test_a_file_that_is_written_meanwhile_ends_where_it_was_asked_for(tmp_path: 
         assert b"".join(pieces) == MAGIC + then
 
 
-def test_a_file_that_is_not_there_is_404(tmp_path: Path) -> None:
+def test_unknown_file_is_404(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path)
     with reading(log) as reader, pytest.raises(CommandRejected, match="there is no binlog file 'other'") as refused:
         binlog(reader, "other", 4)

@@ -21,7 +21,7 @@ class FailingNode(FakeNode):
         raise RetryLaterError("the store is down")
 
 
-def test_a_download_is_cut_off_and_logged_in_one_line(caplog):
+def test_archive_failure_aborts_download_without_traceback(caplog):
     settings = AdminSettings(listen=Address("127.0.0.1", 0))
     server = AdminServer(settings, "node-1", FailingNode(), FakeOrders(), Metrics("1"))
     server.start()

@@ -163,13 +163,13 @@ CASES: list[tuple[Status, str, str]] = [
 
 
 @pytest.mark.parametrize(("status", "state", "text"), CASES)
-def test_a_node_says_what_is_wrong_and_what_to_do(status: Status, state: str, text: str) -> None:
+def test_health_text_names_the_problem_and_the_remedy(status: Status, state: str, text: str) -> None:
     verdict = assess(status)
     assert (verdict.state, verdict.text) == (state, text)
     assert 0 < len(verdict.summary) <= 95
 
 
-def test_verdicts_of_older_nodes_are_merged_by_their_text():
+def test_health_of_older_nodes_is_merged_by_text():
     def merged(*verdicts):
         found = combine(verdicts)
         return found.state, found.text
@@ -183,7 +183,7 @@ def test_verdicts_of_older_nodes_are_merged_by_their_text():
     assert merged(*full) == ("degraded", "a takes nothing more; make room there; b takes nothing more")
 
 
-def test_a_problem_of_several_nodes_is_one_finding_and_advice_is_given_once():
+def test_same_problem_on_several_nodes_is_one_finding():
     reasons = {"a": "its disk is full", "b": "its disk is full", "c": "its disk failed"}
     verdict = combine(asdict(assess(replace(FOLLOWS, node=node, suspended=why))) for node, why in reasons.items())
     assert verdict.summary == "a, b, c: cannot store new binlogs"
@@ -198,7 +198,7 @@ def test_long_node_names_do_not_push_the_problem_out_of_the_summary():
     assert (verdict.state, verdict.summary) == ("down", "3 nodes: no quorum, not serving replicas")
 
 
-def test_the_leaders_verdict_crosses_the_raft_connection_in_both_forms():
+def test_health_round_trips_over_rpc_in_old_and_new_format():
     verdict = assess(replace(WELL, source=replace(REFUSED, error="this; or that")))
     assert from_rpc(to_rpc(verdict, WITH_FINDINGS)) == verdict
     assert to_rpc(verdict, None) == ["degraded", verdict.text]

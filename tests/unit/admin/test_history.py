@@ -1,4 +1,4 @@
-"""The last hour, as those who led remember it."""
+"""The last hour of throughput and commit latency, sampled by each node while it leads."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kingbus_node.admin.history import History, merge_samples
 from kingbus_node.admin.views import Counters
 
 
-def test_a_leader_notes_how_fast_it_went() -> None:
+def test_only_the_leader_records_throughput_samples() -> None:
     clock = iter((100.0, 110.0, 120.0, 130.0, 140.0))
     history = History(lambda: next(clock))
     history.record(STATUS, Counters(source_bytes=1000, source_transactions=1), (5, 1.0))
@@ -26,7 +26,7 @@ def test_a_leader_notes_how_fast_it_went() -> None:
     assert (second.time, second.source_bytes, second.commit_seconds) == (120, 0, None)
 
 
-def test_what_is_old_or_still_to_come_is_left_out() -> None:
+def test_merge_drops_old_future_and_malformed_samples() -> None:
     now = int(time.time())
     told = [[{"time": now - 5}, {"time": now - 4000}], None, [{"time": now + 7200}, {"time": now - 60}, 7]]
     assert merge_samples(told) == [{"time": now - 60}, {"time": now - 5}]

@@ -1,4 +1,4 @@
-"""The admin API as a client sees it: a real server on a free port, asked with urllib."""
+"""The admin API as a client sees it: a real server on a free port, called with urllib."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_ready_is_200_and_not_ready_says_why() -> None:
 
 
 @pytest.mark.parametrize("path", ["/v1/status", "/v1/replicas", "/v1/binlogs"])
-def test_what_shows_users_or_addresses_needs_the_token(path: str, tmp_path: Path) -> None:
+def test_endpoints_with_users_or_addresses_need_the_token(path: str, tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("s3cret\n")
     with serving(FakeNode(), token) as server:
@@ -85,7 +85,7 @@ def test_what_shows_users_or_addresses_needs_the_token(path: str, tmp_path: Path
         assert ask(server, path, "rotated").status == 200
 
 
-def test_probes_and_metrics_need_no_token_and_tell_no_user_or_address(tmp_path: Path) -> None:
+def test_probes_and_metrics_are_public_and_hide_users_and_addresses(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("s3cret")
     with serving(FakeNode(), token) as server:
@@ -97,7 +97,7 @@ def test_probes_and_metrics_need_no_token_and_tell_no_user_or_address(tmp_path: 
     assert b'repl"' not in told
 
 
-def test_metrics_hold_what_the_snapshot_says() -> None:
+def test_metrics_match_the_status() -> None:
     with serving(FakeNode()) as server:
         answer = ask(server, "/metrics")
     lines = answer.body.decode().splitlines()
@@ -122,7 +122,7 @@ def test_metrics_hold_what_the_snapshot_says() -> None:
     assert len(series) == len(set(series))
 
 
-def test_what_is_not_known_has_no_sample() -> None:
+def test_unknown_value_has_no_metric_sample() -> None:
     node = FakeNode(
         replace(STATUS, source=Source(None, "connecting", "no route", False, None, None, None), replicas=[])
     )
@@ -155,7 +155,7 @@ def test_a_replica_is_killed_by_its_id() -> None:
     assert node.killed == ["w0-7", "w9-9"]
 
 
-def test_the_description_names_every_path_and_resolves_every_reference() -> None:
+def test_openapi_lists_paths_and_resolves_references() -> None:
     with serving(FakeNode()) as server:
         text = ask(server, "/openapi.json").body.decode()
     described = json.loads(text)
@@ -211,7 +211,7 @@ ORDERS = [
 
 
 @pytest.mark.parametrize(("method", "path", "body", "order", "status"), ORDERS)
-def test_orders_reach_the_node(method: str, path: str, body: object, order: tuple[object, ...], status: int) -> None:
+def test_commands_reach_the_node(method: str, path: str, body: object, order: tuple[object, ...], status: int) -> None:
     orders = FakeOrders()
     with serving(FakeNode(), orders=orders) as server:
         answer = ask(server, path, method=method, body=body)
@@ -220,7 +220,7 @@ def test_orders_reach_the_node(method: str, path: str, body: object, order: tupl
 
 
 @pytest.mark.parametrize(("method", "path", "body"), [order[:3] for order in ORDERS])
-def test_orders_need_the_token(method: str, path: str, body: object, tmp_path: Path) -> None:
+def test_commands_need_the_token(method: str, path: str, body: object, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("s3cret")
     orders = FakeOrders()
     with serving(FakeNode(), tmp_path / "token", orders) as server:
@@ -231,7 +231,7 @@ def test_orders_need_the_token(method: str, path: str, body: object, tmp_path: P
 
 
 @pytest.mark.parametrize(("method", "path", "body"), [order[:3] for order in ORDERS])
-def test_a_page_of_another_site_cannot_give_orders(method: str, path: str, body: object) -> None:
+def test_cross_site_commands_are_refused(method: str, path: str, body: object) -> None:
     orders = FakeOrders()
     with serving(FakeNode(), orders=orders) as server:
         for headers in ({"Origin": "https://evil.example"}, {"Sec-Fetch-Site": "cross-site"}, {"Origin": "null"}):
@@ -241,8 +241,8 @@ def test_a_page_of_another_site_cannot_give_orders(method: str, path: str, body:
         assert ask(server, path, method=method, body=body, headers=own).status < 300
 
 
-def test_a_site_whose_name_leads_to_this_machine_is_another_site_all_the_same(tmp_path: Path) -> None:
-    """DNS rebinding: the browser takes it for one site, and says so."""
+def test_foreign_host_header_is_refused_without_a_token(tmp_path: Path) -> None:
+    """With DNS rebinding, the browser reports a foreign site's request as same-origin."""
     orders = FakeOrders()
     with serving(FakeNode(), orders=orders) as server:
         port = server.address.port
@@ -278,7 +278,7 @@ def test_a_site_whose_name_leads_to_this_machine_is_another_site_all_the_same(tm
         ("/v1/source/switch", {"endpoints": [], "force": True}, 422, "endpoints: "),
     ],
 )
-def test_orders_that_make_no_sense_are_refused(path: str, body: object, status: int, told: str) -> None:
+def test_invalid_command_bodies_are_refused(path: str, body: object, status: int, told: str) -> None:
     orders = FakeOrders()
     with serving(FakeNode(), orders=orders) as server:
         answer = ask(server, path, method="POST", body=body)
@@ -288,7 +288,7 @@ def test_orders_that_make_no_sense_are_refused(path: str, body: object, status: 
     assert b"hunter2" not in answer.body
 
 
-def test_a_body_must_be_json_and_say_so() -> None:
+def test_non_json_and_oversized_bodies_are_refused() -> None:
     with serving(FakeNode(), orders=FakeOrders()) as server:
         said = ask(
             server, "/v1/members", method="POST", body={"address": "a:1"}, headers={"Content-Type": "text/plain"}
@@ -306,7 +306,7 @@ def test_a_body_must_be_json_and_say_so() -> None:
         assert (huge.status, huge.kind.split(";")[0]) == (413, "application/problem+json")
 
 
-def test_a_refusal_is_told_with_its_facts() -> None:
+def test_rejection_includes_its_extra_fields() -> None:
     orders = FakeOrders(refusal=CommandRejected(409, "it lacks 2 transactions", missing="u:7-8"))
     with serving(FakeNode(), orders=orders) as server:
         answer = ask(server, "/v1/source/switch", method="POST", body={"endpoints": ["db2:1"]})
@@ -314,7 +314,7 @@ def test_a_refusal_is_told_with_its_facts() -> None:
     assert (answer.json["detail"], answer.json["missing"]) == ("it lacks 2 transactions", "u:7-8")
 
 
-def test_a_load_balancer_learns_which_server_to_send_clients_to() -> None:
+def test_primary_check_is_200_only_for_the_primary() -> None:
     with serving(FakeNode(primary="db1:3306")) as server:
         assert ask(server, "/v1/source/primary/db1:3306").status == 200
         answer = ask(server, "/v1/source/primary/db2:3306")
@@ -341,12 +341,12 @@ def test_a_binlog_file_is_streamed() -> None:
 
 
 @pytest.mark.parametrize("question", ["", "?time=soon", "?time=-1", "?time=1&gtid=0-1-1"])
-def test_what_is_neither_a_moment_nor_a_gtid_is_not_looked_for(question: str) -> None:
+def test_find_with_invalid_query_is_400(question: str) -> None:
     with serving(FakeNode()) as server:
         assert ask(server, f"/v1/binlogs/find{question}").status == 400
 
 
-def test_the_page_loads_nothing_and_allows_nothing_else() -> None:
+def test_status_page_is_self_contained_with_strict_csp() -> None:
     with serving(FakeNode()) as server:
         page = ask(server, "/")
     text = page.body.decode()
@@ -359,12 +359,12 @@ def test_the_page_loads_nothing_and_allows_nothing_else() -> None:
     assert STATUS.node not in text
 
 
-def test_probes_may_be_asked_with_head() -> None:
+def test_probes_accept_head() -> None:
     with serving(FakeNode(ready=Readiness(False, ("because",)))) as server:
         assert [ask(server, path, method="HEAD").status for path in ("/livez", "/readyz", "/")] == [200, 503, 200]
 
 
-def test_all_addresses_are_those_of_both_versions_of_ip() -> None:
+def test_wildcard_address_listens_on_ipv4_and_ipv6() -> None:
     server = AdminServer(AdminSettings(listen=Address("::", 0)), "node-1", FakeNode(), NOBODY, Metrics("1"))
     server.start()
     try:
@@ -374,7 +374,7 @@ def test_all_addresses_are_those_of_both_versions_of_ip() -> None:
         server.stop()
 
 
-def test_a_taken_port_is_told_with_the_key_that_chose_it() -> None:
+def test_port_in_use_error_names_the_config_key() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         listen = Address("127.0.0.1", taken.getsockname()[1])
         with pytest.raises(AdminError, match=rf"admin\.listen {listen}: .*in use"):
@@ -403,7 +403,7 @@ def test_https_is_served_when_configured(tmp_path: Path) -> None:
 
 
 class StandingOrders(FakeOrders):
-    """Its orders wait, as for a quorum that is not there."""
+    """Commands whose `stop_source` blocks until released, as it would without a quorum."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -416,8 +416,8 @@ class StandingOrders(FakeOrders):
         assert self.go_on.wait(60)
 
 
-def test_orders_that_wait_keep_no_probe_and_no_look_waiting() -> None:
-    """A node without a quorum is alive. Whose orders to it wait must not have it restarted by its liveness probe."""
+def test_blocked_commands_do_not_delay_probes_or_reads() -> None:
+    """A node without a quorum is alive: blocked commands must not make its liveness probe restart it."""
     orders = StandingOrders()
     with serving(FakeNode(), orders=orders) as server, ThreadPoolExecutor(60) as clients:
         waiting = [clients.submit(ask, server, "/v1/source/stop", method="POST") for _ in range(50)]
@@ -428,10 +428,10 @@ def test_orders_that_wait_keep_no_probe_and_no_look_waiting() -> None:
             assert not any(order.done() for order in waiting)
         finally:
             orders.go_on.set()
-        assert {order.result(60).status for order in waiting} <= {204, 503}  # 503: its turn did not come in time
+        assert {order.result(60).status for order in waiting} <= {204, 503}  # 503: it timed out in the queue
 
 
-def test_an_order_waits_for_a_leader_and_is_given_once() -> None:
+def test_command_is_retried_until_there_is_a_leader() -> None:
     class Leaderless(FakeOrders):
         def stop_source(self) -> None:
             self.told.append(("asked",))
@@ -444,7 +444,7 @@ def test_an_order_waits_for_a_leader_and_is_given_once() -> None:
     assert len(orders.told) == 3
 
 
-def test_without_a_leader_an_order_is_declined_in_the_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_without_a_leader_times_out_with_503(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command_handlers, "_START_TIMEOUT", 0.5)
     orders = FakeOrders(refusal=LeaderlessError("there is no leader now", None))
     with serving(FakeNode(), orders=orders) as server:
@@ -454,7 +454,7 @@ def test_without_a_leader_an_order_is_declined_in_the_end(monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("why", ["who gave it has gone", "it is too late"])
-def test_an_order_that_has_waited_in_line_undoes_nothing(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_queued_command_is_dropped_after_disconnect_or_timeout(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     orders = StandingOrders()
     with serving(FakeNode(), orders=orders) as server, ThreadPoolExecutor(60) as clients, ExitStack() as stack:
         standing = [
@@ -469,7 +469,7 @@ def test_an_order_that_has_waited_in_line_undoes_nothing(why: str, monkeypatch: 
             wait_until(lambda: not server._commands._threads._work_queue.empty(), 30, "it to wait in line")
             if why == "who gave it has gone":
                 late.close()
-                assert ask(server, "/livez").status == 200  # the server has heard of that by now
+                assert ask(server, "/livez").status == 200  # the server has seen the disconnect by now
         finally:
             orders.go_on.set()
         assert {order.result(60).status for order in standing} == {204}
@@ -480,7 +480,7 @@ def test_an_order_that_has_waited_in_line_undoes_nothing(why: str, monkeypatch: 
 
 
 def waiting(server: AdminServer, stack: ExitStack, context: ssl.SSLContext | None = None) -> socket.socket:
-    """A connection that the server knows, since it has answered there, and that asks nothing more."""
+    """Open an idle connection, after one request that proves that the server has accepted it."""
     made = stack.enter_context(socket.create_connection((server.address.host, server.address.port), timeout=30))
     if context is not None:
         made = stack.enter_context(context.wrap_socket(made))
@@ -494,8 +494,8 @@ def waiting(server: AdminServer, stack: ExitStack, context: ssl.SSLContext | Non
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_connections_are_bounded_and_the_oldest_that_asks_nothing_has_to_go(encrypted: bool, tmp_path: Path) -> None:
-    """Anybody who reaches the port may open some, and each takes a descriptor of the process that holds the log."""
+def test_connection_limit_evicts_the_oldest_idle_connection(encrypted: bool, tmp_path: Path) -> None:
+    """Connecting needs no token, and each connection takes a descriptor of the process that holds the log."""
     cert, key = self_signed(tmp_path)
     context = ssl._create_unverified_context() if encrypted else None
     with serving(FakeNode(), tls=AdminTls(cert=cert, key=key) if encrypted else None) as server, ExitStack() as stack:
@@ -505,7 +505,7 @@ def test_connections_are_bounded_and_the_oldest_that_asks_nothing_has_to_go(encr
         assert idle[20].recv(12) == b"HTTP/1.1 200"
 
 
-def test_a_connection_whose_request_is_being_answered_stays() -> None:
+def test_connection_with_active_request_is_not_evicted() -> None:
     orders = StandingOrders()
     with serving(FakeNode(), orders=orders) as server, ExitStack() as stack, ThreadPoolExecutor(1) as clients:
         order = clients.submit(ask, server, "/v1/source/stop", method="POST")
@@ -519,11 +519,11 @@ def test_a_connection_whose_request_is_being_answered_stays() -> None:
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_strangers_who_say_nothing_are_bounded_and_keep_nobody_out(
+def test_idle_connection_flood_does_not_lock_out_other_clients(
     encrypted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Not even a TLS handshake. They are many, and come from elsewhere."""
-    monkeypatch.setattr(connection_limit, "HANDSHAKE_SECONDS", 300.0)  # no place becomes free by itself
+    """Many connections from another address send nothing, not even a TLS handshake."""
+    monkeypatch.setattr(connection_limit, "HANDSHAKE_SECONDS", 300.0)  # no slot is freed by a timeout
     cert, key = self_signed(tmp_path)
     context = ssl._create_unverified_context() if encrypted else None
     with serving(FakeNode(), tls=AdminTls(cert=cert, key=key) if encrypted else None) as server, ExitStack() as stack:
@@ -539,7 +539,7 @@ def test_strangers_who_say_nothing_are_bounded_and_keep_nobody_out(
         assert probe.recv(12) == b"HTTP/1.1 200"
 
 
-def test_who_comes_as_the_server_ends_leaves_no_connection_open() -> None:
+def test_connecting_during_shutdown_leaks_no_socket() -> None:
     with warnings.catch_warnings(record=True) as told:
         warnings.simplefilter("always", ResourceWarning)
         for _ in range(20):
@@ -558,8 +558,8 @@ def come_and_go(where: tuple[str, int], here: threading.Barrier) -> None:
             socket.create_connection(where, 60).close()
 
 
-def test_metrics_are_made_once_for_all_who_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Anybody may ask for them, and making them takes a thread."""
+def test_concurrent_scrapes_share_one_rendering(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Scraping needs no token, and rendering the metrics takes a thread."""
     made, go_on = [], threading.Event()
     exposition = Metrics.exposition
 

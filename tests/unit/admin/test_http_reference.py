@@ -1,4 +1,4 @@
-"""``docs/http.md`` is made from the routes themselves."""
+"""Generate docs/http.md from the routes, and check that the page is current."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def table(routes: list[Route]) -> str:
 
 
 def kind(schema: Mapping[str, object]) -> str:
-    """A schema in a word or two."""
+    """Return a short type name for a schema."""
     if "$ref" in schema:
         return f"[{str(schema['$ref']).rsplit('/', 1)[-1]}](#{str(schema['$ref']).rsplit('/', 1)[-1].lower()})"
     choices = schema.get("anyOf")
@@ -123,7 +123,7 @@ def answer(route: Route, parts: dict[str, Mapping[str, object]]) -> str:
     return f"Returns {route.success}, {kind(schema)}."
 
 
-def test_the_page_of_the_api_is_what_the_server_serves() -> None:
+def test_http_page_is_current() -> None:
     orders: Any = FakeOrders()
     server = AdminServer(AdminSettings(), "node-1", FakeNode(), orders, Metrics("1"))
     golden.check(DOCS / "http.md", page(server.routes()))

@@ -1,4 +1,4 @@
-"""Metrics: names, types and samples as Prometheus has them."""
+"""The names, types and samples of the Prometheus metrics."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def samples(text: str) -> dict[tuple[str, str], float]:
     return named
 
 
-def test_every_promised_name_is_there_with_help_and_nothing_is_made_up_by_a_library() -> None:
+def test_promised_metrics_have_help_and_no_library_extras() -> None:
     text = scrape(FakeNode())
     families = {family.name: family for family in text_string_to_metric_families(text)}
     for name in PROMISED:
@@ -77,13 +77,13 @@ def test_a_replica_with_two_connections_has_one_series_of_each() -> None:
     assert found["kingbus_replica_sent_bytes_total", label] == 5000
 
 
-def test_a_replica_that_is_gone_has_no_series_but_its_bytes_stay_in_the_total() -> None:
+def test_disconnected_replica_has_no_series_but_stays_in_the_total() -> None:
     found = samples(scrape(FakeNode(replace(STATUS, replicas=[]))))
     assert not [name for name, label in found if label.startswith("replica=")]
     assert found["kingbus_replicas_sent_bytes_total", ""] == 8192
 
 
-def test_only_the_leader_tells_the_state_of_the_source() -> None:
+def test_only_the_leader_exports_the_source_state() -> None:
     leader = samples(scrape(FakeNode()))
     assert leader["kingbus_source_state", "state=connected"] == 1
     assert leader["kingbus_source_state", "state=refused"] == 0
@@ -95,7 +95,7 @@ def test_only_the_leader_tells_the_state_of_the_source() -> None:
     assert ("kingbus_source_lag_seconds", "") not in follower
 
 
-def test_a_copy_of_the_log_is_told_while_it_goes_on() -> None:
+def test_copy_progress_is_exported_only_during_a_copy() -> None:
     quiet = samples(scrape(FakeNode()))
     assert not [name for name, _ in quiet if "cop" in name]
     found = samples(scrape(FakeNode(replace(STATUS, copying=CopyProgress("node-2", 5, 20)))))

@@ -1,4 +1,4 @@
-"""Three admin servers: lists are put together from all."""
+"""Three admin servers: responses are merged from all nodes."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kingbus_node.config.schema import AdminTls
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Who answers is not left out because the machine stood still for a moment."""
+    """Raise the peer timeout, so that a stall of the machine does not make a node count as unreachable."""
     monkeypatch.setattr(peers, "_TIMEOUT", 60.0)
 
 
@@ -31,21 +31,21 @@ def ids(answer: Answer) -> list[str]:
     return sorted(row["id"] for row in rows)
 
 
-def test_the_callers_token_is_passed_on(tmp_path: Path) -> None:
+def test_callers_token_is_forwarded_to_peers(tmp_path: Path) -> None:
     token = tmp_path / "token"
     token.write_text("s3cret")
     with trio(token) as cluster:
         assert ids(cluster.ask("node-3", "/v1/status", "s3cret")) == ["replica-1", "replica-2", "replica-3"]
 
 
-def test_each_member_is_told_with_the_version_that_it_runs() -> None:
+def test_status_shows_each_members_version() -> None:
     with trio() as cluster:
         members = json.loads(cluster.ask("node-2", "/v1/status").body)["members"]
         assert [member["version"] for member in members] == ["0.1", "0.2", "0.3"]
 
 
 @pytest.mark.parametrize("node", NAMES)
-def test_status_holds_the_replicas_of_all_nodes_and_what_the_leader_knows(node: str) -> None:
+def test_status_merges_all_replicas_and_the_leaders_source_state(node: str) -> None:
     with trio() as cluster:
         status = cluster.ask(node, "/v1/status")
         assert ids(status) == ["replica-1", "replica-2", "replica-3"]
@@ -57,8 +57,8 @@ def test_status_holds_the_replicas_of_all_nodes_and_what_the_leader_knows(node: 
         assert ids(cluster.ask(node, "/v1/status?local=true")) == [f"replica-{node[-1]}"]
 
 
-def test_a_node_that_does_not_answer_is_named_and_the_others_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peers, "_TIMEOUT", 5.0)  # in which the other one must answer
+def test_unresponsive_node_is_named_and_the_others_are_shown(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(peers, "_TIMEOUT", 5.0)  # the other node must respond within this time
     with trio() as cluster, socket.create_server(("127.0.0.1", 0)) as hangs:
         urls: dict[str, str | None] = {name: f"http://{server.address}" for name, server in cluster.servers.items()}
         urls["node-3"] = f"http://127.0.0.1:{hangs.getsockname()[1]}"  # accepts, and never answers
@@ -68,7 +68,7 @@ def test_a_node_that_does_not_answer_is_named_and_the_others_are_shown(monkeypat
         assert status.json["silent"] == ["node-3"]
 
 
-def test_of_all_replicas_each_is_as_the_node_knows_it_that_saw_it_last() -> None:
+def test_replica_list_uses_the_latest_record_of_any_node() -> None:
     def left(name: str, seen: int, **more: object) -> Replica:
         return replace(AWAY, id=name, last_seen=seen, **more)  # type: ignore[arg-type]
 
@@ -84,7 +84,7 @@ def test_of_all_replicas_each_is_as_the_node_knows_it_that_saw_it_last() -> None
 
 
 @pytest.mark.parametrize("node", ["node-1", "node-2"])
-def test_a_purge_names_whom_it_cuts_off_wherever_he_is_remembered(node: str) -> None:
+def test_purge_lists_stranded_replicas_known_to_any_node(node: str) -> None:
     with trio() as cluster:
         left = replace(AWAY, position=300)
         cluster.nodes["node-3"].left = [
@@ -103,8 +103,10 @@ def test_a_purge_names_whom_it_cuts_off_wherever_he_is_remembered(node: str) -> 
     assert [one["id"] for one in lost] == ["refused", "asks for this file", AWAY.id]
 
 
-def test_what_a_source_left_out_counts_in_positions_and_not_in_sizes() -> None:
-    """A promoted replica's first file begins with what the cluster has."""
+def test_stranded_replica_check_counts_omitted_bytes() -> None:
+    """A promoted replica's first file begins with transactions that the cluster already has. These count in positions,
+    but not in the file's size.
+    """
     file = Binlog("binlog.100001", 500, True, left_out=100_000)
     left = [replace(AWAY, file=file.name, position=position) for position in (100_200, 100_500)]
     assert stranded_replicas({"replicas": [asdict(one) for one in left]}, [file]) == [asdict(left[0])]
@@ -119,7 +121,7 @@ def test_a_replica_is_killed_wherever_it_is() -> None:
         assert cluster.ask("node-2", "/v1/replicas/replica-9", method="DELETE").status == 404
 
 
-def test_a_replica_that_is_away_is_forgotten_wherever_it_was() -> None:
+def test_disconnected_replica_is_forgotten_on_all_nodes() -> None:
     with trio() as cluster:
         for name in ("node-1", "node-3"):
             cluster.nodes[name].left = [AWAY]
@@ -131,8 +133,8 @@ def test_a_replica_that_is_away_is_forgotten_wherever_it_was() -> None:
         assert [node.killed for node in cluster.nodes.values()] == [[], [], []]
 
 
-def test_a_replica_is_not_said_to_be_gone_while_a_node_has_not_said_so() -> None:
-    """One that is down, or answers something else: that it failed, that it does not take the token any more or yet."""
+def test_kill_is_502_not_404_if_a_node_does_not_confirm() -> None:
+    """The node may be down, or return an error: an internal failure, or a token refused during rotation."""
     with trio() as cluster:
         for node in cluster.nodes.values():
             node.killable = set()
@@ -149,8 +151,8 @@ def health(verdict):
     return verdict["state"], verdict["text"]
 
 
-def test_nobody_says_healthy_while_the_leader_can_not_say_so() -> None:
-    """Only it knows how it stands with the source. Without its admin API it tells that by Raft's connections."""
+def test_health_is_degraded_without_the_leaders_report() -> None:
+    """Only the leader knows the source's state. If its admin API is unreachable, it reports by RPC."""
     with trio() as cluster:
         members = cluster.nodes["node-2"].now.members
         unreached = [replace(one, admin=None) if one.name == "node-1" else one for one in members]
@@ -162,7 +164,7 @@ def test_nobody_says_healthy_while_the_leader_can_not_say_so() -> None:
             assert health(cluster.ask("node-2", "/v1/status").json["verdict"]) == (said.state, said.text)
 
 
-def test_a_replica_that_was_just_refused_for_good_is_a_trouble_until_it_is_back() -> None:
+def test_refused_replica_degrades_health_until_it_reconnects() -> None:
     refused = replace(AWAY, file=None, error="purged", last_seen=int(time.time()) - 60)
     with trio() as cluster:
         cluster.nodes["node-3"].left = [refused]
@@ -176,7 +178,7 @@ def test_a_replica_that_was_just_refused_for_good_is_a_trouble_until_it_is_back(
         assert health(cluster.ask("node-2", "/v1/status").json["verdict"]) == ("healthy", "all is well")
 
 
-def test_members_are_those_that_the_leader_sees() -> None:
+def test_member_list_comes_from_the_leader() -> None:
     with trio() as cluster:
         now = cluster.nodes["node-1"].now
         cluster.nodes["node-1"].now = replace(now, members=[replace(one, match_index=41) for one in now.members])
@@ -185,7 +187,7 @@ def test_members_are_those_that_the_leader_sees() -> None:
 
 
 @pytest.mark.parametrize("trusted", [True, False])
-def test_nodes_that_speak_https_verify_one_another(trusted: bool, tmp_path: Path) -> None:
+def test_https_peers_verify_certificates(trusted: bool, tmp_path: Path) -> None:
     cert, key = self_signed(tmp_path)
     tls = AdminTls(cert=cert, key=key, ca=cert if trusted else None)
     asked = FakeNode(replace(STATUS, node="node-2", role="follower"))

@@ -1,4 +1,4 @@
-"""How far behind a replica is, counted over binlog files, and how it stands with the source."""
+"""Replica lag in bytes across binlog files, and the state of the source connection."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ FILES = [Binlog("b.000001", 500, True), Binlog("b.000002", 800, True), Binlog("b
     ("name", "position", "behind"),
     [("b.000003", 1000, 0), ("b.000003", 900, 100), ("b.000002", 800, 1000), ("b.000001", 4, 496 + 800 + 1000)],
 )
-def test_the_rest_of_its_file_and_all_later_files_count(name: str, position: int, behind: int) -> None:
+def test_lag_counts_the_rest_of_the_file_and_all_later_files(name: str, position: int, behind: int) -> None:
     assert bytes_after(name, position, ends_of(FILES)) == behind
 
 
-def test_a_file_that_is_gone_says_nothing() -> None:
+def test_lag_in_a_purged_file_is_unknown() -> None:
     assert bytes_after("b.000000", 4, ends_of(FILES)) is None
 
 
-def test_a_report_that_is_newer_than_the_list_of_files_is_not_less_than_nothing_behind() -> None:
+def test_lag_is_not_negative_if_the_file_list_is_stale() -> None:
     assert bytes_after("b.000003", 1200, ends_of(FILES)) == 0
 
 
@@ -37,11 +37,11 @@ def test_a_report_that_is_newer_than_the_list_of_files_is_not_less_than_nothing_
         (SourceState.REFUSED, True, False, "refused"),
         (SourceState.STOPPED, True, False, "connecting"),  # between two readers
         (SourceState.STOPPED, True, True, "stopped"),
-        (SourceState.CONNECTED, False, False, "connecting"),  # what it knew when it led
+        (SourceState.CONNECTED, False, False, "connecting"),  # stale state from when it was the leader
         (SourceState.STOPPED, False, True, "stopped"),
     ],
 )
-def test_stopped_is_only_what_somebody_has_stopped(
+def test_source_state_is_stopped_only_after_a_stop_command(
     reader: SourceState, leads: bool, by_command: bool, told: str
 ) -> None:
     now = SourceStatus(reader, Address("db1", 3306))
@@ -55,7 +55,7 @@ HERE: dict[str, str | int | None] = {
 }  # fmt: skip
 
 
-def test_a_follower_tells_of_the_source_what_the_leader_knows_and_of_the_log_what_it_has() -> None:
+def test_follower_merges_leaders_source_state_with_its_own_position() -> None:
     told = {
         **HERE,
         "io_running": "Yes",
@@ -67,17 +67,17 @@ def test_a_follower_tells_of_the_source_what_the_leader_knows_and_of_the_log_wha
     assert merge_leader_fields(HERE, told) == {**HERE, "io_running": "Yes", "lag_seconds": 3}
 
 
-def test_a_leader_tells_nothing_that_each_node_knows_of_itself() -> None:
+def test_leader_fields_exclude_the_local_log_position() -> None:
     told = leader_fields(HERE)
     assert told.keys() == HERE.keys() - {"file", "position", "executed"}
     assert merge_leader_fields({**HERE, "error": "?"}, told) == HERE
 
 
 @pytest.mark.parametrize("told", [None, "what?", [1], {"io_running": ["Yes"]}])
-def test_an_answer_of_a_leader_that_is_none_changes_nothing(told: object) -> None:
+def test_malformed_leader_response_is_ignored(told: object) -> None:
     assert merge_leader_fields(HERE, told) == HERE
 
 
-def test_without_a_leader_nobody_reads_from_the_source() -> None:
+def test_source_is_shown_as_not_running_without_a_leader() -> None:
     status = source_unknown(HERE, "there is no leader now")
     assert (status["io_running"], status["error_code"], status["error"]) == ("No", 2003, "there is no leader now")
