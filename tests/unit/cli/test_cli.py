@@ -52,7 +52,7 @@ STATUS: dict[str, object] = {
 
 
 class Admin:
-    """What the fake node answers, and what it was asked."""
+    """A fake admin API that serves fixed responses and records the requests."""
 
     def __init__(self) -> None:
         self.token: str | None = None
@@ -93,7 +93,7 @@ class Admin:
                 self.wfile.write(body)
 
             def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - the base class's name
-                """Quiet: what was asked is in ``asked``."""
+                """Log nothing: the requests are in `asked`."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_address[1]}"
@@ -110,12 +110,12 @@ def admin() -> Iterator[Admin]:
     admin.server.server_close()
 
 
-def test_status_as_json_and_yaml_is_the_answer_of_the_node(admin: Admin) -> None:
+def test_status_as_json_and_yaml_is_the_nodes_response(admin: Admin) -> None:
     assert json.loads(kingbus("status", "--admin", admin.url, "-o", "json").stdout) == STATUS
     assert yaml.safe_load(kingbus("status", "--admin", admin.url, "-o", "yaml").stdout) == STATUS
 
 
-def test_status_for_people_is_plain_when_piped_and_shortens_nothing(admin: Admin) -> None:
+def test_piped_status_is_plain_and_not_truncated(admin: Admin) -> None:
     result = kingbus("status", KINGBUS_ADMIN=admin.url)
     assert result.exit_code == 0
     assert "\x1b" not in result.stdout
@@ -126,24 +126,24 @@ def test_status_for_people_is_plain_when_piped_and_shortens_nothing(admin: Admin
     assert "  10.1.2.3  " in result.stdout
 
 
-def test_the_environment_and_the_option_say_which_node(admin: Admin) -> None:
+def test_admin_option_overrides_the_environment(admin: Admin) -> None:
     assert kingbus("status", KINGBUS_ADMIN=admin.url).exit_code == 0
     assert kingbus("status", "--admin", admin.url, KINGBUS_ADMIN="http://127.0.0.1:1").exit_code == 0
 
 
-def test_which_node_may_be_said_before_the_command(admin: Admin, tmp_path: Path) -> None:
+def test_connection_options_may_precede_the_command(admin: Admin, tmp_path: Path) -> None:
     admin.token = "s3cret"
     (tmp_path / "token").write_text("s3cret\n")
     before = ("--admin", admin.url, "--token-file", str(tmp_path / "token"))
     assert kingbus(*before, "binlogs", "list", KINGBUS_ADMIN="http://127.0.0.1:1").exit_code == 0
-    assert kingbus(*before, "binlogs", "list", "--admin", "http://127.0.0.1:1").exit_code == 1  # the nearest counts
+    assert kingbus(*before, "binlogs", "list", "--admin", "http://127.0.0.1:1").exit_code == 1  # the innermost wins
 
 
 def test_an_address_needs_no_scheme(admin: Admin) -> None:
     assert kingbus("status", "--admin", admin.url.removeprefix("http://")).exit_code == 0
 
 
-def test_of_several_nodes_the_first_that_can_be_connected_to_is_asked(admin: Admin) -> None:
+def test_first_reachable_node_is_used(admin: Admin) -> None:
     dead = "http://127.0.0.1:1"
     assert kingbus("status", KINGBUS_ADMIN=f"{dead}, {admin.url}").exit_code == 0
     assert kingbus("replicas", "kill", "w0-7", "--admin", f"{dead},{admin.url}").exit_code == 0
@@ -153,11 +153,11 @@ def test_of_several_nodes_the_first_that_can_be_connected_to_is_asked(admin: Adm
     for about_one_node in (("init",), ("verify",)):
         admin.asked.clear()
         assert dead in kingbus(*about_one_node, "--admin", f"{dead},{admin.url}").stderr
-        assert admin.asked in ([], [("GET", "/v1/status?local=true")])  # whether there is a cluster
+        assert admin.asked in ([], [("GET", "/v1/status?local=true")])  # the check for an existing cluster
 
 
-def test_an_order_that_may_have_arrived_is_given_to_nobody_else(admin: Admin) -> None:
-    """A question may be asked again."""
+def test_possibly_delivered_command_is_not_retried_on_another_node(admin: Admin) -> None:
+    """A read-only request may be retried."""
     with socket.create_server(("127.0.0.1", 0)) as hangs_up:
 
         def hang_up() -> None:
@@ -172,7 +172,7 @@ def test_an_order_that_may_have_arrived_is_given_to_nobody_else(admin: Admin) ->
 
 
 @pytest.mark.parametrize(("state", "code"), [("healthy", 0), ("degraded", 1), ("down", 2)])
-def test_monitoring_gets_the_verdict_and_an_exit_code(
+def test_status_check_prints_health_and_sets_the_exit_code(
     state: str, code: int, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(STATUS, "verdict", {"state": state, "text": "a reason"})
@@ -181,7 +181,7 @@ def test_monitoring_gets_the_verdict_and_an_exit_code(
 
 
 @pytest.mark.parametrize(("state", "code"), [("healthy", 1), ("degraded", 1), ("down", 2)])
-def test_while_a_node_does_not_answer_the_cluster_is_degraded(
+def test_status_check_is_not_healthy_with_an_unreachable_node(
     state: str, code: int, admin: Admin, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(STATUS, "verdict", {"state": state, "text": "a reason"})
@@ -191,13 +191,13 @@ def test_while_a_node_does_not_answer_the_cluster_is_degraded(
     assert ("a reason" in checked.stdout) == (state != "healthy")
 
 
-def test_who_does_not_answer_is_down() -> None:
+def test_status_check_is_down_if_no_node_responds() -> None:
     checked = kingbus("status", "--check", KINGBUS_ADMIN="http://127.0.0.1:1")
     assert checked.exit_code == 2
     assert checked.stdout.startswith("Down: no answer from http://127.0.0.1:1")
 
 
-def test_who_may_not_ask_knows_nothing_of_the_cluster(admin: Admin, tmp_path: Path) -> None:
+def test_status_check_is_unknown_on_token_or_tls_errors(admin: Admin, tmp_path: Path) -> None:
     admin.token = "s3cret"
     write_certificate(tmp_path)
     tls = AdminTls(cert=tmp_path / "tls.crt", key=tmp_path / "tls.key")
@@ -288,7 +288,7 @@ def test_pasted_gtid_sets_are_read() -> None:
     assert kingbus("gtid", "subtract", "0-1-5 7", "0-1-5").exit_code == 2
 
 
-def test_nobody_at_the_address_is_exit_code_1_with_the_cause_then_the_advice_on_stderr() -> None:
+def test_unreachable_node_exits_1_with_cause_and_advice() -> None:
     result = kingbus("status", "--admin", "http://127.0.0.1:1")
     assert result.exit_code == 1
     assert result.stdout == ""
@@ -297,7 +297,7 @@ def test_nobody_at_the_address_is_exit_code_1_with_the_cause_then_the_advice_on_
     assert result.stderr.count("\n") == 2
 
 
-def test_a_token_is_not_carried_to_where_a_redirect_points(admin: Admin) -> None:
+def test_redirect_is_not_followed_with_the_token(admin: Admin) -> None:
     result = kingbus("status", "--admin", admin.url + "/elsewhere", KINGBUS_ADMIN_TOKEN="s3cret")
     assert result.exit_code == 1
     assert admin.asked == [("GET", "/elsewhere/v1/status?all=true")]
@@ -319,7 +319,7 @@ def test_wrong_usage_is_exit_code_2(arguments: tuple[str, ...]) -> None:
     assert result.stdout == ""
 
 
-def test_a_configuration_that_can_not_be_used_is_exit_code_1(tmp_path: Path) -> None:
+def test_invalid_configuration_is_exit_code_1(tmp_path: Path) -> None:
     path = tmp_path / "kingbus.yaml"
     path.write_text("source: {endpoints: ['db:3306'], user: repl, password: hunter2}\n")
     result = kingbus("node", "--config", str(path))
@@ -333,7 +333,7 @@ def test_a_configuration_that_can_not_be_used_is_exit_code_1(tmp_path: Path) -> 
     ("value", "shown"),
     [(0, "0 B"), (1023, "1023 B"), (1024, "1.0 KiB"), (3 * 2**29, "1.5 GiB"), (None, "-"), (2**60, "1048576.0 TiB")],
 )
-def test_sizes_are_for_people(value: object, shown: str) -> None:
+def test_sizes_are_human_readable(value: object, shown: str) -> None:
     assert size(value) == shown
 
 
@@ -341,5 +341,5 @@ def test_sizes_are_for_people(value: object, shown: str) -> None:
     ("value", "shown"),
     [(0.25, "0.2 s"), (119, "119.0 s"), (600, "10.0 min"), (7200, "2.0 h"), (864000, "10.0 d"), ("x", "-")],
 )
-def test_durations_are_for_people(value: object, shown: str) -> None:
+def test_durations_are_human_readable(value: object, shown: str) -> None:
     assert seconds(value) == shown

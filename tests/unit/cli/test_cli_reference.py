@@ -1,4 +1,4 @@
-"""``docs/cli.md`` is made from the commands themselves."""
+"""Generate docs/cli.md from the commands, and check that the page is current."""
 
 from __future__ import annotations
 
@@ -53,12 +53,12 @@ def commands(command: click.Command, path: tuple[str, ...]) -> Iterator[tuple[tu
 
 
 def cell(text: str) -> str:
-    """In a table a bar would end the cell."""
+    """Escape vertical bars, which would end a Markdown table cell."""
     return text.replace("|", "\\|")
 
 
 def paragraph(text: str) -> str:
-    """What click is told not to wrap (after a \\b) are commands."""
+    """Format a help paragraph. One that click is told not to wrap holds commands, and becomes a code block."""
     first, *lines = text.splitlines()
     return "\n".join(f"    {line}" for line in lines) if first == "\b" else " ".join(text.split())
 
@@ -84,7 +84,7 @@ def section(path: tuple[str, ...], command: click.Command) -> str:
     return "\n\n".join(parts)
 
 
-def test_the_page_of_the_command_line_is_what_the_commands_say() -> None:
+def test_cli_page_is_current() -> None:
     sections = [section(path, command) for path, command in commands(main, ("kingbus",)) if len(path) > 1]
     golden.check(DOCS / "cli.md", "\n\n".join([INTRODUCTION.rstrip(), *sections]) + "\n")
 
@@ -97,7 +97,7 @@ def test_every_command_and_every_option_has_a_help_text() -> None:
                 assert one.help, (path, one.name)
 
 
-def test_every_command_has_an_example_that_it_takes() -> None:
+def test_every_command_has_an_example_that_parses() -> None:
     for path, command in commands(main, ("kingbus",)):
         if not isinstance(command, click.Group):
             assert command.epilog, f"kingbus_node/cli/examples.py has none for {' '.join(path)}"
@@ -106,7 +106,7 @@ def test_every_command_has_an_example_that_it_takes() -> None:
             command.make_context(" ".join(path), words[len(path) :])
 
 
-def test_every_promised_command_is_there() -> None:
+def test_every_promised_command_exists() -> None:
     promised = """
         node; demo; completion; status; members list; members add; members remove; leader show; leader transfer;
         source show; source set; source stop; source start; source switch; replicas list; replicas kill; gtid executed;

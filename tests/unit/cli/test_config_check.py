@@ -116,7 +116,7 @@ def test_warnings_go_to_stderr_and_into_json(folder):
         assert words in warning
 
 
-def test_listed_user_without_password_file_in_a_folder_is_a_warning(folder):
+def test_missing_password_file_in_users_directory_is_a_warning(folder):
     (folder / "users").mkdir()
     (folder / "users" / "users.yaml").write_text("- {user: cdc, password_file: cdc}")
     result = check(folder, KINGBUS_SERVE__USERS_FILE="users")

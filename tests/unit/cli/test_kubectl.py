@@ -1,4 +1,4 @@
-"""``kubectl kingbus``, with a real admin API behind a kubectl that is none. tests/e2e has the real one."""
+"""``kubectl kingbus``, with a real admin API behind a fake kubectl. tests/e2e uses the real kubectl."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def cluster(name: str) -> dict[str, object]:
 
 
 class Kubectl:
-    """In a folder that is the whole PATH. All pods are one node."""
+    """A fake kubectl, in a directory that is the whole PATH. One admin server stands for all pods."""
 
     def __init__(self, directory: Path) -> None:
         self.folder, self.node = directory, FakeOrders()
@@ -65,14 +65,14 @@ class Kubectl:
         return subprocess.run(command, env=path, capture_output=True, text=True, timeout=60, check=False)
 
     def asked(self) -> list[str]:
-        """What kubectl was told since the last time."""
+        """Return the kubectl calls since the last check."""
         calls = self.folder / "calls"
         lines = calls.read_text().splitlines() if calls.exists() else []
         calls.unlink(missing_ok=True)
         return lines
 
     def reached(self) -> list[str]:
-        """The pods to which ports were forwarded since then."""
+        """Return the targets of port-forward calls since the last check."""
         return [call.split()[-2] for call in self.asked() if "port-forward" in call]
 
     def patches(self) -> list[object]:
@@ -90,7 +90,7 @@ def kubectl(tmp_path: Path) -> Iterator[Kubectl]:
         yield made
 
 
-def test_a_command_asks_a_pod_of_the_only_cluster(kubectl: Kubectl) -> None:
+def test_command_uses_the_only_cluster_and_passes_kubectl_options(kubectl: Kubectl) -> None:
     done = kubectl.run("leader", "transfer", "-n", "shop", "orders-1", "-ojson", "--context=home")
     assert (done.returncode, done.stderr) == (0, "")
     assert json.loads(done.stdout) == {"leader": "orders-1"}
@@ -100,7 +100,7 @@ def test_a_command_asks_a_pod_of_the_only_cluster(kubectl: Kubectl) -> None:
     assert all(" statefulset/orders " in call for call in others)
 
 
-def test_which_pods_are_asked(kubectl: Kubectl) -> None:
+def test_pod_option_selects_a_named_pod_or_the_leader(kubectl: Kubectl) -> None:
     assert kubectl.run("status", "--pod", "orders-1").returncode == 0
     assert kubectl.reached() == ["orders-1"]
     assert kubectl.run("status", "--pod", "leader").returncode == 0
@@ -115,18 +115,18 @@ def test_which_pods_are_asked(kubectl: Kubectl) -> None:
         ("--pod leader", "orders-2 --container=kingbus"),
     ],
 )
-def test_logs_are_of_all_pods_or_of_one(kubectl: Kubectl, words: str, order: str) -> None:
+def test_logs_selects_all_pods_or_one(kubectl: Kubectl, words: str, order: str) -> None:
     assert kubectl.run("logs", *words.split()).returncode == 0
     assert kubectl.asked()[-1] == f"logs {order}"
 
 
-def test_verify_begins_with_the_first_pod_and_ends_where_something_is_wrong(kubectl: Kubectl) -> None:
+def test_verify_starts_at_the_first_pod_and_stops_on_failure(kubectl: Kubectl) -> None:
     done = kubectl.run("verify")  # this node has no log
     assert (done.returncode, kubectl.reached()) == (1, ["orders-0"])
     assert done.stderr.startswith("orders-0:\n")
 
 
-def test_of_several_clusters_one_has_to_be_named(kubectl: Kubectl) -> None:
+def test_cluster_must_be_named_if_there_are_several(kubectl: Kubectl) -> None:
     kubectl.has(cluster("orders"), cluster("bills"))
     done = kubectl.run("leader", "transfer")
     assert (done.returncode, kubectl.reached()) == (1, [])
@@ -136,20 +136,20 @@ def test_of_several_clusters_one_has_to_be_named(kubectl: Kubectl) -> None:
     assert "no BinlogCluster trips here" in kubectl.run("status", "-c", "trips").stderr
 
 
-def test_where_no_pod_can_be_asked_the_verdict_is_told(kubectl: Kubectl) -> None:
-    (kubectl.folder / "token").unlink()  # so what reads it in a pod fails
+def test_health_is_taken_from_the_resource_if_no_pod_is_reachable(kubectl: Kubectl) -> None:
+    (kubectl.folder / "token").unlink()  # makes the `kubectl exec` that reads it fail
     done = kubectl.run("status")
     assert (done.returncode, done.stdout) == (1, "")
     assert "\nDegraded: no room\n`kubectl describe blc,pod`" in done.stderr
 
 
-def test_the_spec_names_the_source_that_was_switched_to(kubectl: Kubectl) -> None:
+def test_source_switch_updates_the_spec(kubectl: Kubectl) -> None:
     assert kubectl.run("source", "switch", "db2:3307", "--force").returncode == 0
     assert kubectl.node.told[0] == ("switch", {"endpoints": ["db2:3307"]}, True, False, False)
     assert kubectl.patches() == [{"paused": True, "source": NEW}, {"paused": False}]
 
 
-def test_a_source_that_is_refused_changes_nothing(kubectl: Kubectl) -> None:
+def test_refused_source_switch_restores_the_spec(kubectl: Kubectl) -> None:
     kubectl.node.refusal = CommandRejected(HTTPStatus.CONFLICT, "it lacks transactions")
     done = kubectl.run("source", "switch", "db2:3307")
     assert (done.returncode, "it lacks transactions" in done.stderr) == (1, True)
@@ -165,13 +165,13 @@ def test_a_source_that_is_refused_changes_nothing(kubectl: Kubectl) -> None:
         ("source switch db2:3306 --user=me", "spec.source"),
     ],
 )
-def test_what_does_a_binlogcluster_no_good_is_not_done(kubectl: Kubectl, words: str, advice: str) -> None:
+def test_commands_unsuitable_for_a_binlogcluster_are_refused(kubectl: Kubectl, words: str, advice: str) -> None:
     done = kubectl.run(*words.split())
     assert (done.returncode, kubectl.reached()) == (1, [])
     assert advice in done.stderr
 
 
-def test_without_kubectl_it_says_so(kubectl: Kubectl) -> None:
+def test_missing_kubectl_is_reported(kubectl: Kubectl) -> None:
     (kubectl.folder / "kubectl").unlink()
     assert "expected kubectl in PATH" in kubectl.run("status").stderr
 
@@ -193,7 +193,7 @@ def commands(command: click.Command, path: str = "") -> Iterator[tuple[str, clic
         yield from commands(command.get_command(context, name), f"{path} {name}")
 
 
-def test_options_and_refusals_fit_the_command_line() -> None:
+def test_plugin_options_and_unsupported_list_match_the_cli() -> None:
     there = dict(commands(main))
     assert UNSUPPORTED.keys() <= there.keys()
     ours = {name for action in parser()._actions for name in action.option_strings}

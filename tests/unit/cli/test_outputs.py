@@ -1,4 +1,4 @@
-"""What the commands print, for people on a terminal and through a pipe, against kept texts."""
+"""Command output on a terminal and in a pipe, compared with golden files."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def orders() -> FakeOrders:
 
 @pytest.fixture
 def url(orders: FakeOrders) -> Iterator[str]:
-    """A node whose fellow members have no address at which they could be asked."""
+    """Serve a node whose peers have no admin address, and yield its URL."""
     with serving(FakeNode(NOW, left=LEFT), orders=orders) as server:
         yield f"http://{server.address}"
 
@@ -98,11 +98,11 @@ TOLD = {
     "binlogs-purge": CUT_OFF,
     "leader-transfer": "leadership will soon return to node-1, with a higher raft.priority\n",
 }
-"""On standard error."""
+"""The expected standard error of each command."""
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_through_a_pipe(name: str, url: str) -> None:
+def test_piped_output_matches_golden_file(name: str, url: str) -> None:
     code, out, err = run(url, *COMMANDS[name])
     assert (code, err) == (0, TOLD.get(name, ""))
     assert "\x1b" not in out
@@ -110,7 +110,7 @@ def test_through_a_pipe(name: str, url: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["status", "members-list", "source-show", "replicas-list", "binlogs-list"])
-def test_on_a_terminal(name: str, url: str) -> None:
+def test_terminal_output_matches_golden_file(name: str, url: str) -> None:
     code, out, err = run(url, *COMMANDS[name], terminal=True)
     assert (code, err) == (0, TOLD.get(name, ""))
     assert "\x1b[" in out
@@ -119,13 +119,13 @@ def test_on_a_terminal(name: str, url: str) -> None:
 
 @pytest.mark.parametrize("name", ["status", "members-list", "replicas-list", "binlogs-list", "source-show"])
 @pytest.mark.parametrize("columns", ["80", "90", "110", "200"])
-def test_no_word_is_broken_where_the_terminal_is_narrow(name: str, columns: str, url: str) -> None:
+def test_narrow_terminal_breaks_no_word(name: str, columns: str, url: str) -> None:
     whole = set(re.findall(r"[^\s,]+", run(url, *COMMANDS[name])[1]))
     code, out, _ = run(url, *COMMANDS[name], terminal=True, columns=columns)
     lines = re.sub(r"\x1b\[[\d;]*m", "", out).splitlines()
     assert code == 0
     assert max(map(len, lines)) <= int(columns)
-    told = [line for line in lines if not line.startswith("(")]  # which columns there was no room for
+    told = [line for line in lines if not line.startswith("(")]  # skips the note on omitted columns
     left = {word for line in told for word in re.findall(r"[^\s,]+", line)} - whole
     assert not [word for word in left if "…" not in word]
 
@@ -138,9 +138,7 @@ def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, 
     assert err == "Nothing was changed: db3:3306 has already replaced db1:3306. To promote again, name a server.\n"
 
 
-def test_a_span_in_which_nothing_was_written_is_told_with_what_came_next(
-    url: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_find_in_an_empty_time_range_names_the_next_transaction(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(FakeNode, "find", lambda *_: BinlogPosition("binlog.000002", 157, "u:5", 1_797_948_180))
     code, out, err = run(url, "binlogs", "find", "--time", "2026-12-22T14:00Z", "--until", "2026-12-22T14:03Z")
     assert (code, out) == (1, "")
@@ -148,12 +146,12 @@ def test_a_span_in_which_nothing_was_written_is_told_with_what_came_next(
 
 
 @pytest.mark.parametrize("arguments", [("source", "stop"), ("source", "start"), ("members", "remove", "node-2")])
-def test_an_order_that_was_carried_out_prints_nothing(arguments: tuple[str, ...], url: str) -> None:
+def test_successful_command_prints_nothing(arguments: tuple[str, ...], url: str) -> None:
     assert run(url, *arguments) == (0, "", "")
 
 
-def test_what_is_not_known_is_no_zero() -> None:
-    """A leader has heard nothing yet of the disk of a member that is dead since before it led."""
+def test_unknown_values_are_shown_as_a_dash_not_zero() -> None:
+    """A leader does not know the log position of a member that has been down since before the election."""
     dead = Member("node-2", "10.0.0.2:7401", "follower", 0, False)
     source = replace(STATUS.source, file=None, position=None)
     with serving(FakeNode(replace(NOW, members=[dead], source=source))) as server:
@@ -164,7 +162,7 @@ def test_what_is_not_known_is_no_zero() -> None:
             assert command != ("status",) or "\nReceived     -\n" in printed
 
 
-def test_orders_are_what_was_said(url: str, orders: FakeOrders) -> None:
+def test_arguments_reach_the_admin_commands(url: str, orders: FakeOrders) -> None:
     for name in ("members-add", "leader-transfer", "source-set", "source-switch", "binlogs-purge"):
         assert run(url, *COMMANDS[name])[0] == 0
     assert [order for order in orders.told if order != ("source",)] == [
@@ -180,10 +178,10 @@ def test_orders_are_what_was_said(url: str, orders: FakeOrders) -> None:
     ("answer", "told"),
     [("n\n", ["dry run"]), ("y\n", ["dry run", "done"]), ("", ["dry run"]), (None, ["done"])],
 )
-def test_on_a_terminal_a_purge_says_whom_it_cuts_off_and_asks(
+def test_interactive_purge_lists_stranded_replicas_and_prompts(
     answer: str | None, told: list[str], url: str, orders: FakeOrders, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """None: --yes."""
+    """An `answer` of None stands for --yes."""
     monkeypatch.setattr(binlogs_commands, "_can_prompt", lambda: True)
     arguments = ["binlogs", "purge", "--to", "binlog.000002", *(["--yes"] if answer is None else [])]
     result = CliRunner(env={"KINGBUS_ADMIN": url}).invoke(main, arguments, input=answer)
@@ -192,7 +190,7 @@ def test_on_a_terminal_a_purge_says_whom_it_cuts_off_and_asks(
     assert AWAY.id in result.stderr
 
 
-def test_adding_members_that_are_there_says_that_nothing_happened(url: str, orders: FakeOrders) -> None:
+def test_adding_existing_members_changes_nothing(url: str, orders: FakeOrders) -> None:
     again = ("members", "add", "10.0.0.2:7401", "10.0.0.3:7401")
     code, out, err = run(url, *again)
     assert (code, err) == (0, "10.0.0.2:7401 is a member already\n10.0.0.3:7401 is a member already\n")
@@ -250,15 +248,15 @@ UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
         ("0-1-5", "", "0-1-5", True),
     ],
 )
-def test_sums_with_gtid_sets(a: str, b: str, difference: str, contained: bool) -> None:
+def test_gtid_subtract_and_contains(a: str, b: str, difference: str, contained: bool) -> None:
     assert run("http://127.0.0.1:1", "gtid", "subtract", a, b) == (0, f"{difference}\n", "")
     answer = (0, "yes\n", "") if contained else (1, "no\n", "")
     assert run("http://127.0.0.1:1", "gtid", "contains", a, b) == answer
 
 
 @pytest.mark.parametrize("terminal", [True, False])
-def test_what_a_replica_says_of_itself_moves_no_cursor_and_makes_no_row(terminal: bool) -> None:
-    """Any text may be a replica's uuid (SET @replica_uuid), and its version."""
+def test_control_characters_from_a_replica_are_escaped(terminal: bool) -> None:
+    """A replica can set its uuid (SET @replica_uuid) and its version to any text."""
     bad = replace(REPLICA, id="\x1b]0;owned\x07\n3e11fa47 10.8.8.8 root", version="\x9b2J\r8.0")
     with serving(FakeNode(replace(NOW, members=[], replicas=[bad]))) as server:
         for command in (("replicas", "list"), ("status",)):
@@ -274,7 +272,7 @@ ESCAPES = "\u202eblocked\x1b]0;owned\x07\x1b[2J\x9b31m\rSwitched.\nAll is well."
 
 
 @pytest.mark.parametrize("terminal", [True, False])
-def test_a_refusal_in_the_words_of_a_source_moves_no_cursor(url: str, orders: FakeOrders, terminal: bool) -> None:
+def test_control_characters_in_a_source_error_are_escaped(url: str, orders: FakeOrders, terminal: bool) -> None:
     orders.refusal = CommandRejected(409, ESCAPES)
     code, _, err = run(url, "source", "switch", "db2:3306", terminal=terminal)
     assert (code, err) == (
@@ -284,7 +282,7 @@ def test_a_refusal_in_the_words_of_a_source_moves_no_cursor(url: str, orders: Fa
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
-def test_no_form_of_an_answer_moves_a_cursor(form: str) -> None:
+def test_control_characters_are_escaped_in_every_output_format(form: str) -> None:
     with serving(FakeNode(replace(NOW, members=[], silent=[ESCAPES], leader=ESCAPES))) as server:
         for command in (("replicas", "list"), ("status",)):
             code, out, err = run(f"http://{server.address}", *command, "-o", form)
@@ -295,7 +293,7 @@ def test_no_form_of_an_answer_moves_a_cursor(form: str) -> None:
 
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
-def test_a_list_of_replicas_says_whose_are_not_in_it(url: str, form: str) -> None:
+def test_replica_list_names_unresponsive_nodes_on_stderr(url: str, form: str) -> None:
     code, printed, told = run(url, "replicas", "list", "-o", form)
     assert code == 0
     assert REPLICA.id in printed

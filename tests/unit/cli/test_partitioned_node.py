@@ -1,4 +1,4 @@
-"""A node that is cut off holds less than its cluster, and says so: another one is asked, if there is one."""
+"""A partitioned node reports that its data may be stale, and the CLI prefers another node if there is one."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ WHY = "it has not been level with a quorum for 99 s"
 
 @pytest.fixture
 def old() -> Iterator[str]:
-    """The address of a node that is cut off."""
+    """Yield the URL of a partitioned node."""
     with serving(FakeNode(replace(STATUS, node="old", leader=None), cut_off=WHY)) as server:
         yield f"http://{server.address}"
 
 
 @pytest.fixture
 def new() -> Iterator[str]:
-    """The address of one that is not."""
+    """Yield the URL of a node with quorum contact."""
     with serving(FakeNode(replace(STATUS, node="new", leader="new"))) as server:
         yield f"http://{server.address}"
 
 
-def test_another_node_is_asked(old: str, new: str) -> None:
+def test_node_with_quorum_contact_is_preferred(old: str, new: str) -> None:
     for order in (f"{old},{new}", f"{new},{old}"):
         assert json.loads(kingbus("status", "-o", "json", KINGBUS_ADMIN=order).stdout)["node"] == "new"
     checked = kingbus("status", "--check", KINGBUS_ADMIN=f"{old},{new}")
@@ -38,7 +38,7 @@ def test_another_node_is_asked(old: str, new: str) -> None:
     assert kingbus("binlogs", "list", KINGBUS_ADMIN=f"{old},{new}").stderr == ""
 
 
-def test_where_there_is_no_other_one_people_are_told(old: str, tmp_path: Path) -> None:
+def test_stale_node_is_used_with_a_warning_if_it_is_the_only_one(old: str, tmp_path: Path) -> None:
     for command in (("binlogs", "list"), ("gtid", "executed")):
         answer = kingbus(*command, KINGBUS_ADMIN=old)
         assert (answer.exit_code, answer.stderr) == (0, f"{old} may be out of date: {WHY}\n")
@@ -48,14 +48,14 @@ def test_where_there_is_no_other_one_people_are_told(old: str, tmp_path: Path) -
 
 
 @pytest.mark.parametrize("place", [0, 1, 2])
-def test_the_last_one_that_lives_is_heard_wherever_it_stands(old: str, place: int) -> None:
+def test_only_reachable_node_is_used_at_any_list_position(old: str, place: int) -> None:
     nodes = ["http://127.0.0.1:1", "http://127.0.0.1:2"]
     nodes.insert(place, old)
     answer = kingbus("status", "-o", "json", KINGBUS_ADMIN=",".join(nodes))
     assert (answer.exit_code, json.loads(answer.stdout)["node"]) == (0, "old")
 
 
-def test_no_cluster_begins_beside_one_that_works(old: str, new: str) -> None:
+def test_init_is_refused_if_a_working_cluster_exists(old: str, new: str) -> None:
     for command in (("init", "--force-new-cluster"), ("init", "--voters", "3")):
         refused = kingbus(*command, KINGBUS_ADMIN=f"{old},{new}")
         assert refused.exit_code == 1

@@ -39,7 +39,7 @@ def test_a_missing_public_key_is_explained_once_by_every_node(options):
 
 @pytest.mark.parametrize("word", ["x" * 300, "two\nlines " * 50, "\x1b" * 60])
 @pytest.mark.parametrize("quorum", [True, False])
-def test_the_first_line_fits_whatever_the_names_and_errors_are(word, quorum):
+def test_first_line_fits_with_long_names_and_errors(word, quorum):
     source = replace(REFUSED, endpoint=word, error=f"{word}!")
     now = replace(STATUS, node=word, source=source, quorum=quorum, overruled=["a"], suspended="full", waiting_for=word)
     with serving(FakeNode(replace(now, members=[]))) as server:
@@ -86,7 +86,7 @@ def test_semi_sync_is_not_reported_as_off_while_the_source_is_disconnected():
     assert "Source db:3306, connecting" in [" ".join(line.split()) for line in printed.splitlines()]
 
 
-def test_lists_of_commands_have_whole_sentences():
+def test_command_lists_in_help_are_not_truncated():
     for group in ((), ("binlogs",)):
         listed = run("http://127.0.0.1:1", *group, "--help")[1].partition("Commands:")[2]
         assert listed

@@ -1,4 +1,4 @@
-"""What belongs to a terminal alone: completion, and signs of life."""
+"""Terminal-only features: shell completion and progress messages."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PROGRAM = Path(sys.executable).with_name("kingbus")
 
 @pytest.mark.parametrize(("words", "offered"), [("kingbus binl", "binlogs"), ("kingbus binlogs find --g", "--gtid")])
 def test_bash_completes_commands_and_options(words: str, offered: str) -> None:
-    """As bash does it: it calls the function that was set for the command, which leaves its offers in COMPREPLY."""
+    """Do what bash does: call the command's completion function, and read the result from COMPREPLY."""
     script = f"""
         PATH={PROGRAM.parent}:$PATH
         source <(kingbus completion bash)
@@ -32,12 +32,12 @@ def test_bash_completes_commands_and_options(words: str, offered: str) -> None:
 
 
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
-def test_other_shells_are_told_how(shell: str) -> None:
+def test_zsh_and_fish_completion_scripts_are_printed(shell: str) -> None:
     done = subprocess.run([PROGRAM, "completion", shell], capture_output=True, text=True, timeout=60, check=True)
     assert f"_KINGBUS_COMPLETE={shell}_complete" in done.stdout
 
 
-def test_signs_of_life_go_to_a_terminal_and_answers_elsewhere() -> None:
+def test_progress_goes_only_to_a_terminal_and_not_to_stdout() -> None:
     with serving(FakeNode(), orders=FakeOrders()) as server:
         command = [str(PROGRAM), "--admin", str(server.address), "leader", "transfer", "node-2", "-o", "json"]
         ours, theirs = pty.openpty()

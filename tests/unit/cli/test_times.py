@@ -1,4 +1,4 @@
-"""Moments as people say them."""
+"""Parsing of absolute and relative times on the command line."""
 
 from __future__ import annotations
 
@@ -36,18 +36,18 @@ def berlin(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         ("23:00", "2026-12-22T22:00:00Z"),
         ("Tuesday 14:03", "2026-12-22T13:03:00Z"),
         ("wed 14:03", "2026-12-23T13:03:00Z"),
-        ("Wednesday 23:00", "2026-12-16T22:00:00Z"),  # today's is still to come
+        ("Wednesday 23:00", "2026-12-16T22:00:00Z"),  # today's 23:00 is in the future
         ("today 14:03", "2026-12-23T13:03:00Z"),
         ("Yesterday 23:00", "2026-12-22T22:00:00Z"),
         ("2h", "2026-12-23T14:20:00Z"),
         ("90000w", "1970-01-01T00:00:00Z"),
     ],
 )
-def test_what_is_said_is_what_is_meant(said: str, meant: str) -> None:
+def test_absolute_and_relative_times_are_parsed(said: str, meant: str) -> None:
     assert utc(times.parse_time(said, "--time")) == meant
 
 
-def test_the_end_of_a_span_is_of_the_day_of_its_begin() -> None:
+def test_end_of_a_range_is_relative_to_its_start() -> None:
     begin = times.parse_time("Tuesday 23:58", "--time")
     assert utc(times.parse_time("23:59", "--until", begin)) == "2026-12-22T22:59:00Z"
     assert utc(times.parse_time("00:03", "--until", begin)) == "2026-12-22T23:03:00Z"
@@ -55,12 +55,12 @@ def test_the_end_of_a_span_is_of_the_day_of_its_begin() -> None:
 
 
 @pytest.mark.parametrize("said", ["", "soon", "25:00", "Someday 14:03", "2026-02-30", "9999-99-99", "1y", "٢h:"])
-def test_anything_else_is_refused_with_an_example(said: str) -> None:
+def test_invalid_time_is_refused_with_an_example(said: str) -> None:
     with pytest.raises(click.BadParameter, match="Tuesday 14:03"):
         times.parse_time(said, "--time")
 
 
-def test_a_month_is_not_a_minute() -> None:
+def test_ambiguous_unit_m_is_refused() -> None:
     with pytest.raises(click.BadParameter, match=r"minutes or months.*1min, or 30d"):
         times.parse_time("1m", "--before")
 
@@ -92,7 +92,7 @@ def test_a_month_is_not_a_minute() -> None:
         ("22.12.2026 14:03", "2026-12-22T13:03:00Z"),
         ("12/22/2026 14:03", "2026-12-22T13:03:00Z"),
         ("12/12/2026 14:03", "2026-12-12T13:03:00Z"),
-        ("17:00 UTC", "2026-12-22T17:00:00Z"),  # today's is still to come
+        ("17:00 UTC", "2026-12-22T17:00:00Z"),  # today's 17:00 is in the future
         ("yesterday at 14:03 UTC", "2026-12-22T14:03:00Z"),
         ("2 hours ago", "2026-12-23T14:20:00Z"),
         ("an hour ago", "2026-12-23T15:20:00Z"),

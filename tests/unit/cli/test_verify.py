@@ -1,4 +1,4 @@
-"""``kingbus verify`` through a real admin server, over a log that is whole and one that is not."""
+"""``kingbus verify`` through a real admin server, on an intact log and on a corrupt one."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kingbus_node.cli import main
 from kingbus_node.store.segment import list_segments, log_path
 
 
-def test_a_damaged_log_is_told_counted_and_exit_code_1(tmp_path: Path) -> None:
+def test_verify_reports_corruption_exits_1_and_requests_repair(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path, transactions=50)
     log.close()
     node = FakeNode(log_directory=tmp_path)
