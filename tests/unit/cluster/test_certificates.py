@@ -1,4 +1,4 @@
-"""What `kingbus certs` makes: nodes with it get in, and nothing is lost by typing it twice."""
+"""`kingbus certs` creates valid node certificates, and overwrites nothing when it is run again."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def contents(directory: Path) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
-def test_each_node_gets_a_folder_with_all_that_it_needs(tmp_path: Path) -> None:
+def test_each_node_gets_a_directory_with_ca_certificate_and_key(tmp_path: Path) -> None:
     directory = tmp_path / "certs"
     done = certs(directory, "node-1.example", "10.0.0.2", "2001:db8::3")
     assert done.exit_code == 0, done.output
@@ -42,7 +42,7 @@ def test_each_node_gets_a_folder_with_all_that_it_needs(tmp_path: Path) -> None:
         ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT).load_cert_chain(files / "tls.crt", files / "tls.key")
 
 
-def test_nobody_else_may_read_them(tmp_path: Path) -> None:
+def test_files_are_accessible_only_to_the_owner(tmp_path: Path) -> None:
     directory = tmp_path / "certs"
     certs(directory, "node-1")
     modes = {path.relative_to(directory): path.stat().st_mode & 0o777 for path in [directory, *directory.rglob("*")]}
@@ -50,7 +50,7 @@ def test_nobody_else_may_read_them(tmp_path: Path) -> None:
     assert {mode for path, mode in modes.items() if (directory / path).is_dir()} == {0o700}
 
 
-def test_a_later_node_is_of_the_same_ca_and_nothing_is_overwritten(tmp_path: Path) -> None:
+def test_added_node_uses_the_same_ca_and_nothing_is_overwritten(tmp_path: Path) -> None:
     directory = tmp_path / "certs"
     certs(directory, "node-1")
     before = contents(directory)
@@ -65,7 +65,7 @@ def test_a_later_node_is_of_the_same_ca_and_nothing_is_overwritten(tmp_path: Pat
 
 
 @pytest.mark.parametrize("missing", ["ca.key", "ca.crt"])
-def test_without_the_whole_ca_nothing_is_made(tmp_path: Path, missing: str) -> None:
+def test_incomplete_ca_is_refused(tmp_path: Path, missing: str) -> None:
     directory = tmp_path / "certs"
     certs(directory, "node-1")
     (directory / missing).unlink()
@@ -78,7 +78,7 @@ def test_without_the_whole_ca_nothing_is_made(tmp_path: Path, missing: str) -> N
 
 
 @pytest.mark.parametrize("host", ["node-1:7401", "a/b", "..", "", "*", "-x.example", "bücher.example", "[::1]"])
-def test_what_is_no_host_is_refused(tmp_path: Path, host: str) -> None:
+def test_invalid_host_is_refused(tmp_path: Path, host: str) -> None:
     refused = certs(tmp_path / "certs", "node-1", host)
     assert refused.exit_code == 1
     assert "expected the host of a node's raft.advertise" in refused.output

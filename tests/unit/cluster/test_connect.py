@@ -12,7 +12,7 @@ from unit.source.sockets import without_ipv6
 from kingbus_node.cluster.transport import handshake
 
 
-def test_an_address_of_a_kind_that_the_kernel_lacks_is_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsupported_address_family_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         without_ipv6(monkeypatch, port)
@@ -22,8 +22,8 @@ def test_an_address_of_a_kind_that_the_kernel_lacks_is_passed_over(monkeypatch: 
         assert opened == [connection]
 
 
-def test_a_silent_name_server_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A member tries again soon, and so finds a node that is back before another cluster begins there."""
+def test_dns_lookup_times_out_at_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A member must retry soon, to reach a restarted node before another cluster is bootstrapped there."""
     asked, over = threading.Event(), threading.Event()
 
     def silent(*_: object, **__: object) -> list[object]:

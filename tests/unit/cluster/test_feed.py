@@ -102,7 +102,7 @@ def test_nothing_is_acknowledged_before_a_majority_has_synced(
             )
             feed.writer.send(b"two")
             feed.writer.send(b"three")
-            for _ in range(2):  # heartbeats go on although two loops are held up in a sync
+            for _ in range(2):  # heartbeats continue although two loops are blocked in fsync
                 contact = leader.cluster.contact
                 poll_until(lambda contact=contact: leader.cluster.contact > contact, "a heartbeat")  # type: ignore[misc]
             assert feed.acknowledged < index
@@ -116,7 +116,7 @@ def test_nothing_is_acknowledged_before_a_majority_has_synced(
     assert notes(leader.log) == ["before", "one", "twothree"]
 
 
-def test_a_feed_is_dropped_with_the_leadership(lab: Lab, feed: Texts) -> None:
+def test_feed_is_dropped_when_leadership_is_lost(lab: Lab, feed: Texts) -> None:
     leader = lab.write("before")
     with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         index = feed.write("mine")

@@ -1,4 +1,4 @@
-"""Frames: what is sent arrives whatever the pieces; what is damaged or foreign is refused before it costs memory."""
+"""Frames survive any fragmentation. Corrupt or foreign data is refused before it uses memory."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ BYTES = st.binary(max_size=300)
 
 @st.composite
 def appends(draw: st.DrawFn) -> Append:
-    """With entries of one or more buffers, terms that do not fall."""
+    """Generate an `Append` whose entries have one or more buffers and non-decreasing terms."""
     term = draw(st.integers(1, MAX_NUMBER))
     prev_index, prev_term = draw(st.integers(0, 2**40)), draw(st.integers(0, term))
     entries, before = [], prev_term
@@ -73,7 +73,7 @@ MESSAGES: st.SearchStrategy[Framed] = st.one_of(
 
 
 def plain(message: Framed) -> Framed:
-    """With the bytes of entries in one piece each, to compare."""
+    """Join each entry's buffers, so that messages can be compared."""
     if not isinstance(message, Append):
         return message
     entries = tuple(
@@ -87,7 +87,7 @@ def bytes_of(messages: Sequence[Framed]) -> bytes:
 
 
 def read(reader: FrameReader, data: bytes, pieces: Sequence[int]) -> list[Framed]:
-    """What comes out when `data` arrives in pieces of at most those sizes."""
+    """Feed `data` to the reader in pieces of at most these sizes, and return the messages."""
     found: list[Framed] = []
     at = turn = 0
     while at < len(data):
@@ -104,30 +104,30 @@ def read(reader: FrameReader, data: bytes, pieces: Sequence[int]) -> list[Framed
 
 @pytest.mark.fuzz
 @given(st.lists(MESSAGES, max_size=8), st.integers(16, 200), st.lists(st.integers(1, 400), min_size=1, max_size=5))
-def test_what_is_sent_arrives_whatever_the_pieces(messages: list[Framed], size: int, pieces: list[int]) -> None:
+def test_frames_round_trip_in_any_fragmentation(messages: list[Framed], size: int, pieces: list[int]) -> None:
     assert read(FrameReader(size), bytes_of(messages), pieces) == [plain(message) for message in messages]
 
 
 @pytest.mark.fuzz
 @given(st.lists(MESSAGES, min_size=1, max_size=4), st.data())
-def test_damaged_frames_are_refused_or_harmless(messages: list[Framed], data: st.DataObject) -> None:
+def test_corrupt_frames_are_refused_or_harmless(messages: list[Framed], data: st.DataObject) -> None:
     stream = bytearray(bytes_of(messages))
     for _ in range(data.draw(st.integers(1, 3))):
         stream[data.draw(st.integers(0, len(stream) - 1))] ^= data.draw(st.integers(1, 255))
-    with contextlib.suppress(ProtocolError):  # anything else would end the node
+    with contextlib.suppress(ProtocolError):  # any other exception would stop the node
         read(FrameReader(64), bytes(stream), [50])
 
 
 @pytest.mark.fuzz
 @given(st.binary(min_size=1, max_size=200))
-def test_heads_of_any_bytes_are_refused_or_harmless(head: bytes) -> None:
+def test_random_frame_heads_are_refused_or_harmless(head: bytes) -> None:
     with contextlib.suppress(ProtocolError):
         decode_frame(memoryview(head), len(head))
 
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=300))
-def test_streams_of_any_bytes_are_refused_or_harmless(stream: bytes) -> None:
+def test_random_streams_are_refused_or_harmless(stream: bytes) -> None:
     with contextlib.suppress(ProtocolError):
         read(FrameReader(32), stream, [7])
 
@@ -139,7 +139,7 @@ def test_impossible_lengths_are_refused_at_once(lengths: tuple[int, int]) -> Non
         read(reader, struct.pack("<III", *lengths, 0), [FRAME_SIZE])
 
 
-def test_memory_grows_with_what_arrives_not_with_what_is_announced() -> None:
+def test_memory_grows_with_received_not_announced_bytes() -> None:
     reader = FrameReader(4096)
     before = resident()
     read(reader, struct.pack("<III", MAX_HEAD, MAX_TAIL, 0) + b"x" * 100_000, [1000])
@@ -147,7 +147,7 @@ def test_memory_grows_with_what_arrives_not_with_what_is_announced() -> None:
 
 
 def resident() -> int:
-    """Bytes of memory that this process has."""
+    """Return the resident memory of this process in bytes."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * mmap.PAGESIZE
 
 
@@ -155,7 +155,7 @@ def big(size: int) -> Append:
     return Append(1, 0, 0, 0, 0, (Entry(1, 1, Kind.DATA, (b"x" * size,), size),))
 
 
-def test_what_has_arrived_of_a_long_frame_is_not_copied_for_each_piece_that_follows() -> None:
+def test_long_frame_is_not_recopied_for_each_piece() -> None:
     reader = FrameReader(4096)
     stream = bytes_of([big(1 << 20)])
     at = copied = following = 0
@@ -181,7 +181,7 @@ def test_a_buffer_that_grew_is_kept_for_a_while_and_shrinks_again() -> None:
     assert len(reader.space()) == 4096
 
 
-def test_entries_of_the_longest_packets_come_into_the_same_buffer() -> None:
+def test_buffer_is_reused_for_max_packet_entries() -> None:
     reader = FrameReader(4096)
     stream = bytes_of([big(MAX_PACKET + 1000)])
     read(reader, stream, [1 << 20])
@@ -190,19 +190,19 @@ def test_entries_of_the_longest_packets_come_into_the_same_buffer() -> None:
     assert reader.space().obj is first
 
 
-def test_a_buffer_that_grew_very_much_shrinks_at_once() -> None:
+def test_very_large_buffer_shrinks_at_once() -> None:
     reader = FrameReader(4096)
     assert len(read(reader, bytes_of([big(20 << 20), Ping(1)]), [1 << 20])) == 2
     assert len(reader.space()) == 4096
 
 
-def test_entries_are_not_copied_on_their_way_out() -> None:
+def test_encoding_does_not_copy_entries() -> None:
     body = bytearray(b"y" * 10_000)
     parts = encode_frame(Append(1, 0, 0, 0, 0, (Entry(1, 1, Kind.DATA, (b"head", body), 10_004),)))
     assert parts[-1] is body
 
 
-def test_the_bytes_of_a_damaged_head_are_never_looked_at() -> None:
+def test_corrupt_head_fails_the_checksum() -> None:
     stream = bytearray(bytes_of([TimeoutNow(7)]))
     stream[-1] ^= 1
     with pytest.raises(ProtocolError, match="checksum"):

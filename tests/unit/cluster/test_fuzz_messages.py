@@ -1,4 +1,4 @@
-"""A node that is told anything at all, in the right form, loses its link or an election at most: never itself."""
+"""Arbitrary well-formed Raft messages may cost a node its link or an election, but never crash it."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ CONFIGURATIONS = st.one_of(
 
 @st.composite
 def appends(draw: st.DrawFn) -> Append:
-    """Entries that are whole, and may be in any place."""
+    """Generate an `Append` with real, possibly mangled entries at any index."""
     term, prev_index, prev_term = draw(TERMS), draw(NUMBERS), draw(TERMS)
     entries: list[Entry] = []
     for number in range(draw(st.integers(0, 3))):
@@ -83,7 +83,7 @@ MESSAGES: st.SearchStrategy[Message] = st.one_of(
 
 
 def carried(messages: Sequence[Message]) -> Iterator[Message]:
-    """The messages as they come out at the other end, those that do."""
+    """Encode and decode the messages, and yield those that the frame reader accepts."""
     for message in messages:
         data = b"".join(bytes(part) for part in encode_frame(message))
         reader = FrameReader(4096)
@@ -103,7 +103,7 @@ def carried(messages: Sequence[Message]) -> Iterator[Message]:
 @pytest.mark.fuzz
 @examples(2)
 @given(st.lists(MESSAGES, min_size=1, max_size=12), st.booleans(), st.integers(0, 100))
-def test_no_message_ends_a_node(messages: list[Message], leads: bool, seed: int) -> None:
+def test_no_message_crashes_a_node(messages: list[Message], leads: bool, seed: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         log = Log.open(Path(directory))
         founders = Configuration.of([OWN] if leads else [OWN, PEER, "c:1"])
@@ -123,7 +123,7 @@ def test_no_message_ends_a_node(messages: list[Message], leads: bool, seed: int)
             except ProtocolError:
                 raft.disconnected(PEER, now)
             except DivergedError:
-                break  # told so loudly, and on purpose
+                break  # a deliberate, explicit failure
             if now >= raft.deadline:
                 raft.tick(now)
             for _, answer in raft.messages(now):

@@ -1,4 +1,4 @@
-"""Greetings: who may speak with this node, and how anything else is told why not."""
+"""The hello message between nodes: encoding, version negotiation, and errors for other protocols."""
 
 from __future__ import annotations
 
@@ -48,25 +48,25 @@ def decode(data: bytes) -> Hello | Refusal:
 
 @pytest.mark.fuzz
 @given(st.one_of(HELLOS, st.builds(Refusal, TEXT)))
-def test_a_greeting_arrives_as_it_was_sent(greeting: Hello | Refusal) -> None:
+def test_hello_round_trips(greeting: Hello | Refusal) -> None:
     assert decode(hello.encode(greeting)) == greeting
 
 
 @pytest.mark.fuzz
 @given(HELLOS, st.data())
-def test_a_damaged_greeting_is_refused(greeting: Hello, data: st.DataObject) -> None:
+def test_corrupt_hello_is_refused(greeting: Hello, data: st.DataObject) -> None:
     damaged = bytearray(hello.encode(greeting))
     at = data.draw(st.integers(0, len(damaged) - 1).filter(lambda at: at != 5))  # the reserved byte
     damaged[at] ^= data.draw(st.integers(1, 255))
     if at == 4:
-        return  # the kind is not covered: another kind is refused, or a text
+        return  # the checksum omits the kind: another kind is refused, or read as a `Refusal`
     with pytest.raises(ProtocolError):
         decode(bytes(damaged))
 
 
 @pytest.mark.fuzz
 @given(st.binary(max_size=200), st.sampled_from([1, 2, 3]))
-def test_a_greeting_of_any_bytes_is_refused_or_harmless(body: bytes, kind: int) -> None:
+def test_random_hello_body_is_refused_or_harmless(body: bytes, kind: int) -> None:
     preamble = struct.pack("<4sBBHI", hello.MAGIC, kind, 0, len(body), zlib.crc32(body))
     with contextlib.suppress(ProtocolError):
         hello.decode(preamble, body)
@@ -81,12 +81,12 @@ def test_a_greeting_of_any_bytes_is_refused_or_harmless(body: bytes, kind: int) 
         (b"KBRF\x01", "truncated after 5 bytes"),
     ],
 )
-def test_whoever_is_no_node_is_told_apart_by_the_first_bytes(data: bytes, told: str) -> None:
+def test_foreign_protocols_are_identified_by_their_first_bytes(data: bytes, told: str) -> None:
     with pytest.raises(ProtocolError, match=told):
         hello.body_length(data[:PREAMBLE_SIZE])
 
 
-def test_facts_that_are_nested_without_end_are_refused() -> None:
+def test_malformed_nested_info_is_refused() -> None:
     sent = hello.encode(HELLO)
     facts = b'{"admin": "a:8080"}'
     nested = b"[" * len(facts)
@@ -96,21 +96,21 @@ def test_facts_that_are_nested_without_end_are_refused() -> None:
         hello.decode(preamble, body)
 
 
-def test_what_a_later_version_appends_is_not_looked_at() -> None:
+def test_trailing_bytes_of_a_later_version_are_ignored() -> None:
     sent = hello.encode(replace(HELLO, newest=9))
     body = sent[PREAMBLE_SIZE:] + b"what version 9 adds"
     preamble = struct.pack("<4sBBHI", hello.MAGIC, 1, 0, len(body), zlib.crc32(body))
     assert hello.decode(preamble, body) == replace(HELLO, newest=9)
 
 
-def test_both_use_the_newest_version_that_both_know() -> None:
+def test_newest_common_version_is_negotiated() -> None:
     assert negotiate_version(replace(HELLO, oldest=1, newest=3), replace(HELLO, oldest=2, newest=5)) == 3
     assert negotiate_version(replace(HELLO, oldest=1, newest=1), replace(HELLO, oldest=1, newest=2)) == 1
     with pytest.raises(ProtocolError, match=r"a:1 speaks versions 3 to 4 .* upgrade one release at a time"):
         negotiate_version(replace(HELLO, sender="b:2", oldest=1, newest=2), replace(HELLO, oldest=3, newest=4))
 
 
-def test_texts_that_are_too_long_are_not_sent() -> None:
+def test_overlong_texts_are_refused_or_truncated() -> None:
     with pytest.raises(ValueError, match="4096 bytes"):
         hello.encode(replace(HELLO, info={"a": "x" * 5000}))
     refusal = decode(hello.encode(Refusal("x" * 5000)))

@@ -1,4 +1,4 @@
-"""Raft's storage on real files: every rule of `storage.Storage`, and what is left after a kill at any moment."""
+"""Raft's storage on real files: every rule of `storage.Storage`, and recovery from a kill at any point."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def disk(tmp_path: Path) -> Disk:
 
 
 def travel(entries: Sequence[Entry], term: int = 99) -> Sequence[Entry]:
-    """The entries as another node receives them."""
+    """Return the entries as another node receives them."""
     first = entries[0]
     message = decode(b"".join(bytes(part) for part in encode(Append(term, 0, first.index - 1, 0, 0, tuple(entries)))))
     assert isinstance(message, Append)
@@ -97,7 +97,7 @@ def travel(entries: Sequence[Entry], term: int = 99) -> Sequence[Entry]:
 
 
 def bytes_of(journal: Journal) -> list[tuple[int, int, Kind, bytes]]:
-    """Every entry, but for the header's checksum and what its writer knew to be durable."""
+    """Return every entry, without the header's checksum and the writer's durable index."""
     found, index = [], journal.first_index
     while index <= journal.last_index:
         for entry in journal.read(index, 5000):
@@ -108,7 +108,7 @@ def bytes_of(journal: Journal) -> list[tuple[int, int, Kind, bytes]]:
     return found
 
 
-def test_a_journal_is_a_storage(disk: Disk) -> None:
+def test_empty_journal_implements_storage(disk: Disk) -> None:
     storage: Storage = disk.journal
     assert (storage.first_index, storage.last_index, storage.commit_floor, storage.writable) == (1, 0, 0, True)
     assert (storage.term_at(0), storage.term_at(1), storage.term_at(-1)) == (0, None, None)
@@ -117,7 +117,7 @@ def test_a_journal_is_a_storage(disk: Disk) -> None:
     assert (storage.snapshot().index, storage.snapshot().term, storage.snapshot().configuration) == (0, 0, None)
 
 
-def test_terms_are_those_of_the_entries_through_appends_and_truncations(disk: Disk) -> None:
+def test_terms_stay_correct_through_appends_and_truncations(disk: Disk) -> None:
     dice = Random(7)
     terms, term = [0], 0
     for _ in range(150):
@@ -143,7 +143,7 @@ def test_terms_are_those_of_the_entries_through_appends_and_truncations(disk: Di
     disk.log.close()
 
 
-def test_reads_give_what_fits_and_at_least_one_entry(disk: Disk) -> None:
+def test_read_respects_the_limit_but_returns_at_least_one_entry(disk: Disk) -> None:
     disk.begin()
     disk.propose(*(disk.source.transaction((79, 400, 31)) for _ in range(40)), disk.source.transaction((9000,)))
     for index in (1, 5, 30, 43):
@@ -172,7 +172,7 @@ def test_entries_are_the_same_bytes_on_every_node(disk: Disk, tmp_path: Path) ->
     assert other.log.state == disk.log.state
 
 
-def test_what_is_read_does_not_change_with_the_proposers_buffer(disk: Disk) -> None:
+def test_read_entries_do_not_alias_the_proposers_buffer(disk: Disk) -> None:
     disk.begin()
     made = disk.source.transaction()
     buffer = bytearray(made.payload)
@@ -183,7 +183,7 @@ def test_what_is_read_does_not_change_with_the_proposers_buffer(disk: Disk) -> N
     assert bytes(read[0].parts[0])[-len(buffer) :] == made.payload
 
 
-def test_damaged_and_misplaced_entries_of_a_peer_are_refused_and_nothing_is_written(disk: Disk, tmp_path: Path) -> None:
+def test_corrupt_or_misplaced_peer_entries_are_refused_atomically(disk: Disk, tmp_path: Path) -> None:
     other = Disk(tmp_path / "two")
     disk.begin(3)
     good = travel(disk.journal.read(1, 1 << 20))
@@ -215,14 +215,14 @@ def test_damaged_and_misplaced_entries_of_a_peer_are_refused_and_nothing_is_writ
     assert bytes_of(other.journal) == bytes_of(disk.journal)
 
 
-def test_a_proposal_that_may_not_follow_is_the_proposers_mistake(disk: Disk) -> None:
+def test_invalid_proposal_raises_and_appends_nothing(disk: Disk) -> None:
     disk.begin()
     with pytest.raises(InvalidEntryError, match="none is open"):
         disk.propose(disk.source.transaction(), disk.source.fragment(last=True))
     assert disk.journal.last_index == 2
 
 
-def test_a_truncation_is_durable_and_spares_what_is_committed(disk: Disk) -> None:
+def test_truncation_is_durable_and_refuses_committed_entries(disk: Disk) -> None:
     disk.begin(5)
     disk.commit()
     disk.propose(*(disk.source.transaction() for _ in range(60)), term=2)
@@ -286,7 +286,7 @@ def test_term_vote_and_identity_are_durable_when_saved(tmp_path: Path) -> None:
 
 
 def purged(disk: Disk) -> None:
-    """Three source files, of which the first two are purged; a transaction of the second spans a segment's end."""
+    """Write three source files and purge the first two. A transaction of the second spans two segments."""
     disk.begin(10)
     disk.control(Kind.CONFIGURATION, THREE.encode())
     for number in range(2):
@@ -299,7 +299,7 @@ def purged(disk: Disk) -> None:
     disk.commit()
 
 
-def test_a_follower_begins_anew_with_a_snapshot(disk: Disk, tmp_path: Path) -> None:
+def test_follower_resets_its_log_to_a_snapshot(disk: Disk, tmp_path: Path) -> None:
     purged(disk)
     other = Disk(tmp_path / "two", segment_bytes=4096)
     other.begin(40)
@@ -336,8 +336,8 @@ def test_a_follower_begins_anew_with_a_snapshot(disk: Disk, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-def test_a_snapshot_purges_nothing_that_has_only_left_the_disk(tmp_path: Path, cancelled: bool) -> None:
-    """It is in the archive. A segment begins anywhere, also inside a transaction."""
+def test_snapshot_does_not_purge_archived_segments(tmp_path: Path, cancelled: bool) -> None:
+    """Dropped segments are still in the archive. A segment can begin anywhere, even inside a transaction."""
     origin = Disk(tmp_path / "origin", segment_bytes=4096)
     origin.begin(40)
     origin.propose(origin.source.end_of_file(), origin.source.file(), origin.source.fragment(first=True))
@@ -358,7 +358,7 @@ def test_a_snapshot_purges_nothing_that_has_only_left_the_disk(tmp_path: Path, c
     assert set(inside) == {False, True}
 
 
-def test_a_reader_goes_on_after_its_log_was_replaced(disk: Disk, tmp_path: Path) -> None:
+def test_reader_continues_after_a_log_reset(disk: Disk, tmp_path: Path) -> None:
     purged(disk)
     other = Disk(tmp_path / "two", segment_bytes=4096)
     reader = LogReader(other.directory)
@@ -370,7 +370,7 @@ def test_a_reader_goes_on_after_its_log_was_replaced(disk: Disk, tmp_path: Path)
     assert [info.id for info in reader.files()] == [3]
 
 
-def test_a_snapshot_that_a_log_cannot_begin_with_is_refused(disk: Disk, tmp_path: Path) -> None:
+def test_invalid_snapshot_is_refused(disk: Disk, tmp_path: Path) -> None:
     purged(disk)
     good = disk.journal.snapshot()
     other = Disk(tmp_path / "two")
@@ -388,7 +388,7 @@ def test_a_snapshot_that_a_log_cannot_begin_with_is_refused(disk: Disk, tmp_path
 
 
 @pytest.mark.parametrize("scenario", ["append", "truncate", "reset", "vote"])
-def test_a_kill_at_any_system_call_loses_nothing_that_was_promised(
+def test_kill_at_any_system_call_loses_no_durable_state(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, scenario: str
 ) -> None:
     monkeypatch.setattr(log_module, "SEGMENT_ENTRIES", 6)
@@ -456,7 +456,7 @@ def unexpected(failure: Exception) -> None:
     pytest.fail(f"no failure was expected: {failure}")
 
 
-def test_a_sync_is_reported_once_it_is_done_and_covers_what_was_requested(disk: Disk) -> None:
+def test_sync_is_reported_when_done_and_covers_the_request(disk: Disk) -> None:
     reached: queue.SimpleQueue[int] = queue.SimpleQueue()
     seconds: list[float] = []
 
@@ -475,7 +475,7 @@ def test_a_sync_is_reported_once_it_is_done_and_covers_what_was_requested(disk: 
     assert len(seconds) == 3
 
 
-def test_another_sync_follows_at_once_when_there_is_more_to_make_durable(disk: Disk) -> None:
+def test_next_sync_starts_at_once_if_more_was_appended(disk: Disk) -> None:
     reached: queue.SimpleQueue[int] = queue.SimpleQueue()
 
     def done() -> bool:
@@ -493,7 +493,7 @@ def test_another_sync_follows_at_once_when_there_is_more_to_make_durable(disk: D
     assert reached.empty()
 
 
-def test_a_sync_that_fails_is_told_to_the_loop(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_failure_is_reported(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     def failing(_: int) -> None:
         raise OSError(errno.EIO, "Input/output error")
 
@@ -509,7 +509,7 @@ def test_a_sync_that_fails_is_told_to_the_loop(disk: Disk, monkeypatch: pytest.M
     assert failures.empty()
 
 
-def test_a_sync_that_found_no_room_is_tried_until_there_is(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_is_retried_after_enospc(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     tried = threading.Semaphore(0)
     reached: queue.SimpleQueue[int] = queue.SimpleQueue()
     monkeypatch.setattr(syncers, "_FULL_SECONDS", 0.01)
@@ -532,7 +532,7 @@ def test_a_sync_that_found_no_room_is_tried_until_there_is(disk: Disk, monkeypat
     syncer.close()
 
 
-def test_a_syncer_ends_while_there_is_no_room(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_syncer_closes_while_the_disk_is_full(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
     tried = threading.Semaphore(0)
 
     def full(_: int) -> None:
@@ -578,7 +578,7 @@ class Member:
         self.raft = Raft(self.address, self.disk.journal, Settings(append_bytes=2000), Random(self.address), now)
 
     def crash(self) -> None:
-        """The machine loses its power: what was not synced is gone."""
+        """Simulate a power loss: discard everything that was not synced."""
         log = self.disk.log
         kept, newest = log.durable_index, log._segments.newest
         end = log._segments.open(newest).header().data_start
@@ -672,7 +672,7 @@ def test_three_nodes_over_real_journals_agree_after_a_crash(tmp_path: Path, who:
     victim.syncing = False
     last = propose(leader, *(source.transaction((79, 900, 31)) for _ in range(5)))
     if who == "leader":
-        # The two others have it on disk: it is committed, although its leader has not.
+        # Both followers have synced it, so it is committed although the leader has not synced it.
         cluster.run(lambda: leader.raft.commit_index == last)
         assert leader.raft.readable_index == leader.disk.log.durable_index == last - 5
     else:
@@ -682,7 +682,7 @@ def test_three_nodes_over_real_journals_agree_after_a_crash(tmp_path: Path, who:
         for member in cluster.members.values():
             if member is not leader:
                 leader.raft.disconnected(member.address, cluster.now)
-        alone = propose(leader, Source().flavor(), NOOP)  # reaches nobody
+        alone = propose(leader, Source().flavor(), NOOP)  # reaches no follower
     cluster.crash(victim)
     leader = cluster.led()
     assert leader is not victim
@@ -723,7 +723,7 @@ def test_a_conflicting_tail_that_was_durable_is_replaced(tmp_path: Path) -> None
 
 
 def one_is_away(directory: Path) -> tuple[Cluster, Member, Member]:
-    """A cluster, who leads it, and who is down."""
+    """Return a cluster, its leader, and a crashed follower."""
     cluster = Cluster(directory, segment_bytes=8192)
     leader = cluster.led()
     away = next(m for m in cluster.members.values() if m is not leader)
@@ -732,7 +732,7 @@ def one_is_away(directory: Path) -> tuple[Cluster, Member, Member]:
     return cluster, leader, away
 
 
-def test_a_node_that_needs_purged_entries_begins_with_the_leaders_snapshot(tmp_path: Path) -> None:
+def test_follower_that_needs_purged_entries_gets_a_snapshot(tmp_path: Path) -> None:
     cluster, leader, away = one_is_away(tmp_path)
     source = Source()
     leader.raft.propose([Draft(source.flavor()), Draft(source.file())], cluster.now)
@@ -755,7 +755,7 @@ def test_a_node_that_needs_purged_entries_begins_with_the_leaders_snapshot(tmp_p
 
 
 @pytest.mark.parametrize("asked", ["entries", "state"])
-def test_a_purge_that_comes_while_its_entries_are_being_sent_hurts_nobody(
+def test_follower_catches_up_despite_a_concurrent_purge(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, asked: str
 ) -> None:
     cluster, leader, away = one_is_away(tmp_path)
@@ -777,7 +777,7 @@ def test_a_purge_that_comes_while_its_entries_are_being_sent_hurts_nobody(
     real = getattr(owner, name)
 
     def in_between(*arguments: int) -> object:
-        """The loop's thread commits the purge, while a proposer's sends."""
+        """Commit the purge, as the loop's thread would while a proposer's thread is sending."""
         monkeypatch.setattr(owner, name, real)
         monkeypatch.setattr(journal, "commit", commit)
         commit(last)
@@ -792,7 +792,7 @@ def test_a_purge_that_comes_while_its_entries_are_being_sent_hurts_nobody(
 
 
 def prioritized(cluster: Cluster, priorities: Mapping[str, int]) -> Member:
-    """The leader, once all know the priorities."""
+    """Commit the priorities on all nodes, and return the leader."""
     leader = cluster.led()
     wanted = leader.raft.configuration
     for address, priority in priorities.items():
@@ -802,7 +802,7 @@ def prioritized(cluster: Cluster, priorities: Mapping[str, int]) -> Member:
     return leader
 
 
-def test_leadership_does_not_drift_to_who_has_no_room(tmp_path: Path) -> None:
+def test_leadership_does_not_move_to_a_node_with_a_full_disk(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     preferred = next(m for m in cluster.members.values() if m is not cluster.led())
     leader = prioritized(cluster, {preferred.address: 5})
@@ -815,7 +815,7 @@ def test_leadership_does_not_drift_to_who_has_no_room(tmp_path: Path) -> None:
     cluster.run(lambda: preferred.raft.is_leader)
 
 
-def test_a_witness_is_not_preferred_because_its_disk_is_a_moment_faster(tmp_path: Path) -> None:
+def test_transfer_prefers_a_voter_to_a_witness_that_synced_first(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     witness, voter = (m for m in cluster.members.values() if m is not cluster.led())
     leader = prioritized(cluster, {witness.address: -1})
@@ -826,13 +826,13 @@ def test_a_witness_is_not_preferred_because_its_disk_is_a_moment_faster(tmp_path
     assert leader.raft.transfer(None, cluster.now) == voter.address
     voter.syncing = True
     cluster.run(lambda: voter.raft.is_leader)
-    # It is better than nobody.
+    # The witness is chosen if no other voter is up.
     cluster.crash(leader)
     cluster.run(lambda: voter.raft.leadership is not None and voter.raft.leadership.ready)
     assert voter.raft.transfer(None, cluster.now) == witness.address
 
 
-def test_the_news_of_a_commit_is_taken_without_an_answer_and_a_heartbeat_is_answered(tmp_path: Path) -> None:
+def test_commit_notice_gets_no_reply_but_a_heartbeat_does(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     leader = cluster.led().raft
     follower = next(m.raft for m in cluster.members.values() if not m.raft.is_leader)

@@ -1,4 +1,4 @@
-"""What the loop is made of: lanes that never block, a fair lock, timeouts that follow the round trip."""
+"""Parts of the Raft loop: non-blocking lanes, a fair lock, and timeouts that scale with the round trip."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def drain(lane: Lane) -> list[Framed]:
     return list(lane.receive())
 
 
-def test_a_lane_sends_in_order_whatever_the_connection_takes_at_a_time(
+def test_lane_keeps_order_across_partial_writes(
     pair: tuple[socket.socket, socket.socket],
 ) -> None:
     sender, receiver = lane(pair[0], limit=8 << 20), lane(pair[1])
@@ -64,14 +64,14 @@ def test_a_lane_sends_in_order_whatever_the_connection_takes_at_a_time(
     assert drain(receiver) == []
 
 
-def test_a_lane_that_takes_nothing_is_given_up(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_lane_fails_when_its_queue_limit_is_exceeded(pair: tuple[socket.socket, socket.socket]) -> None:
     sender = lane(pair[0], limit=1000)
     sender.queue([b"x" * 1000])
     with pytest.raises(LinkError, match="1001 bytes are queued"):
         sender.queue([b"y"])
 
 
-def test_a_lane_says_that_the_peer_is_gone_after_all_that_it_said(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_lane_delivers_pending_messages_before_reporting_eof(pair: tuple[socket.socket, socket.socket]) -> None:
     sender, receiver = lane(pair[0]), lane(pair[1])
     assert sender.send_now(encode_frame(TimeoutNow(1))) == []
     pair[0].close()
@@ -80,7 +80,7 @@ def test_a_lane_says_that_the_peer_is_gone_after_all_that_it_said(pair: tuple[so
         drain(receiver)
 
 
-def test_send_now_returns_what_the_socket_does_not_take_and_never_overtakes(
+def test_send_now_returns_unsent_bytes_and_keeps_order(
     pair: tuple[socket.socket, socket.socket],
 ) -> None:
     sender, data = lane(pair[0], limit=8 << 20), bytes(range(256)) * 16384
@@ -92,7 +92,7 @@ def test_send_now_returns_what_the_socket_does_not_take_and_never_overtakes(
     assert sender.send_now([b"later"]) == [b"later"]
 
 
-def test_a_lane_refuses_nonsense(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_lane_refuses_invalid_frames(pair: tuple[socket.socket, socket.socket]) -> None:
     pair[0].send(b"\xff" * 100)
     with pytest.raises(ProtocolError):
         drain(lane(pair[1]))
@@ -103,7 +103,7 @@ def _connected(control: socket.socket, bulk: socket.socket | None = None) -> New
     return NewLink(theirs, ours, 1, control, bulk or control)
 
 
-def test_entries_and_snapshots_do_not_hold_up_what_is_short(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_entries_and_snapshots_use_the_bulk_lane(pair: tuple[socket.socket, socket.socket]) -> None:
     link = Link(_connected(*pair), 1 << 20, 0.0)
     assert link.lane_for(Append(1, 0, 0, 0, 0, (Entry(1, 1, Kind.DATA, (b"x" * 1000,), 1000),))) is link.bulk
     assert link.lane_for(Install(1, 0, 1, 1, b"", b"{}")) is link.bulk
@@ -128,7 +128,7 @@ def test_the_round_trip_is_smoothed(pair: tuple[socket.socket, socket.socket]) -
         ([0.0, 0.150, 0.150], 2, 0.150, 1.5),
         ([0.0, 0.060, 0.150], 2, 0.150, 1.5),
         ([0.0, 0.060, 0.120, 0.150, 0.300], 3, 0.0, 1.2),
-        ([0.0], 2, 0.0, 1.0),  # nobody else was heard yet
+        ([0.0], 2, 0.0, 1.0),  # no peer has responded yet
         ([0.0, 60.0, 60.0], 2, 60.0, MAX_SCALING * 1.0),
     ],
 )
@@ -138,7 +138,7 @@ def test_election_timeouts_cover_ten_round_trips(
     assert election_timeout(1.0, trips, quorum, to_leader) == pytest.approx(seconds)
 
 
-def test_a_thread_that_takes_the_lock_again_and_again_keeps_nobody_out() -> None:
+def test_fair_lock_does_not_starve_a_waiter() -> None:
     lock = FairLock()
     over = threading.Event()
     turns = [0, 0]
@@ -164,7 +164,7 @@ def test_a_thread_that_takes_the_lock_again_and_again_keeps_nobody_out() -> None
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_a_lane_sends_what_lies_in_a_file_between_what_does_not(
+def test_lane_interleaves_file_slices_and_buffers(
     pair: tuple[socket.socket, socket.socket], tmp_path: Path, encrypted: bool
 ) -> None:
     content = np.random.default_rng(1).bytes(5_000_000)
@@ -172,7 +172,7 @@ def test_a_lane_sends_what_lies_in_a_file_between_what_does_not(
     path.write_bytes(content)
     file = FileHandle(path, os.O_RDONLY)
     sender = lane(pair[0], limit=16 << 20)
-    sender._tls = encrypted  # bytes to be encrypted have to be read
+    sender._tls = encrypted  # with TLS, file slices must be read into memory
     sender.queue([b"head", FileSlice(file, 10, 3_000_000), FileSlice(file, 3_000_010, 1_000_000)])
     sender.queue([b"middle", FileSlice(file, 0, 7), FileSlice(file, 8, 7), b"end"])
     assert sender.queued == 4_000_027
@@ -189,7 +189,7 @@ def test_a_lane_sends_what_lies_in_a_file_between_what_does_not(
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
-def test_a_lane_breaks_when_the_file_was_cut_meanwhile(
+def test_lane_fails_if_a_queued_file_is_truncated(
     pair: tuple[socket.socket, socket.socket], tmp_path: Path, encrypted: bool
 ) -> None:
     path = tmp_path / "file"

@@ -1,4 +1,4 @@
-"""The loop's thread, where what happens to links meets what it has just been told of them."""
+"""The Raft loop's thread: races between link events, and commits on a full disk."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 class Peer:
-    """One that connects, with the ends of its two connections."""
+    """A fake peer that holds the remote ends of a link's two connections."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         control, self.control = socket.socketpair()
@@ -55,13 +55,13 @@ def linked(loop: Loop, number: int) -> bool:
     return link is not None and link.number == number
 
 
-def test_a_peer_may_lose_a_link_and_have_the_next_one_in_the_same_moment(cluster: Cluster) -> None:
+def test_link_may_close_and_reconnect_in_one_loop_iteration(cluster: Cluster) -> None:
     loop: Loop = cluster._loop
     first, second = Peer(cluster, 1), Peer(cluster, 2)
     try:
         loop.offer(first.connected)
         wait_until(lambda: linked(loop, 1), 30, "the first link")
-        with loop.lock:  # holds the loop up in its round: it hears of both in the next one
+        with loop.lock:  # blocks the loop, so that it sees both events in its next iteration
             loop.wake()
             first.close()
             loop.offer(second.connected)
@@ -75,7 +75,7 @@ def test_a_peer_may_lose_a_link_and_have_the_next_one_in_the_same_moment(cluster
         second.close()
 
 
-def test_nobody_hears_of_a_commit_that_readers_cannot_see_for_want_of_room(
+def test_commit_is_not_announced_while_enospc_hides_it_from_readers(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, tried = Source(), threading.Event()

@@ -49,7 +49,7 @@ def adds(name: str, facts: Mapping[str, Json]) -> dict[str, Json]:
     return {"names": [*(names if isinstance(names, list) else ()), name]}
 
 
-def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
+def test_concurrent_updates_are_serialized() -> None:
     log = Lazy()
     facts, leader_term = Metadata(log), FakeLeaderTerm(log)
 
@@ -64,7 +64,7 @@ def test_nobody_reads_a_fact_while_somebody_else_changes_it() -> None:
     assert log.state.metadata["names"] == ["a", "b"]
 
 
-def test_a_change_that_was_given_up_waiting_for_counts_for_the_next_one() -> None:
+def test_update_sees_earlier_updates_that_were_not_awaited() -> None:
     log = Lazy()
     facts, leader_term = Metadata(log), FakeLeaderTerm(log)
     for name in "abc":
@@ -73,7 +73,7 @@ def test_a_change_that_was_given_up_waiting_for_counts_for_the_next_one() -> Non
     assert log.state.metadata["names"] == ["a", "b", "c"]
 
 
-def test_what_was_read_in_one_reign_is_not_proposed_in_another() -> None:
+def test_update_is_not_proposed_after_the_leader_term_ends() -> None:
     log = Lazy()
     leader_term = FakeLeaderTerm(log)
 
@@ -92,9 +92,7 @@ def test_nothing_is_proposed_when_nothing_changes() -> None:
     assert log.waiting == []
 
 
-def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_update_waits_for_pending_entries_to_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     let = threading.Event()
     fdatasync = durable.fdatasync
 
@@ -120,7 +118,7 @@ def test_a_leader_knows_the_latest_facts_when_all_that_it_holds_is_committed(
     log.close()
 
 
-def test_only_the_leader_changes_facts(tmp_path: Path) -> None:
+def test_only_the_leader_has_a_leader_term(tmp_path: Path) -> None:
     with Lab(tmp_path) as lab:
         nodes = lab.start_cluster(3)
         leader = lab.leader()

@@ -1,4 +1,4 @@
-"""Which certificates may speak for which addresses, and when they are read."""
+"""Which peer certificates are valid for which addresses, and how certificates are reloaded."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from kingbus_node.util.pki import NODE, SERVER_AND_CLIENT
         (["2001:db8::1"], "[2001:DB8:0::1]:7401"),
     ],
 )
-def test_a_certificate_covers(names: list[str], address: str) -> None:
+def test_matching_certificate_name_is_accepted(names: list[str], address: str) -> None:
     check_names(names, address)
 
 
@@ -49,7 +49,7 @@ def test_a_certificate_covers(names: list[str], address: str) -> None:
         (["node-1"], "no address"),
     ],
 )
-def test_a_certificate_does_not_cover(names: list[str], address: str) -> None:
+def test_mismatched_certificate_name_is_refused(names: list[str], address: str) -> None:
     with pytest.raises(ProtocolError):
         check_names(names, address)
 
@@ -67,7 +67,7 @@ SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUT
         (SERVER_AND_CLIENT | {NODE}, SERVER_AND_CLIENT | {NODE}),
     ],
 )
-def test_a_certificate_is_that_of_a_node(
+def test_node_key_usages_are_accepted(
     theirs: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]
 ) -> None:
     check_key_usages(theirs, own)
@@ -83,17 +83,17 @@ def test_a_certificate_is_that_of_a_node(
         (frozenset({CLIENT, NODE}), SERVER_AND_CLIENT | {NODE}),
     ],
 )
-def test_a_certificate_is_for_something_else(
+def test_other_key_usages_are_refused(
     theirs: frozenset[x509.ObjectIdentifier], own: frozenset[x509.ObjectIdentifier]
 ) -> None:
     with pytest.raises(ProtocolError, match="not a node certificate"):
         check_key_usages(theirs, own)
 
 
-def test_a_certificate_that_could_not_be_read_at_first_is_tried_again(
+def test_unreadable_certificate_is_retried(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Leave to read it comes after it: that changes neither its size nor its time."""
+    """The permissions may be fixed after the file is replaced, which changes neither its size nor its mtime."""
     ensure_keys(tmp_path, certificate=True)
     peers = PeerTls(TlsFiles(tmp_path / CA_CERTIFICATE, tmp_path / SERVER_CERTIFICATE, tmp_path / SERVER_KEY))
     first = peers.client()

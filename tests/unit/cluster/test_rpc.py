@@ -1,4 +1,4 @@
-"""Questions between nodes: answers of any size that there is, and what is known when there is none."""
+"""RPCs between nodes: large responses, and missing or malformed ones."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SECONDS = 60.0
 
 
 class Pair:
-    """Two nodes with nothing but a connection between them: what one asks the other serves in a thread."""
+    """Two nodes joined by a socket pair: one calls, and the other serves in a thread."""
 
     def __init__(self) -> None:
         self.handler: Callable[[socket.socket, Hello], None] = lambda _, __: None
@@ -44,7 +44,7 @@ class Pair:
         with connection:
             try:
                 self.handler(connection, Hello(Purpose.STREAM, 1, 1, "b:1", "a:1", "node-2"))
-            except Exception as error:  # noqa: BLE001 - which would end the node
+            except Exception as error:  # noqa: BLE001 - it would stop a real node
                 self.failures.append(error)
 
     def ask(self, question: object) -> object:
@@ -64,13 +64,13 @@ def pair() -> Iterator[Pair]:
 
 
 @pytest.mark.parametrize("size", [1, 16 << 10, 1 << 20])
-def test_an_answer_may_be_long(pair: Pair, size: int) -> None:
+def test_large_response_arrives(pair: Pair, size: int) -> None:
     """The executed GTIDs of a cluster with many sources take more than some kilobytes."""
     pair.answer(lambda question: [question, "x" * size])
     assert pair.ask("?") == ["?", "x" * size]
 
 
-def test_who_ends_without_an_answer_may_have_done_what_was_asked(pair: Pair) -> None:
+def test_close_without_response_raises_no_response_error(pair: Pair) -> None:
     def leave(connection: socket.socket, _: Hello) -> None:
         connection.recv(1000)
 
@@ -79,7 +79,7 @@ def test_who_ends_without_an_answer_may_have_done_what_was_asked(pair: Pair) -> 
         pair.ask("?")
 
 
-def test_half_an_answer_is_none(pair: Pair) -> None:
+def test_partial_response_raises_no_response_error(pair: Pair) -> None:
     def stammer(connection: socket.socket, _: Hello) -> None:
         connection.recv(1000)
         connection.sendall(b"[1, 2")
@@ -90,7 +90,7 @@ def test_half_an_answer_is_none(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("line", [b"[" * 16_000, b"{", b"\xff", b""])
-def test_a_question_or_an_answer_that_makes_no_sense_ends_nothing(pair: Pair, line: bytes) -> None:
+def test_malformed_request_or_response_fails_only_the_call(pair: Pair, line: bytes) -> None:
     pair.answer(lambda _: 1)
     with pair.open_stream("a:1", "weather", 1.0) as connection:
         connection.sendall(line + b"\n")

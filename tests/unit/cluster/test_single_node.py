@@ -1,4 +1,4 @@
-"""The consensus of a cluster of one node: what it promises to the source reader above it."""
+"""A single-node cluster: the guarantees that consensus gives to the source reader."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def soon() -> float:
 
 
 def in_touch(consensus: Cluster) -> None:
-    """What its loop says of it counts for an election timeout: a loop that stood still has to say it again first."""
+    """Wait for quorum contact. It expires after an election timeout, so a stalled loop must renew it first."""
     wait_until(lambda: consensus.has_quorum_contact, 30, "it to be in touch with itself")
 
 
@@ -50,7 +50,7 @@ def log(tmp_path: Path) -> Iterator[Log]:
 
 
 class SlowDisk:
-    """fdatasync waits until it is let through, and counts."""
+    """A patched fdatasync that counts its calls and blocks until it is released."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.calls = 0
@@ -66,7 +66,7 @@ class SlowDisk:
         self._real(fd)
 
 
-def test_what_is_proposed_is_committed_in_order(log: Log) -> None:
+def test_proposals_are_committed_in_order(log: Log) -> None:
     consensus = start_single_member(log)
     source = Source()
     begun = last = consensus.last_index
@@ -81,10 +81,8 @@ def test_what_is_proposed_is_committed_in_order(log: Log) -> None:
     consensus.close()
 
 
-def test_nothing_is_committed_before_it_is_durable_and_one_fsync_serves_all_that_waited(
-    log: Log, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Promise 2, with one disk."""
+def test_commit_waits_for_fsync_and_proposals_share_one(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Design promise 2, with a single disk."""
     consensus = start_single_member(log)
     source = Source()
     begun = consensus.commit_index
@@ -107,7 +105,7 @@ def test_nothing_is_committed_before_it_is_durable_and_one_fsync_serves_all_that
     consensus.close()
 
 
-def test_listeners_hear_of_commits_when_readers_can_see_them(log: Log) -> None:
+def test_commit_listeners_run_after_entries_become_visible(log: Log) -> None:
     consensus = start_single_member(log)
     heard: list[tuple[int, int]] = []
     consensus.add_commit_listener(lambda index: heard.append((index, log.visible_index)))
@@ -152,7 +150,7 @@ def test_propose_waits_while_too_much_is_in_flight(tmp_path: Path, monkeypatch: 
     log.close()
 
 
-def test_what_is_refused_takes_no_room(tmp_path: Path) -> None:
+def test_refused_proposals_do_not_count_as_in_flight(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
     cluster = Cluster(log, "alone", ClusterOptions(min_free_bytes=0, max_in_flight=10_000))
     wait_until(lambda: cluster.is_leader, 30, "the only member to lead")
@@ -167,8 +165,8 @@ def test_what_is_refused_takes_no_room(tmp_path: Path) -> None:
         log.close()
 
 
-def test_a_node_that_is_alone_goes_on_without_its_identity(tmp_path: Path) -> None:
-    """Nobody else has the log. Also when that happens again, and its log names it by the number that it had."""
+def test_single_node_restarts_without_its_identity_file(tmp_path: Path) -> None:
+    """No other node has the log. This must work repeatedly, even when the log names an earlier incarnation."""
     source = Source()
     for number in range(3):
         log = Log.open(tmp_path)
@@ -181,7 +179,7 @@ def test_a_node_that_is_alone_goes_on_without_its_identity(tmp_path: Path) -> No
         (tmp_path / IDENTITY_NAME).unlink()
 
 
-def test_but_not_with_the_log_of_a_greater_cluster(tmp_path: Path) -> None:
+def test_single_node_refuses_the_log_of_a_networked_cluster(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
     others = Configuration(tuple(Member(f"127.0.0.{number}:1", incarnation=number) for number in (1, 2, 3)))
     append(log, [Entry(Kind.CONFIGURATION, meta=Meta(members=others.encode()))], 1)
@@ -190,7 +188,7 @@ def test_but_not_with_the_log_of_a_greater_cluster(tmp_path: Path) -> None:
     log.close()
 
 
-def test_what_was_synced_but_not_noted_as_committed_counts_at_the_next_start(tmp_path: Path) -> None:
+def test_synced_entries_are_committed_at_the_next_start(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
     start_single_member(log).close()
     source = Source()
@@ -207,7 +205,7 @@ def test_what_was_synced_but_not_noted_as_committed_counts_at_the_next_start(tmp
     log.close()
 
 
-def test_a_disk_that_fails_is_told_to_all_who_propose_or_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fsync_failure_reaches_all_proposers_and_waiters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log = Log.open(tmp_path)
     consensus = Cluster(log, "alone", ClusterOptions(min_free_bytes=0, max_in_flight=10_000))
     wait_until(lambda: consensus.is_leader, 30, "the only member to lead")
@@ -257,7 +255,7 @@ def test_a_disk_that_fails_is_told_to_all_who_propose_or_wait(tmp_path: Path, mo
     log.close()
 
 
-def test_a_disk_that_fails_under_a_change_of_membership_ends_consensus(
+def test_write_failure_during_membership_change_stops_consensus(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     logs = Log.open(tmp_path / "a"), Log.open(tmp_path / "b")
@@ -280,7 +278,7 @@ def test_a_disk_that_fails_under_a_change_of_membership_ends_consensus(
         log.close()
 
 
-def test_an_entry_that_may_not_follow_is_refused_and_nothing_else_is_changed(log: Log) -> None:
+def test_invalid_entry_is_refused_and_changes_nothing(log: Log) -> None:
     consensus = start_single_member(log)
     last = consensus.last_index
     with pytest.raises(InvalidEntryError, match="flavor"):
@@ -293,7 +291,7 @@ def test_an_entry_that_may_not_follow_is_refused_and_nothing_else_is_changed(log
     consensus.close()
 
 
-def test_closing_commits_what_was_proposed_and_refuses_the_rest(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_close_commits_pending_proposals_and_refuses_new_ones(log: Log, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(clusters, "CLOSE_SECONDS", 60.0)  # however slow the disk is
     consensus = start_single_member(log)
     leader_term = consensus.leader_term()
@@ -310,8 +308,8 @@ def test_closing_commits_what_was_proposed_and_refuses_the_rest(log: Log, monkey
         leader_term.wait_committed(last + 1, soon())
 
 
-def test_an_only_member_that_may_not_lead_is_in_touch_with_itself(log: Log) -> None:
-    """What it holds is all that there is, so it may be served."""
+def test_suspended_single_node_keeps_quorum_contact(log: Log) -> None:
+    """No other node can have newer entries, so this one may serve replicas."""
     consensus = start_single_member(log)
     consensus.suspend("its disk is full")
     wait_until(lambda: not consensus.is_leader, 30, "it to step down")
