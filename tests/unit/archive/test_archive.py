@@ -44,7 +44,7 @@ def shelved(directory: Path, parcels: ArchiveCatalog) -> Iterator[ArchiveCache]:
 @pytest.mark.fuzz
 @examples(5)
 @given(plans, st.sampled_from([4096, 20_000]), st.sampled_from([3000, 50_000, 16 << 20]), st.data())
-def test_what_is_in_the_archive_alone_is_read_as_if_it_were_here(
+def test_archived_entries_read_the_same_as_local_ones(
     plan: list[tuple[str, int]], segment_bytes: int, most: int, data: st.DataObject
 ) -> None:
     with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
@@ -90,7 +90,7 @@ def test_two_leaders_store_each_entry_once(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None:
+def test_diverged_log_stops_uploading(tmp_path: Path) -> None:
     logs = [new_log(tmp_path / name, transactions=2) for name in ("one", "clone")]
     writers = [uploader_of(tmp_path / name, catalog_in(tmp_path / "bucket")) for name in ("one", "clone")]
     assert all(writer.step() or writer.stored for writer in writers)
@@ -104,7 +104,7 @@ def test_a_log_that_went_another_way_stores_nothing_more(tmp_path: Path) -> None
         log.close()
 
 
-def test_what_was_neither_stored_nor_kept_is_told(tmp_path: Path) -> None:
+def test_entries_dropped_before_upload_raise_gap_error(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
     with pytest.raises(GapError, match="PURGE BINARY LOGS TO"):
@@ -115,7 +115,7 @@ def test_what_was_neither_stored_nor_kept_is_told(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
+def test_part_ends_where_the_next_one_begins(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", segment_bytes=4096, transactions=40)
     upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket"))
     own = catalog_in(tmp_path / "bucket", Part("a", 1), Part("b", 31))
@@ -132,7 +132,7 @@ def test_a_part_counts_up_to_the_next_one(tmp_path: Path) -> None:
     log.close()
 
 
-def test_sealed_parcels_open_with_their_key_and_under_their_name(tmp_path: Path) -> None:
+def test_encrypted_object_needs_its_key_and_its_name(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path / "log", transactions=3)
     upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket"))
     log.close()
@@ -146,7 +146,7 @@ def test_sealed_parcels_open_with_their_key_and_under_their_name(tmp_path: Path)
         catalog_in(tmp_path / "bucket").lookup(2)
 
 
-def test_a_changed_file_of_credentials_counts_from_the_next_request_on(tmp_path: Path) -> None:
+def test_credentials_file_is_reloaded_for_each_request(tmp_path: Path) -> None:
     file = tmp_path / "credentials"
     file.write_text("[default]\naws_access_key_id = old\naws_secret_access_key = a%b\n")
     store: Any = Bucket(
@@ -159,7 +159,7 @@ def test_a_changed_file_of_credentials_counts_from_the_next_request_on(tmp_path:
     assert ask()["expires_at"] <= datetime.now(UTC)
 
 
-def test_a_further_key_seals_as_soon_as_it_is_in_the_file(tmp_path: Path) -> None:
+def test_key_file_is_reloaded_and_the_newest_key_encrypts(tmp_path: Path) -> None:
     (tmp_path / "bucket").mkdir()
     log, _ = new_log(tmp_path / "log", transactions=3)
     file = tmp_path / "keys"
@@ -178,7 +178,7 @@ def test_a_further_key_seals_as_soon_as_it_is_in_the_file(tmp_path: Path) -> Non
     log.close()
 
 
-def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) -> None:
+def test_flipped_bit_in_an_object_is_detected_or_harmless(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path / "log", transactions=3)
     plain = catalog_in(tmp_path / "bucket", keys=Keys())
     upload_all(tmp_path / "log", plain)
@@ -194,7 +194,7 @@ def test_a_changed_byte_of_a_parcel_is_found_or_changes_nothing(tmp_path: Path) 
     assert found > 0.95 * len(whole)  # some bits of compressed data are unused
 
 
-def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
+def test_entry_missing_from_disk_and_archive_raises_retry_later(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
     with shelved(tmp_path / "log", catalog_in(tmp_path / "bucket")) as shelf, pytest.raises(RetryLaterError):
@@ -202,7 +202,7 @@ def test_what_is_nowhere_may_come_again(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(tmp_path: Path) -> None:
+def test_search_skips_unreadable_objects_that_it_does_not_need(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", segment_bytes=4096, transactions=1)
     parcels = catalog_in(tmp_path / "bucket")
     for _ in range(60):
@@ -222,7 +222,7 @@ def test_a_search_skips_any_number_of_unreadable_objects_that_it_does_not_need(t
     log.close()
 
 
-def test_beside_keys_what_is_not_sealed_is_read_only_if_the_file_says_so(tmp_path: Path) -> None:
+def test_unencrypted_object_needs_plain_in_the_key_file(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path / "log", transactions=3)
     upload_all(tmp_path / "log", catalog_in(tmp_path / "bucket", keys=Keys()))
     log.close()
@@ -232,7 +232,7 @@ def test_beside_keys_what_is_not_sealed_is_read_only_if_the_file_says_so(tmp_pat
     assert catalog_in(tmp_path / "bucket", keys=Keys.read(tmp_path / "keys")).entries(1) is not None
 
 
-def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
+def test_size_counts_the_remaining_objects_of_all_parts(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", transactions=3)
     parts: list[Part] = []
     for name in "ab":
@@ -250,7 +250,7 @@ def test_the_size_is_that_of_what_is_left_of_all_parts(tmp_path: Path) -> None:
         files.pop(0).unlink()
 
 
-def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: Path) -> None:
+def test_upload_waits_for_the_interval_and_records_commit_times(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", transactions=3)
     watermark, parcels = Watermark.open(log.directory), catalog_in(tmp_path / "bucket")
     patient, eager = (
@@ -267,7 +267,7 @@ def test_what_has_just_come_has_its_moment_and_waits_for_the_interval(tmp_path: 
     log.close()
 
 
-def test_who_was_left_behind_goes_on_at_the_end_at_once(tmp_path: Path) -> None:
+def test_lagging_uploader_skips_to_the_end_of_the_archive(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", transactions=3)
     former, other = (uploader_of(log.directory, catalog_in(tmp_path / "bucket")) for _ in range(2))
     assert former.step()
@@ -296,7 +296,7 @@ def test_a_torn_object_does_not_count_as_stored(tmp_path: Path, left: int) -> No
     log.close()
 
 
-def test_a_shorter_parcel_in_the_place_of_the_last_one_leaves_no_hole(tmp_path: Path) -> None:
+def test_last_object_replaced_by_a_shorter_one_leaves_no_gap(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", transactions=3)
     upload_all(log.directory, catalog_in(tmp_path / "theirs"))
     write(log, source.transaction())

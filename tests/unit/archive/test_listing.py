@@ -24,7 +24,7 @@ class Listed:
 
 
 @given(st.lists(st.tuples(st.sets(st.integers(1, 200)), st.integers(0, 210) | st.just(1 << 62))))
-def test_what_is_found_is_there_now_whatever_was_seen_before(looks: list[tuple[set[int], int]]) -> None:
+def test_lookup_is_not_misled_by_earlier_listings(looks: list[tuple[set[int], int]]) -> None:
     bucket: Any = Listed([], 3)
     found = ObjectListing(bucket, "a")
     with pytest.MonkeyPatch.context() as patch:
@@ -35,7 +35,7 @@ def test_what_is_found_is_there_now_whatever_was_seen_before(looks: list[tuple[s
 
 
 @pytest.mark.parametrize("index", [7, 123_456_789, 2_900_000_000, 1 << 62])
-def test_a_year_of_parcels_takes_few_requests(index: int) -> None:
+def test_lookup_among_millions_of_objects_takes_few_requests(index: int) -> None:
     bucket: Any = Listed(range(1, 3_000_000_000, 1000), 1000)
     assert ObjectListing(bucket, "a").up_to(index) == bucket.firsts[bisect_right(bucket.firsts, index) - 1]
     assert bucket.asked <= 25
