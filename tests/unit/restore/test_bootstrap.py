@@ -81,7 +81,7 @@ def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lost]:
     made.log.close()
 
 
-def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> None:
+def test_bootstrap_keeps_complete_transactions_and_drops_members(lost: Lost) -> None:
     end, source = lost.log.state, lost.source
     lost.store(source.fragment(first=True), *(source.fragment() for _ in range(6)), source.fragment(last=True))
     max((lost.bucket / "a").iterdir()).unlink()
@@ -97,7 +97,7 @@ def test_it_has_the_whole_transactions_and_none_of_the_members(lost: Lost) -> No
             node.start(BootstrapRequest(from_archive=True))
 
 
-def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_works_again_after_the_new_clusters_first_upload(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1 << 20)
     with lost.node() as (node, log, _):
         node.start(ORDER)
@@ -110,7 +110,7 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
     assert first is not None
     assert first.snapshot == lost.log.state.to_json(), "it goes on where the old one ends"
     with lost.node("third") as (node, log, _):
-        # it may be waiting for its voters
+        # the new cluster may still be waiting for its voters
         with pytest.raises(CommandRejected, match="already bootstrapped from this archive"):
             node.start(BootstrapRequest(from_archive=True))
         (claim,) = lost.bucket.glob("a/claim-*")
@@ -120,7 +120,7 @@ def test_the_new_cluster_may_be_lost_after_its_first_parcel(lost: Lost, monkeypa
 
 
 @pytest.mark.parametrize("known", [{"opened": {"server": "db1:3306"}}, {"source_settings": {"endpoints": ["db0:1"]}}])
-def test_what_was_known_of_the_source_is_not_believed(lost: Lost, known: dict[str, Json]) -> None:
+def test_bootstrap_discards_failover_state_and_stops_the_source(lost: Lost, known: dict[str, Json]) -> None:
     lost.note({"protected": ["db1:3306"], "promotion": {"number": 1}, "cluster_uuid": "old", **known})
     with lost.node() as (node, log, _):
         assert "kingbus source start" in node.start(ORDER).warnings[1]
@@ -129,7 +129,7 @@ def test_what_was_known_of_the_source_is_not_believed(lost: Lost, known: dict[st
     assert facts["cluster_uuid"] != "old"
 
 
-def test_none_begins_beside_one_that_was_seen_to_store(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_is_refused_if_the_archive_grows(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     fetched, grown = threading.Event(), threading.Event()
 
     def slowly(log: Log) -> StagedLog:
@@ -173,7 +173,7 @@ def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> N
     assert 0 < percents[0] < percents[-1] < 100
 
 
-def test_none_begins_with_a_hole_in_its_binlog(lost: Lost) -> None:
+def test_bootstrap_is_refused_with_a_gap_in_the_newest_binlog(lost: Lost) -> None:
     parcel = sorted((lost.bucket / "a").iterdir())[-2]
     away = parcel.rename(lost.bucket.with_name("away"))
     with lost.node() as (node, _, _):
@@ -183,7 +183,7 @@ def test_none_begins_with_a_hole_in_its_binlog(lost: Lost) -> None:
         assert node.start(ORDER).cluster_id == "new"
 
 
-def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kill_during_bootstrap_leaves_an_empty_or_complete_log(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     left: list[str] = []
     rename = os.replace
 
@@ -208,7 +208,7 @@ def test_a_kill_leaves_an_empty_disk_or_the_whole_cluster(lost: Lost, monkeypatc
         wait_until(lambda: cluster.is_leader, 60, "it to lead without another order")
 
 
-def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> None:
+def test_archive_is_superseded_only_by_one_that_contains_it(lost: Lost) -> None:
     with lost.node() as (node, log, _):
         node.start(ORDER)
         fact = log.state.metadata["archive"]
@@ -224,7 +224,7 @@ def test_an_archive_is_taken_over_only_by_one_that_has_all_of_it(lost: Lost) -> 
         assert str(log.state.executed) == executed(21)
 
 
-def test_a_cold_archive_that_was_taken_over_is_not_needed(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_superseded_cold_archive_is_not_needed(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     with lost.node() as (node, log, _):
         node.start(ORDER)
         parts = Part.parse_list(log.state.metadata["archive"]["parts"])
@@ -261,7 +261,7 @@ def test_init_warns_of_an_existing_archive(tmp_path: Path, directory: str, warni
     assert ("--from-archive" in existing.advice()) == directory.endswith("def")
 
 
-def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_is_refused_if_another_finished_meanwhile(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     def overtaken(staged: Log) -> StagedLog:
         monkeypatch.setattr(bootstrap, "stage", stage)
         with lost.node("other") as (node, log, _):
@@ -276,7 +276,7 @@ def test_none_begins_beside_one_that_has_begun_meanwhile(lost: Lost, monkeypatch
         node.start(ORDER)
 
 
-def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lost) -> None:
+def test_only_one_of_two_concurrent_bootstraps_wins_the_claim(lost: Lost) -> None:
     with lost.node("first") as (first, _, one), lost.node("second") as (second, _, other):
         with ThreadPoolExecutor() as threads:
             told = [threads.submit(node.start, BootstrapRequest(from_archive=True)) for node in (first, second)]
@@ -292,9 +292,7 @@ def test_of_two_nodes_that_are_told_one_begins_though_it_stores_nothing(lost: Lo
         assert node.start(ORDER).cluster_id == "new"
 
 
-def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
-    lost: Lost, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_overwritten_claim_does_not_count(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
     def takes_both(_: Bucket, name: str, __: bytes) -> bool:
         (lost.bucket / name).write_text("disk 7 of node-2")
         return True
@@ -304,7 +302,7 @@ def test_a_claim_that_the_store_has_taken_and_then_replaced_does_not_count(
         node.start(ORDER)
 
 
-def test_it_reaches_as_far_as_the_source_was_read_however_late_an_entry_came(lost: Lost) -> None:
+def test_reported_archive_end_ignores_later_control_entries(lost: Lost) -> None:
     writer = uploader_of(lost.log.directory, catalog_in(lost.bucket, keys=Keys()))
     write(lost.log, lost.source.transaction(), NOOP, term=8)
     assert writer.step()

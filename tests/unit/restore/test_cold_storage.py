@@ -64,7 +64,7 @@ def test_a_restore_needs_only_the_objects_at_its_end(flavor, frozen, cold):
                 assert frozen >= set(range(low, high + 1)), "of adjacent cold objects, any may hold the end"
 
 
-def test_a_backup_that_is_too_old_is_told_what_to_thaw(cold):
+def test_restore_script_names_objects_to_thaw_for_an_older_backup(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, source, directory):
         cold.add(name := objects(directory)[3])
         with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
@@ -79,7 +79,7 @@ def test_a_cold_start_of_the_only_file_is_named(cold):
             restored_gtids(settings, directory, RestoreTarget())
 
 
-def test_old_transactions_of_a_new_source_do_not_move_the_end_past_a_cold_object(cold):
+def test_errant_transaction_does_not_move_the_end_past_a_cold_object(cold):
     with archived(Flavor.MYSQL, [*["one", "store"] * 3, "errant", "store", "one"]) as (settings, source, directory):
         cold.add(objects(directory)[3])
         assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[0][1])) == gtids_up_to(

@@ -28,7 +28,7 @@ from kingbus_node.source.settings import accepted_missing
     ),
     st.data(),
 )
-def test_a_restore_ends_where_a_plain_look_says(flavor: Flavor, plan: list[str], data: st.DataObject) -> None:
+def test_restore_ends_where_a_linear_scan_would(flavor: Flavor, plan: list[str], data: st.DataObject) -> None:
     with archived(flavor, ["one", *plan]) as (settings, source, directory):
         number = data.draw(st.integers(1, len(source.commits)))
         gtid, at = source.commits[number - 1]
@@ -43,7 +43,7 @@ def test_a_restore_ends_where_a_plain_look_says(flavor: Flavor, plan: list[str],
 
 
 @pytest.mark.parametrize("flavor", Flavor)
-def test_an_end_that_is_nowhere_is_refused(flavor: Flavor) -> None:
+def test_unknown_target_gtid_is_refused(flavor: Flavor) -> None:
     with archived(flavor, ["one", "store", "three"]) as (settings, _, directory):
         unknown = "0-2-2" if flavor is Flavor.MARIADB else f"{SOURCE_UUID}:99"
         for before in (True, False):
@@ -51,7 +51,7 @@ def test_an_end_that_is_nowhere_is_refused(flavor: Flavor) -> None:
                 restored_gtids(settings, directory, RestoreTarget(gtid=unknown, before=before))
 
 
-def test_what_the_oldest_objects_held_is_not_needed() -> None:
+def test_restore_works_without_the_oldest_object() -> None:
     with archived(Flavor.MYSQL, ["one", "store", "file", "one", "store", "file", "one", "store", "one"]) as (
         settings,
         source,
@@ -62,13 +62,13 @@ def test_what_the_oldest_objects_held_is_not_needed() -> None:
         assert restored_gtids(settings, directory, RestoreTarget(gtid=source.commits[2][0])) == gtids_up_to(source, 3)
 
 
-def test_a_long_transaction_of_a_mariadb_counts_from_its_end() -> None:
+def test_long_mariadb_transaction_is_dated_by_its_end() -> None:
     with archived(Flavor.MARIADB, ["one", "slow"]) as (settings, _, directory):
         assert restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + MINUTE // 2)) == "0-1-1"
 
 
 @pytest.mark.parametrize("flavor", Flavor)
-def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
+def test_time_before_the_archive_is_refused(flavor: Flavor) -> None:
     with (
         archived(flavor, ["one"]) as (settings, _, directory),
         pytest.raises(RestoreError, match="begins after that time"),
@@ -78,7 +78,7 @@ def test_a_moment_before_the_archive_is_refused(flavor: Flavor) -> None:
 
 @pytest.mark.parametrize("left", [None, 0, 10, -10], ids=["missing", "empty", "head", "entries"])
 @pytest.mark.parametrize("flavor", Flavor)
-def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None) -> None:
+def test_only_targets_in_a_lost_object_are_refused(flavor: Flavor, left: int | None) -> None:
     with archived(flavor, ["one", "store", *["file", "one", "store"] * 4]) as (settings, source, directory):
         third = sorted((directory / "bucket" / "a").iterdir())[2]
         if left is None:
@@ -103,7 +103,7 @@ def test_only_an_end_in_what_is_lost_is_refused(flavor: Flavor, left: int | None
 
 
 @pytest.mark.parametrize("flavor", Flavor)
-def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_objects_near_the_target_are_read_in_full(flavor: Flavor, monkeypatch: pytest.MonkeyPatch) -> None:
     with archived(flavor, ["one", "store"] * 40) as (settings, source, _):
         parcels = open_archive(settings)
         entries, read = parcels.entries, []
@@ -120,7 +120,7 @@ def test_whole_objects_are_read_near_the_end_alone(flavor: Flavor, monkeypatch: 
 
 
 @pytest.mark.parametrize(("flavor", "doubt"), [(Flavor.MARIADB, "unnoted"), (Flavor.MYSQL, "slow clock")])
-def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
+def test_target_with_uncertain_commit_time_is_refused(flavor: Flavor, doubt: str) -> None:
     with archived(flavor, [*["one", "store"] * 3, "one", doubt, *["store", "one"] * 3]) as (
         settings,
         source,
@@ -138,7 +138,7 @@ def test_no_end_is_guessed(flavor: Flavor, doubt: str) -> None:
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
 @pytest.mark.parametrize("flavor", Flavor)
-def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
+def test_histories_before_and_after_a_log_reset_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
     with archived(flavor, [*["one", *apart] * 5, "anew", *[*apart, "one"] * 2]) as (settings, source, directory):
         assert restored_gtids(settings, directory, RestoreTarget(timestamp=BEGIN + 4 * MINUTE + 1)) == gtids_up_to(
             source, 5
@@ -154,7 +154,7 @@ def test_two_histories_are_not_mixed(flavor: Flavor, apart: list[str]) -> None:
         assert [line.split()[0] for line in Verification().run(open_archive(settings))] == ["Can", "Break:", "Can"]
 
 
-def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
+def test_verify_reports_a_missing_binlog_start() -> None:
     with archived(Flavor.MYSQL, ["one", "store"] * 3) as (settings, _, directory):
         min((directory / "bucket" / "a").iterdir()).unlink()
         check = Verification()
@@ -162,7 +162,7 @@ def test_an_archive_without_the_beginning_of_its_binlog_has_a_problem() -> None:
         assert check.problems == 1
 
 
-def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it_is_found() -> None:
+def test_time_in_an_accepted_gap_is_refused_and_a_later_one_found() -> None:
     with archived(Flavor.MYSQL, ["three", "gap", "three"]) as (settings, source, directory):
         assert restored_gtids(settings, directory, RestoreTarget(timestamp=source.commits[4][1])) == gtids_up_to(
             source, 5
@@ -172,7 +172,7 @@ def test_a_moment_in_an_accepted_gap_is_refused_and_one_in_the_backlog_behind_it
 
 
 @pytest.mark.parametrize("count", range(2, 7))
-def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
+def test_old_errant_transaction_does_not_move_the_stop_position(count: int) -> None:
     with archived(Flavor.MYSQL, [*["one", "store"] * count, "errant", "store", "one"]) as (settings, source, directory):
         for number in range(1, count):
             assert restored_gtids(
@@ -185,7 +185,7 @@ def test_an_old_transaction_of_the_next_source_moves_no_end(count: int) -> None:
 
 @pytest.mark.parametrize("flavor", Flavor)
 @pytest.mark.parametrize("behind", [[], ["one"]])
-def test_before_a_switch_by_force_nothing_is_given_up(flavor: Flavor, behind: list[str]) -> None:
+def test_restore_before_a_forced_switch_accepts_no_missing_gtids(flavor: Flavor, behind: list[str]) -> None:
     with archived(flavor, ["one", "one", "force", *behind]) as (settings, source, directory):
         lost, at = source.commits[1]
         for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
@@ -209,7 +209,7 @@ def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str
 
 
 @pytest.mark.parametrize("came", [[], ["late"]])
-def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list[str]) -> None:
+def test_archive_end_of_a_lagging_cluster_is_the_event_time(came: list[str]) -> None:
     with archived(Flavor.MYSQL, ["one", *came]) as (settings, source, directory):
         with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
             told = found.describe_end()
@@ -218,7 +218,7 @@ def test_the_archive_reaches_no_further_for_a_cluster_that_was_behind(came: list
 
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
-def test_a_range_ends_when_its_last_binlog_came_and_not_with_a_later_election(apart: list[str]) -> None:
+def test_verified_range_ends_at_the_last_binlog_not_a_later_election(apart: list[str]) -> None:
     with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):
         (told,) = Verification().run(open_archive(settings))
         assert told.endswith(f"up to 0-1-1 ({format_time(source.commits[0][1] // 1000)})")
