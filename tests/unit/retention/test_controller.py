@@ -44,7 +44,7 @@ def names(first: int, last: int = 10) -> list[str]:
     return [f"binlog.{number:06}" for number in range(first, last + 1)]
 
 
-def test_the_oldest_files_go_with_their_segments_and_count_as_purged(node: Node) -> None:
+def test_max_bytes_purges_the_oldest_files_and_their_segments(node: Node) -> None:
     before = node.log.stats()
     decision = node.controller(RetentionPolicy(max_bytes=before.bytes // 2)).run_once()
     after = node.log.stats()
@@ -60,7 +60,7 @@ def test_the_oldest_files_go_with_their_segments_and_count_as_purged(node: Node)
     assert node.controller(RetentionPolicy(max_bytes=before.bytes // 2)).run_once() == Decision(None)
 
 
-def test_old_files_go_by_when_they_were_written(node: Node) -> None:
+def test_max_age_purges_by_write_time(node: Node) -> None:
     firsts = list_segments(node.directory)
     for first in firsts[:5]:
         os.utime(node.directory / f"{first:020}.log", (time.time() - 1000, time.time() - 1000))
@@ -70,7 +70,7 @@ def test_old_files_go_by_when_they_were_written(node: Node) -> None:
     assert list_segments(node.directory) == firsts[decision.segments :]
 
 
-def test_one_wrong_clock_makes_nothing_old(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_wrong_clock_expires_nothing(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper = node.controller(policy_of(StorageSettings(min_free_bytes=0)))
     now = time.time()
     in_eight_days = now + 8 * 86400
@@ -86,9 +86,7 @@ def test_one_wrong_clock_makes_nothing_old(node: Node, monkeypatch: pytest.Monke
     assert "max_age" in keeper.run_once().reason
 
 
-def test_without_the_source_what_was_seen_to_lie_long_enough_is_old(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_monotonic_clock_confirms_age_without_the_source_clock(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """The source may be stopped, or may allow this account only one connection."""
     keeper = node.controller(RetentionPolicy(max_age=900))
     node.source_clock = lambda: None
@@ -100,7 +98,7 @@ def test_without_the_source_what_was_seen_to_lie_long_enough_is_old(
     assert keeper.run_once().segments > 0
 
 
-def test_what_was_written_while_the_clock_was_behind_is_not_old(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_segments_written_with_a_slow_clock_do_not_expire_early(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     for first in list_segments(node.directory):
         os.utime(node.directory / f"{first:020}.log", (1000, 1000))
     last_event = int(node.log.records_from(node.log.last_index, node.log.last_index)[0]["timestamp"])
@@ -110,7 +108,7 @@ def test_what_was_written_while_the_clock_was_behind_is_not_old(node: Node, monk
     assert node.controller(RetentionPolicy(max_age=900)).run_once().segments > 0
 
 
-def test_what_was_written_while_the_clock_was_ahead_is_as_old_as_what_follows(node: Node) -> None:
+def test_segment_with_future_mtime_takes_the_age_of_its_successor(node: Node) -> None:
     now = time.time()
     firsts = list_segments(node.directory)
     for number, first in enumerate(firsts[:6]):
@@ -122,8 +120,8 @@ def test_what_was_written_while_the_clock_was_ahead_is_as_old_as_what_follows(no
     assert node.controller(RetentionPolicy(max_age=900)).run_once().segments >= 3
 
 
-def test_clocks_that_are_wrong_in_turn_make_nothing_old(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The source's clock is queried when a purge is due, because an earlier reading may have been wrong."""
+def test_source_clock_is_queried_when_a_purge_is_due(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An earlier reading of the source's clock may have been wrong."""
     asked: list[float] = []
 
     def ask() -> float:
@@ -140,7 +138,7 @@ def test_clocks_that_are_wrong_in_turn_make_nothing_old(node: Node, monkeypatch:
     assert asked == [now + 1000]
 
 
-def test_the_source_is_asked_for_its_time_now_and_then(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_source_clock_is_polled_periodically(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the clock alert would neither fire nor clear after the login."""
     monkeypatch.setattr(keeper_module, "CLOCK_INTERVAL", 0.01)
     asked = threading.Semaphore(0)
@@ -152,7 +150,7 @@ def test_the_source_is_asked_for_its_time_now_and_then(node: Node, monkeypatch: 
     keeper.stop()
 
 
-def test_the_thread_keeps_looking(node: Node) -> None:
+def test_background_thread_purges(node: Node) -> None:
     keeper = node.controller(RetentionPolicy(max_bytes=1))
     keeper.start()
     assert node.cluster.committed.wait(60)
@@ -160,11 +158,11 @@ def test_the_thread_keeps_looking(node: Node) -> None:
     assert node.files() == names(10)
 
 
-def test_a_keeper_that_was_never_started_stops(node: Node) -> None:
+def test_stop_without_start_is_harmless(node: Node) -> None:
     node.controller(RetentionPolicy()).stop()
 
 
-def test_what_a_connected_replica_needs_stays(node: Node) -> None:
+def test_files_needed_by_a_connected_replica_are_kept(node: Node) -> None:
     node.required_indexes = [node.start_of(7) - 1, node.start_of(9)]
     keeper = node.controller(RetentionPolicy(max_bytes=1))
     decision = keeper.run_once()
@@ -176,7 +174,7 @@ def test_what_a_connected_replica_needs_stays(node: Node) -> None:
     assert node.files() == names(10)
 
 
-def test_low_space_takes_it_even_from_a_connected_replica(
+def test_low_space_purges_files_needed_by_a_connected_replica(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node.required_indexes = [5]
@@ -215,7 +213,7 @@ def test_a_purge_to_a_file_spares_what_a_replica_reads(node: Node) -> None:
     assert keeper.purge("binlog.000003", None) is None
 
 
-def test_a_purge_before_a_time_ends_with_the_first_file_that_is_not_older(node: Node) -> None:
+def test_purge_before_a_time_stops_at_the_first_newer_file(node: Node) -> None:
     keeper = node.controller(RetentionPolicy())
     stamp = 1_700_000_000
     assert keeper.purge(None, stamp + 10) is None
@@ -225,9 +223,7 @@ def test_a_purge_before_a_time_ends_with_the_first_file_that_is_not_older(node: 
     assert keeper.purge(None, time.time()) is None
 
 
-def test_a_new_leader_learns_of_the_latest_files_before_it_says_that_there_is_none_of_that_name(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_new_leader_commits_its_log_before_resolving_a_file_name(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     last = append(node.log, [node.source.end_of_file(), node.source.file()], 1)
     node.log.sync()
 
@@ -238,7 +234,7 @@ def test_a_new_leader_learns_of_the_latest_files_before_it_says_that_there_is_no
     assert node.controller(RetentionPolicy()).purge("binlog.000011", None) == PurgeOutcome("binlog.000011", 10, 0)
 
 
-def test_purges_are_refused_where_the_cluster_is_not_led(node: Node) -> None:
+def test_follower_does_not_purge(node: Node) -> None:
     class Follower:
         is_leader = False
 
@@ -252,7 +248,7 @@ def test_purges_are_refused_where_the_cluster_is_not_led(node: Node) -> None:
         keeper.purge("binlog.000004", None)
 
 
-def test_a_purge_that_no_majority_takes_is_reported_and_not_waited_for_when_stopping(node: Node) -> None:
+def test_uncommitted_purge_is_reported_and_does_not_block_stop(node: Node) -> None:
     class Isolated(FakeCluster):
         def propose(self, entries: Sequence[Entry]) -> int:
             del entries
@@ -306,7 +302,7 @@ def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
     log.close()
 
 
-def test_what_was_looked_up_once_is_known_until_its_segment_is_gone(node: Node) -> None:
+def test_planner_cache_follows_purged_segments(node: Node) -> None:
     purger = PurgePlanner(node.log)
     first = purger.segments()
     again = purger.segments()
@@ -319,13 +315,15 @@ def test_what_was_looked_up_once_is_known_until_its_segment_is_gone(node: Node) 
     assert len(left) < len(first)
 
 
-def test_the_policy_is_the_configurations() -> None:
+def test_policy_is_built_from_the_configuration() -> None:
     keep = Retention(max_age=5.0, max_bytes=1 << 30, keep_for_replicas=False)
     settings = StorageSettings(retention=keep, min_free_bytes=77)
     assert policy_of(settings) == RetentionPolicy(5.0, 1 << 30, False, 77, 86400.0)
 
 
-def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disconnected_replica_of_any_node_delays_purge_until_timeout(
+    node: Node, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("kingbus_node.retention.disconnected_replicas.MARGIN", 8000)
     known: list[DisconnectedReader] = []
     theirs = DisconnectedReader("x", "cdc", node.start_of(7) + 2, 10.0)
@@ -337,7 +335,9 @@ def test_who_has_left_any_node_is_waited_for_and_not_for_ever(node: Node, monkey
 
 
 @pytest.mark.parametrize("who", ["reader", "archive"])
-def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: pytest.MonkeyPatch, who: str) -> None:
+def test_low_local_space_overrides_replica_and_archive_holds(
+    node: Node, monkeypatch: pytest.MonkeyPatch, who: str
+) -> None:
     told: list[str] = []
     keeper = node.controller(
         RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
@@ -355,7 +355,7 @@ def test_nobody_is_waited_for_until_the_disk_is_full(node: Node, monkeypatch: py
 
 
 @pytest.mark.parametrize("who", ["reader", "archive"])
-def test_nobody_is_waited_for_when_the_disks_of_the_others_are_full(node: Node, who: str) -> None:
+def test_low_cluster_capacity_overrides_replica_and_archive_holds(node: Node, who: str) -> None:
     room = node.log.stats().bytes
     keeper = node.controller(
         RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
@@ -371,9 +371,7 @@ def test_nobody_is_waited_for_when_the_disks_of_the_others_are_full(node: Node, 
 
 
 @pytest.mark.parametrize("stored", [None, 0])
-def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_the_disk(
-    node: Node, stored: int | None
-) -> None:
+def test_unconfirmed_archive_limits_purge_to_dropped_segments(node: Node, stored: int | None) -> None:
     keeper = node.controller(RetentionPolicy(), archived=lambda: stored)
     node.log.drop_segments_before(node.start_of(5))
     with pytest.raises(PurgeUnfinishedError, match="not in the archive yet") as refusal:
@@ -383,9 +381,7 @@ def test_of_what_is_not_known_to_be_stored_only_that_is_purged_which_has_left_th
     assert node.log.state.first_index >= node.log.first_index
 
 
-def test_a_file_that_is_half_stored_is_purged_only_from_a_full_disk(
-    node: Node, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_partly_archived_file_is_purged_only_on_a_full_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.log.drop_segments_before(node.start_of(5))
     keeper = node.controller(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
     following = next(file for file in LogReader(node.directory).files() if file.start_index > node.log.first_index)

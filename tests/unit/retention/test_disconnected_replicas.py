@@ -18,7 +18,7 @@ def left(server_id: int, user: str, index: int, *, registered: bool = False) -> 
     )
 
 
-def test_of_tools_the_latest_of_each_user_counts_and_of_servers_each() -> None:
+def test_each_replica_counts_but_only_the_latest_tool_per_user() -> None:
     tools = [left(2, "cdc", 20), left(1, "cdc", 10), left(3, "audit", 5)]
     servers = [left(4, "repl", 7, registered=True), left(5, "repl", 30, registered=True)]
     assert sorted(one.index for one in resumable_readers(tools + servers, [], 1, 100)) == [5, 7, 20, 30]
@@ -26,11 +26,11 @@ def test_of_tools_the_latest_of_each_user_counts_and_of_servers_each() -> None:
     assert sorted(one.index for one in resumable_readers(tools + servers, back, 1, 100)) == [5, 7, 30]
 
 
-def test_who_can_not_go_on_is_not_waited_for() -> None:
+def test_reader_that_cannot_resume_does_not_hold_retention() -> None:
     assert resumable_readers([left(1, "a", 5), replace(left(2, "b", 50), error="1236", file="")], [], 10, 100) == []
 
 
-def test_binlogs_are_lost_when_the_policy_condemns_them_and_nobody_waits_any_more() -> None:
+def test_at_risk_reports_the_time_until_binlogs_are_purged() -> None:
     reader = [DisconnectedReader("x", "cdc", 150, 3 * HOUR)]
     for policy, hours in (
         (RetentionPolicy(max_age=8 * HOUR), 5),

@@ -14,9 +14,7 @@ from kingbus_node.retention.planner import PurgePlan, PurgePlanner
 from kingbus_node.store import catalogue as catalogue_module
 
 
-def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_enospc_in_the_catalogue_does_not_block_purge_planning(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     log, source = new_log(tmp_path, segment_bytes=64 * 1024)
     for _ in range(6):
         write(log, source.file(), *(source.transaction([20_000]) for _ in range(3)))
@@ -36,7 +34,7 @@ def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
     log.commit(log.last_index)
     last = log.state.file
     assert last is not None
-    # Nor is it taken for a segment without a file later on.
+    # That file's segment must not be cached as one without a file start.
     write(log, source.file(), *(source.transaction([20_000]) for _ in range(4)))
     assert last.start_index in [use.file_start for use in purger.segments()]
     order = purger.before(2e9)
@@ -45,7 +43,7 @@ def test_a_file_that_finds_no_room_in_the_catalogue_stands_in_no_purges_way(
     log.close()
 
 
-def test_old_binlogs_that_were_applied_today_are_not_old(tmp_path: Path) -> None:
+def test_recently_applied_old_events_do_not_make_a_file_old(tmp_path: Path) -> None:
     """Their events carry the time at which they were first written."""
     log, source = new_log(tmp_path)
     for later in (1_000, 2_000, 1_500, 1_500, 3_000):
@@ -60,7 +58,7 @@ def test_old_binlogs_that_were_applied_today_are_not_old(tmp_path: Path) -> None
     log.close()
 
 
-def test_a_clock_that_is_behind_makes_nothing_old(tmp_path: Path) -> None:
+def test_purge_before_allows_for_a_source_clock_that_is_ahead(tmp_path: Path) -> None:
     log, source = new_log(tmp_path)
     now = int(time.time())
     for later in (3600, 10 * 365 * 86400):

@@ -26,44 +26,44 @@ def by_size(most: int, **more: bool | int) -> RetentionPolicy:
     return RetentionPolicy(max_bytes=most, **more)  # type: ignore[arg-type]
 
 
-def test_without_limits_nothing_goes() -> None:
+def test_nothing_is_purged_without_limits() -> None:
     assert decide(FIVE, RetentionPolicy(), 0, ()) == NOTHING
 
 
 @pytest.mark.parametrize(
     ("most", "gone"), [(1000, 0), (50, 0), (49, 1), (40, 1), (39, 2), (30, 2), (11, 4), (10, 4), (0, 4)]
 )
-def test_the_oldest_go_until_the_rest_fits(most: int, gone: int) -> None:
+def test_oldest_segments_are_purged_until_the_rest_fits(most: int, gone: int) -> None:
     decision = decide(FIVE, by_size(most), 1 << 40, ())
     assert (decision.segments, decision.bytes) == (gone, 10 * gone)
     assert decision.cut == (FIVE[gone].file_start if gone else None)
 
 
-def test_a_file_that_spans_segments_goes_whole_when_there_is_too_much() -> None:
+def test_max_bytes_purges_a_multi_segment_file_whole() -> None:
     long = segments((10, 50, 0), (10, 40, None), (10, 30, None), (10, 20, 10), (10, 0, None))
     decision = decide(long, by_size(45), 1 << 40, ())
     assert (decision.cut, decision.segments) == (311, 3)
     assert decide(long, by_size(5), 1 << 40, ()).cut == 311
 
 
-def test_a_file_that_spans_segments_stays_whole_when_some_of_it_is_young() -> None:
+def test_max_age_keeps_a_multi_segment_file_with_a_recent_part() -> None:
     long = segments((10, 50, 0), (10, 40, None), (10, 30, 10), (10, 20, 10), (10, 0, None))
     assert decide(long, RetentionPolicy(max_age=35), 1 << 40, ()) == NOTHING
     assert decide(long, RetentionPolicy(max_age=29), 1 << 40, ()).cut == 211
 
 
-def test_a_file_that_begins_with_its_segment_frees_all_before_it() -> None:
+def test_file_at_a_segment_start_frees_all_earlier_segments() -> None:
     assert decide(FIVE, RetentionPolicy(max_age=1), 1 << 40, ()).cut == 401
 
 
-def test_an_active_file_never_goes() -> None:
+def test_active_file_is_never_purged() -> None:
     alone = segments((1000, 10 * DAY, 0))
     assert decide(alone, RetentionPolicy(max_age=1, max_bytes=1), 0, ()) == NOTHING
     one_file = segments((1000, 10 * DAY, 0), (1000, 9 * DAY, None), (1000, 8 * DAY, None))
     assert decide(one_file, RetentionPolicy(max_age=1, max_bytes=1), 0, ()) == NOTHING
 
 
-def test_nothing_goes_that_a_connected_replica_needs() -> None:
+def test_segments_needed_by_a_connected_replica_are_kept() -> None:
     # Segment 2 (entries 201 to 300) has its first file at 221: a replica at 220 needs the file before.
     assert decide(FIVE, by_size(10), 1 << 40, [500, 221, 400]) == Decision(
         221, "more than storage.retention.max_bytes (10 bytes)", 2, 20, held=221
@@ -75,7 +75,7 @@ def test_nothing_goes_that_a_connected_replica_needs() -> None:
     )
 
 
-def test_replicas_do_not_count_when_the_configuration_says_so() -> None:
+def test_replicas_are_ignored_without_keep_for_replicas() -> None:
     assert decide(FIVE, by_size(10, keep_for_replicas=False), 1 << 40, [5]).cut == 401
 
 
@@ -87,11 +87,11 @@ def test_replicas_do_not_count_when_the_disk_is_low_on_space() -> None:
     assert decide(FIVE, policy, 99, [401]).forced is None
 
 
-def test_low_space_alone_condemns_nothing() -> None:
+def test_low_space_alone_expires_nothing() -> None:
     assert decide(FIVE, RetentionPolicy(max_age=DAY, max_bytes=1 << 30, min_free_bytes=100), 0, ()) == NOTHING
 
 
-def test_it_says_why() -> None:
+def test_decision_names_the_exceeded_limit() -> None:
     both = decide(FIVE, RetentionPolicy(max_age=25, max_bytes=45), 1 << 40, ())
     assert both.reason == "older than storage.retention.max_age (25 s)"
     more = decide(FIVE, RetentionPolicy(max_age=45, max_bytes=25), 1 << 40, ())
@@ -123,7 +123,7 @@ def logs(draw: st.DrawFn) -> list[SegmentUse]:
     st.sampled_from([99, 100]),
     st.lists(st.integers(1, 400), max_size=3),
 )
-def test_whatever_there_is_the_rules_hold(
+def test_decision_invariants_hold_for_any_log(
     log: list[SegmentUse], policy: RetentionPolicy, free: int, replicas: list[int]
 ) -> None:
     decision = decide(log, policy, free, replicas)
