@@ -81,7 +81,7 @@ def test_one_line_entries_give_their_options() -> None:
     assert cdrom.uri.startswith("cdrom:")
 
 
-def test_security_archives_cdroms_and_other_publishers_are_no_mirrors() -> None:
+def test_security_cdrom_and_vendor_sources_are_not_mirrors() -> None:
     sources = [
         AptSource("http://mirror.example/debian-security", ("bookworm-security",), ("main",)),
         AptSource("cdrom:[Debian]/", ("bookworm",), ("main",)),
@@ -91,7 +91,7 @@ def test_security_archives_cdroms_and_other_publishers_are_no_mirrors() -> None:
     assert debian_mirrors(sources) == []
 
 
-def test_the_archive_with_debians_keyring_comes_before_others_that_have_a_component_main() -> None:
+def test_mirror_with_the_debian_keyring_comes_first() -> None:
     vendor = AptSource("https://vendor.example/debian/12/prod", ("bookworm",), ("main",), "/etc/keys/vendor.gpg")
     archive = AptSource("http://mirror.example/debian", ("trixie",), ("main",), "/usr/share/debian-archive-keyring.gpg")
     again = AptSource("http://mirror.example/debian/", ("trixie-updates",), ("main",))

@@ -28,7 +28,7 @@ def few(monkeypatch: pytest.MonkeyPatch) -> range:
     return found
 
 
-def test_a_reserved_port_is_not_reserved_again_until_it_is_let_go(few: range) -> None:
+def test_reserved_port_is_not_reused_until_released(few: range) -> None:
     reserved = ReservedPort()
     assert reserved.number == few[0]
     with pytest.raises(NoFreePort, match="stop some of the programs"):
@@ -38,12 +38,12 @@ def test_a_reserved_port_is_not_reserved_again_until_it_is_let_go(few: range) ->
     assert ReservedPort().number == few[0]
 
 
-def test_a_port_that_somebody_listens_on_is_not_reserved(few: range) -> None:
+def test_port_in_use_is_not_reserved(few: range) -> None:
     with socket.create_server(("127.0.0.1", few[0])), pytest.raises(NoFreePort):
         ReservedPort()
 
 
-def test_a_server_listens_on_a_reserved_port_again_and_again() -> None:
+def test_reserved_port_can_be_bound_repeatedly() -> None:
     reserved = ReservedPort()
     address = "127.0.0.1", reserved.number
     for _ in range(2):

@@ -29,13 +29,13 @@ def program(directory: Path, name: str, version: str) -> None:
     (directory / name).chmod(0o755)
 
 
-def test_the_cache_is_where_the_environment_says() -> None:
+def test_cache_directory_follows_the_environment() -> None:
     assert cache_directory({"KINGBUS_CACHE": "/a"}) == Path("/a/servers")
     assert cache_directory({"XDG_CACHE_HOME": "/x"}) == Path("/x/kingbus/servers")
     assert cache_directory({}) == Path("~/.cache/kingbus/servers").expanduser()
 
 
-def test_a_server_on_path_is_used_when_packages_can_not_be_had(no_apt: Path) -> None:
+def test_server_on_path_is_used_if_packages_are_unavailable(no_apt: Path) -> None:
     for name in ("mysqld", "mysqlbinlog", "mysqldump"):
         program(no_apt, name, "9.7.0")
     said: list[str] = []
@@ -52,7 +52,7 @@ def test_a_server_on_path_of_the_other_flavor_is_refused(no_apt: Path) -> None:
         ensure("mysql-9.7")
 
 
-def test_without_any_server_it_is_said_what_to_install(no_apt: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_server_error_says_what_to_install(no_apt: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert list(no_apt.iterdir()) == []
     assert main(["mariadb-11.8"]) == 1
     said = capsys.readouterr().err
@@ -60,9 +60,7 @@ def test_without_any_server_it_is_said_what_to_install(no_apt: Path, capsys: pyt
     assert "Install mariadbd and mariadb-binlog, version 11.8, so that they are on PATH" in said
 
 
-def test_without_the_library_for_conda_forge_it_is_said_where_to_get_it(
-    no_apt: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_rattler_error_says_how_to_install_it(no_apt: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert list(no_apt.iterdir()) == []
     monkeypatch.setitem(sys.modules, "rattler", None)
     with pytest.raises(ServerMissing, match=r"py-rattler is needed .*: `make venv` installs it"):
@@ -76,6 +74,6 @@ def test_a_channel_that_lacks_a_package_leaves_nothing_behind(tmp_path: Path, mo
     assert list(tmp_path.iterdir()) == []
 
 
-def test_an_unknown_server_is_wrong_usage(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_server_is_a_usage_error(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["oracle-7"]) == 2
     assert "expected one of " + ", ".join(RELEASES) in capsys.readouterr().err
