@@ -1,4 +1,4 @@
-"""What the documentation points to is there: files, headings, and the names in the code by which it shows the way."""
+"""Links in the documentation resolve: to files, to headings, and to the classes and functions that they name."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _LINK = re.compile(r"\[(?P<text>[^\]]*)\]\((?P<to>(?!https?:|mailto:)[^)\s]*)\)"
 
 
 def anchors(page: Path) -> set[str]:
-    """As the usual forges make them of headings."""
+    """Return the anchors that GitHub and GitLab derive from a page's headings."""
     text = re.sub(r"^```.*?^```", "", page.read_text(), flags=re.M | re.S)
     headings = re.findall(r"^#+ +(.*)$", text, re.M)
     plain = (re.sub(r"\[([^\]]*)\]\([^)]*\)", r"\1", one).lower() for one in headings)
@@ -21,7 +21,7 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     for link in _LINK.finditer(page.read_text()):
         path, _, anchor = link["to"].partition("#")
         target = (page.parent / path).resolve() if path else page
