@@ -1,4 +1,4 @@
-"""The leader Service names the leader of the highest term, whatever order things happen in."""
+"""The leader Service selects the leader of the highest term, in any order of events."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class FakeServices:
 
     @property
     def names(self) -> tuple[str | None, str | None]:
-        """Pod and term."""
+        """Return the selected pod and the annotated term."""
         spec, annotations = self.service["spec"], self.metadata.get("annotations", {})
         assert isinstance(spec, dict)
         assert isinstance(annotations, dict)
@@ -90,7 +90,7 @@ def test_the_elected_node_points_the_service_at_its_pod() -> None:
     assert services.names == ("orders-1", "7")
 
 
-def test_a_service_that_is_right_already_is_not_written() -> None:
+def test_up_to_date_service_is_not_patched() -> None:
     services = FakeServices()
     select_pod(services, "orders", "orders-1", 7)
 
@@ -108,7 +108,7 @@ def test_a_leader_of_an_older_term_changes_nothing() -> None:
     assert services.names == ("orders-1", "7")
 
 
-def test_a_leader_that_was_paused_between_reading_and_patching_loses_to_its_successor() -> None:
+def test_leader_paused_before_its_patch_loses_to_its_successor() -> None:
     services = FakeServices()
     select_pod(services, "orders", "orders-2", 5)
 
@@ -124,7 +124,7 @@ def test_a_leader_that_was_paused_between_reading_and_patching_loses_to_its_succ
     assert services.names == ("orders-1", "7")
 
 
-def test_a_term_that_is_no_number_is_replaced() -> None:
+def test_non_numeric_term_annotation_is_replaced() -> None:
     services = FakeServices({TERM_ANNOTATION: "x", "other": "kept"})
 
     assert select_pod(services, "orders", "orders-1", 1)
@@ -140,7 +140,7 @@ def test_in_any_order_of_attempts_the_highest_term_wins(terms: list[int], retrie
     assert services.names == ("orders-6", "6")
 
 
-def test_it_follows_elections_and_is_quiet_while_not_ready() -> None:
+def test_service_is_patched_only_while_leading() -> None:
     services = FakeServices()
     follower = LeaderService(services, "orders", "orders-0")
     try:
@@ -156,7 +156,7 @@ def test_it_follows_elections_and_is_quiet_while_not_ready() -> None:
     assert services.patches == 3
 
 
-def test_it_tries_again_until_the_api_server_is_back() -> None:
+def test_patch_is_retried_until_the_api_server_is_back() -> None:
     services = FakeServices()
     services.failures = [
         ApiError(0, "refused"),
@@ -172,7 +172,7 @@ def test_it_tries_again_until_the_api_server_is_back() -> None:
         follower.close()
 
 
-def test_it_gives_up_when_the_leadership_is_lost() -> None:
+def test_retries_stop_when_leadership_is_lost() -> None:
     services = FakeServices()
     asked = threading.Event()
 
@@ -190,6 +190,6 @@ def test_it_gives_up_when_the_leadership_is_lost() -> None:
     assert services.patches == 0
 
 
-def test_outside_of_kubernetes_there_is_nothing_to_do() -> None:
+def test_leader_service_is_disabled_outside_kubernetes() -> None:
     assert LeaderService.in_pod({}) is None
     assert LeaderService.in_pod({"KINGBUS_LEADER_SERVICE": "orders", "POD_NAME": "orders-0"}) is None

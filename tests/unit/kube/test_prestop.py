@@ -1,4 +1,4 @@
-"""Before a pod stops, a leader hands over and the Service names another; whatever goes wrong, the pod stops."""
+"""The preStop hook transfers leadership and waits for the Service to follow. No error keeps the pod from stopping."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kingbus_node.kube.leader_service import POD_NAME_LABEL
 
 
 class Server(ThreadingHTTPServer):
-    """The node's admin API and the API server in one: it notes what is asked, and answers from a table."""
+    """A fake of both the admin API and the Kubernetes API server, which records the requests."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
@@ -50,7 +50,7 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(200, {"role": it.role})
         else:
             selector = {POD_NAME_LABEL: it.selected}
-            it.selected = "orders-1"  # the new leader has patched it by the next look
+            it.selected = "orders-1"  # the new leader has patched it by the next poll
             self.answer(200, {"spec": {"selector": selector}})
 
     def do_POST(self) -> None:
@@ -86,9 +86,7 @@ def environment(server: Server, tmp_path: Path) -> dict[str, str]:
     }
 
 
-def test_a_leader_hands_over_and_waits_until_the_service_names_another(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_leader_transfers_and_waits_for_the_service_to_follow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with serving() as server:
         services = ServiceApi(server.url, "shop", tmp_path / "token", None)
         monkeypatch.setattr(ServiceApi, "in_pod", classmethod(lambda *_: services))
@@ -98,14 +96,14 @@ def test_a_leader_hands_over_and_waits_until_the_service_names_another(
         assert server.tokens == {"Bearer secret"}
 
 
-def test_a_follower_has_nothing_to_hand_over(tmp_path: Path) -> None:
+def test_follower_does_not_transfer_leadership(tmp_path: Path) -> None:
     with serving() as server:
         server.role = "follower"
         assert prestop.main(environment(server, tmp_path)) == 0
         assert server.asked == ["GET /v1/status"]
 
 
-def test_a_pod_stops_also_when_nobody_can_take_over(tmp_path: Path) -> None:
+def test_hook_succeeds_if_the_transfer_is_refused(tmp_path: Path) -> None:
     told: list[str] = []
     with serving() as server:
         server.transfer = 409
@@ -114,14 +112,14 @@ def test_a_pod_stops_also_when_nobody_can_take_over(tmp_path: Path) -> None:
     assert "secret" not in told[0]
 
 
-def test_a_pod_stops_also_when_its_node_does_not_answer(tmp_path: Path) -> None:
+def test_hook_succeeds_if_the_node_is_unreachable(tmp_path: Path) -> None:
     told: list[str] = []
     assert prestop.main({"KINGBUS_ADMIN": "http://127.0.0.1:1"}, told.append) == 0
     assert "could not transfer leadership" in told[0]
     assert prestop.main({"KINGBUS_ADMIN_TOKEN_FILE": str(tmp_path / "none")}, told.append) == 0
 
 
-def test_the_client_of_the_api_server_tells_what_was_refused(tmp_path: Path) -> None:
+def test_service_api_reads_a_service_or_reports_no_response(tmp_path: Path) -> None:
     (tmp_path / "token").write_text("secret")
     gone = ServiceApi("http://127.0.0.1:1", "shop", tmp_path / "token", None)
     with pytest.raises(ApiError, match="does not respond") as caught:
@@ -132,7 +130,7 @@ def test_the_client_of_the_api_server_tells_what_was_refused(tmp_path: Path) -> 
         assert found["spec"] == {"selector": {POD_NAME_LABEL: "orders-0"}}
 
 
-def test_the_account_is_found_in_a_pod_only(tmp_path: Path) -> None:
+def test_service_account_is_found_only_in_a_pod(tmp_path: Path) -> None:
     for name in ("token", "ca.crt"):
         (tmp_path / name).write_text("x")
     (tmp_path / "namespace").write_text("shop")
