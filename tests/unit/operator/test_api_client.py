@@ -1,4 +1,4 @@
-"""How the operator reaches the API server, and what it makes of answers that are none."""
+"""The operator's Kubernetes client: authentication, and the handling of errors and bad responses."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ SECRET = "a-secret-token"
 
 @contextmanager
 def answering(body: bytes, status: int = 200, **headers: str) -> Iterator[tuple[str, RequestLog]]:
-    """An API server with one answer: its address, and what it was asked, by whom."""
+    """Run an API server with one fixed response. Yield its URL and a log of request paths and credentials."""
     asked: RequestLog = []
     sent = {name.replace("_", "-"): value for name, value in headers.items()}
     handler = type("_", (FixedHandler,), {"status": status, "headers_sent": sent, "body": body, "asked": asked})
@@ -65,7 +65,7 @@ def kubeconfig(directory: Path, **user: str) -> str:
 
 @pytest.fixture
 def pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """We run in a pod of an IPv6 cluster: the folder of its account."""
+    """Simulate a pod in an IPv6 cluster, and return its service account directory."""
     for name in ("token", "ca.crt"):
         (tmp_path / name).write_text(f"first {name}")
     monkeypatch.setattr(incluster_config, "SERVICE_TOKEN_FILENAME", str(tmp_path / "token"))
@@ -75,8 +75,8 @@ def pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def test_in_a_pod_the_token_is_read_anew(pod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Kubelets replace it long before it expires; who read it once would be nobody after an hour."""
+def test_in_cluster_token_is_reloaded(pod: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kubelet rotates the token. A client that read it only once would be unauthenticated after an hour."""
     found = asyncio.run(login())
     assert found.host == "https://[fd00::1]:443"
 
@@ -94,7 +94,7 @@ def test_in_a_pod_the_token_is_read_anew(pod: Path, monkeypatch: pytest.MonkeyPa
     assert fails(found).status == 0, "and is tried again, as if the API server were away"
 
 
-def test_elsewhere_a_kubeconfig_says_who_we_are(tmp_path: Path) -> None:
+def test_kubeconfig_credentials_are_used_outside_cluster(tmp_path: Path) -> None:
     with answering(b'{"items": []}') as (url, asked):
         found = asyncio.run(login(kubeconfig(tmp_path, token=SECRET)))
         found.host = url
@@ -103,14 +103,14 @@ def test_elsewhere_a_kubeconfig_says_who_we_are(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "{", f'{{"users": [{{"token": "{SECRET}"}}], "current-context": "x"}}'])
-def test_a_wrong_kubeconfig_is_told_without_what_is_in_it(tmp_path: Path, text: str) -> None:
+def test_invalid_kubeconfig_error_does_not_leak_token(tmp_path: Path, text: str) -> None:
     (tmp_path / "config").write_text(text)
     with pytest.raises(LoginError, match="kubeconfig") as caught:
         asyncio.run(login(str(tmp_path / "config")))
     assert SECRET not in str(caught.value)
 
 
-def test_a_refusal_has_a_reason_and_says_when_to_come_back() -> None:
+def test_api_error_has_reason_and_retry_after() -> None:
     status = {"kind": "Status", "reason": "TooManyRequests", "message": "later"}
     with answering(json.dumps(status).encode(), 429, Retry_After="7") as (url, _):
         error = fails(Configuration(url, api_key={"BearerToken": f"Bearer {SECRET}"}))
@@ -118,19 +118,19 @@ def test_a_refusal_has_a_reason_and_says_when_to_come_back() -> None:
     assert SECRET not in repr(error)
 
 
-def test_an_answer_without_an_end_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "_MAX_RESPONSE_BYTES", 1 << 20)
     with answering(b" " * (2 << 20)) as (url, _):
         error = fails(Configuration(url))
     assert (error.status, error.message) == (0, "GET /api/v1/namespaces/shop/pods: the response has more than 1 MiB")
 
 
-def test_nobody_there_is_an_error_of_the_same_kind() -> None:
+def test_connection_failure_raises_api_error() -> None:
     assert fails(Configuration("http://127.0.0.1:1")).status == 0
 
 
-def test_the_api_server_says_what_time_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An operator whose clock is late would find certificates that are not valid yet, and make all anew."""
+def test_clock_follows_api_server_date_header(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An operator with a slow clock would see the certificates as not yet valid, and reissue them all."""
     monkeypatch.setattr(FixedHandler, "date_time_string", lambda *_: "Fri, 01 Jan 2100 00:00:00 GMT")
 
     async def later(api: Api) -> datetime.datetime:

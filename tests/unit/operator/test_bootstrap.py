@@ -1,4 +1,4 @@
-"""One cluster, whatever becomes of the volumes: a birth is written down, ordered once, and not made good by another."""
+"""Bootstrap is recorded first and happens once. Losing volumes never leads to a second cluster."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SIZES = (1, 3, 5)
 
 
 def remade(old: int, new: int, lost: set[int], how: Callable[[Model, int], None]) -> Model:
-    """The BinlogCluster was deleted, its volumes were kept, but for some; and it is made again."""
+    """Return a cluster whose BinlogCluster was deleted and recreated, with all volumes retained except `lost`."""
     world = running(old)
     world.recreate(new)
     for ordinal in lost:
@@ -38,17 +38,17 @@ def remade(old: int, new: int, lost: set[int], how: Callable[[Model, int], None]
 
 
 def deleted(world: Model, ordinal: int) -> None:
-    """Somebody deleted the claim."""
+    """Delete the claim."""
     del world.claims[ordinal]
 
 
 def problems(world: Model) -> dict[str, str]:
-    """What only people can do something about, by reason."""
+    """Return the messages of the problems that need an administrator, by reason."""
     return {problem.reason: problem.message for problem in plan(world.wanted, world.observed()).problems}
 
 
 def is_whole(world: Model) -> None:
-    """The first cluster, the only one, has what it acknowledged, as many members as are wanted, and all know its id."""
+    """Assert that the original cluster is the only one, has the desired voters, and has its id on every claim."""
     size = world.wanted.cluster.spec.replicas
     raft = world.raft
     assert raft.voters == {name(ordinal) for ordinal in range(size)}
@@ -64,7 +64,7 @@ def is_whole(world: Model) -> None:
 @pytest.mark.parametrize(
     ("old", "lost"), [(1, set()), (3, set()), (3, {0}), (3, {2}), (5, {0}), (5, {1, 4}), (5, {0, 1})]
 )
-def test_made_again_over_kept_volumes_it_is_the_same_cluster(
+def test_recreating_over_retained_volumes_resumes_same_cluster(
     old: int, lost: set[int], new: int, how: Callable[[Model, int], None]
 ) -> None:
     world = remade(old, new, lost, how)
@@ -80,7 +80,7 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
 @pytest.mark.parametrize("how", [deleted, Model.empty_volume, Model.lose_volume])
 @pytest.mark.parametrize("new", SIZES)
 @pytest.mark.parametrize(("old", "lost"), [(3, {0, 1}), (3, {1, 2}), (5, {0, 1, 2}), (5, {2, 3, 4})])
-def test_a_cluster_that_has_lost_its_majority_waits_for_people(
+def test_lost_majority_waits_for_force_new_cluster(
     old: int, lost: set[int], new: int, how: Callable[[Model, int], None]
 ) -> None:
     world = remade(old, new, lost, how)
@@ -97,8 +97,8 @@ def test_a_cluster_that_has_lost_its_majority_waits_for_people(
     assert (seen["phase"], seen["clusterId"]) == ("Degraded", world.raft.id)
 
 
-def test_a_long_log_of_a_leader_that_was_cut_off_is_not_the_best() -> None:
-    """It took entries that nobody acknowledged; the others have gone on in a later term."""
+def test_recovery_advice_prefers_later_term_over_longer_log() -> None:
+    """The partitioned leader appended uncommitted entries, while the others continued in a later term."""
     world = running(5)
     old = str(world.raft.leader)
     world.partitioned = {old}
@@ -113,7 +113,7 @@ def test_a_long_log_of_a_leader_that_was_cut_off_is_not_the_best() -> None:
     assert f"`kubectl exec {name(late)} --" in problems(world)["MajorityLost"]
 
 
-def test_the_longest_log_that_is_left_is_named() -> None:
+def test_recovery_advice_names_longest_surviving_log() -> None:
     world = running(5)
     world.partitioned = {name(3)}
     for _ in range(5):
@@ -127,7 +127,7 @@ def test_the_longest_log_that_is_left_is_named() -> None:
 
 @pytest.mark.parametrize("how", [Model.empty_volume, Model.lose_volume])
 @pytest.mark.parametrize("new", SIZES)
-def test_a_cluster_of_one_that_has_lost_its_volume_is_not_made_anew(
+def test_single_node_cluster_is_not_rebootstrapped_after_volume_loss(
     new: int, how: Callable[[Model, int], None]
 ) -> None:
     world = remade(1, new, {0}, how)
@@ -137,15 +137,15 @@ def test_a_cluster_of_one_that_has_lost_its_volume_is_not_made_anew(
     assert problems(world)["ClusterLost"].startswith(f"all volumes of cluster {world.raft.id} are lost")
 
 
-def test_where_nothing_was_kept_a_new_cluster_begins() -> None:
+def test_new_cluster_is_bootstrapped_when_no_volume_was_retained() -> None:
     world = remade(3, 1, {0, 1, 2}, deleted)
     world.settle()
     assert [world.disks(raft) for raft in world.rafts.clusters] == [[], [0]]
 
 
 @pytest.mark.parametrize("last", range(14))
-def test_an_operator_that_is_killed_while_a_cluster_begins_is_continued_by_the_next_one(last: int) -> None:
-    """Each of its rounds is cut off after so many actions, and by then a new operator looks at what there is."""
+def test_bootstrap_survives_operator_crash_at_any_step(last: int) -> None:
+    """Every reconcile is cut off after `last` actions, and the next one starts from the observed state alone."""
     world = Model(desired(replicas=3))
     for _ in range(40):
         world.reconcile(last)
@@ -158,7 +158,7 @@ def test_an_operator_that_is_killed_while_a_cluster_begins_is_continued_by_the_n
 
 
 @pytest.mark.parametrize("which", [{}, {"name": "0123456789abcdef"}])
-def test_a_cluster_begins_with_the_archive_if_the_spec_says_so(which: dict[str, str]) -> None:
+def test_bootstrap_from_archive(which: dict[str, str]) -> None:
     world = Model(desired(replicas=3, archive={"url": "s3://binlogs/orders"}, bootstrap={"archive": which}))
     world.settle()
     is_whole(world)
@@ -167,7 +167,7 @@ def test_a_cluster_begins_with_the_archive_if_the_spec_says_so(which: dict[str, 
     assert (order.voters, order.archive) == (3, FromArchive(**which))
 
 
-def test_the_order_is_written_down_before_it_is_given() -> None:
+def test_bootstrap_is_recorded_on_claim_before_command_is_sent() -> None:
     world = Model(desired(replicas=3))
     while not world.actions(BootstrapCluster):
         world.step()
@@ -180,8 +180,8 @@ def test_the_order_is_written_down_before_it_is_given() -> None:
 
 
 @pytest.mark.parametrize("ordinal", [0, 1])
-def test_a_volume_that_is_lost_before_the_cluster_begins_is_replaced(ordinal: int) -> None:
-    """Its pod had run: nobody waits for what it may have said."""
+def test_volume_lost_before_bootstrap_is_replaced(ordinal: int) -> None:
+    """The pod has run, but its volume is lost, so bootstrap does not wait for its status."""
     world = Model(desired(replicas=3), unschedulable={2})
     world.step()
     world.pods[ordinal].has_run = True
@@ -191,8 +191,8 @@ def test_a_volume_that_is_lost_before_the_cluster_begins_is_replaced(ordinal: in
     is_whole(world)
 
 
-def test_a_pod_that_crashes_from_the_first_day_is_named_as_what_the_birth_waits_for() -> None:
-    """It has run, so there may be a cluster on its volume: only people can tell."""
+def test_crashing_pod_blocks_bootstrap_and_is_reported() -> None:
+    """The pod has run, so its volume may hold a cluster. Only an administrator can decide that."""
     world = Model(desired(replicas=3), unschedulable={2})
     world.step()
     world.pods[2].has_run = True
@@ -210,8 +210,8 @@ def test_a_pod_that_crashes_from_the_first_day_is_named_as_what_the_birth_waits_
     assert problems(world) == {}
 
 
-def test_a_lost_volume_does_not_keep_a_stuck_pod_from_its_cure() -> None:
-    """One follower got an image that does not exist, the other one loses its volume: two of three disks are whole."""
+def test_lost_volume_does_not_block_update_of_stuck_pod() -> None:
+    """One follower has an image that does not exist, and the other loses its volume. Two volumes are intact."""
     world = running(3)
     stuck, lost = (ordinal for ordinal in world.pods if name(ordinal) != world.raft.leader)
     world.pods[stuck].template, world.unschedulable = "a typo", {stuck}
@@ -228,8 +228,8 @@ def test_a_lost_volume_does_not_keep_a_stuck_pod_from_its_cure() -> None:
     is_whole(world)
 
 
-def test_who_types_init_in_another_pod_meanwhile_does_not_get_a_second_cluster() -> None:
-    """What is written down and on no disk gives way."""
+def test_manual_init_during_bootstrap_creates_no_second_cluster() -> None:
+    """A cluster id that is recorded but not yet on any volume yields to the one that is."""
     world = Model(desired(replicas=3), unschedulable={2})
     while not world.cluster_id:
         world.step()
@@ -240,9 +240,10 @@ def test_who_types_init_in_another_pod_meanwhile_does_not_get_a_second_cluster()
     is_whole(world)
 
 
-def test_pods_that_were_told_of_a_cluster_that_came_to_nothing_are_made_again() -> None:
-    """The operator was killed before it wrote the id into the status; then the volume is lost that has it. Nodes bear
-    and lead only the cluster that they were told of.
+def test_pods_with_id_of_abandoned_bootstrap_are_recreated() -> None:
+    """The operator is killed before it writes the cluster id to the status, and the volume marked with it is lost.
+
+    Nodes bootstrap and lead only the cluster whose id they were started with.
     """
     world = Model(desired(replicas=3))
     while not world.actions(MarkVolume):
@@ -261,8 +262,8 @@ def test_pods_that_were_told_of_a_cluster_that_came_to_nothing_are_made_again() 
     assert len(world.actions(BootstrapCluster)) == 1
 
 
-def test_kept_volumes_behind_new_claims_are_asked_before_a_cluster_begins() -> None:
-    """The namespace was lost, and the first volume; the others are bound again, and their pods come late."""
+def test_bootstrap_waits_to_poll_retained_volumes_behind_new_claims() -> None:
+    """The namespace and the first volume were lost. The other volumes are bound again, and their pods start late."""
     world = running(3)
     disks = {ordinal: world.claims[ordinal].incarnation for ordinal in (1, 2)}
     world.recreate(3)
@@ -282,8 +283,8 @@ def test_kept_volumes_behind_new_claims_are_asked_before_a_cluster_begins() -> N
     is_whole(world)
 
 
-def test_a_cluster_that_is_only_written_down_gives_way_to_one_that_disks_have() -> None:
-    """PersistentVolumes with a whole majority are bound when the new cluster is about to begin."""
+def test_recorded_cluster_id_yields_to_cluster_found_on_volumes() -> None:
+    """PersistentVolumes that hold a majority of an old cluster are bound just before the new one is bootstrapped."""
     world = running(3)
     old, disks = world.raft.id, {ordinal: world.claims[ordinal].incarnation for ordinal in (1, 2)}
     world.recreate(3)
@@ -305,8 +306,8 @@ def test_a_cluster_that_is_only_written_down_gives_way_to_one_that_disks_have() 
     is_whole(world)
 
 
-def test_volumes_of_another_cluster_that_come_too_late_do_not_lead() -> None:
-    """Their pods were made before there was a cluster, and nobody has told them to which one they belong."""
+def test_foreign_volumes_bound_after_bootstrap_do_not_elect_leader() -> None:
+    """Their pods were created before bootstrap, so they were started without a cluster id."""
     old = running(3).raft
     world = Model(desired(replicas=3), unschedulable={1, 2})
     for _ in range(10):
@@ -326,8 +327,8 @@ def test_volumes_of_another_cluster_that_come_too_late_do_not_lead() -> None:
     assert "(orders-1: an-old-one, orders-2: an-old-one)" in problems(world)["DiskOfAnotherCluster"]
 
 
-def test_a_disk_that_was_replaced_before_the_order_came_bears_nothing() -> None:
-    """What was ordered may have been done, and lost with that disk."""
+def test_volume_replaced_after_id_is_recorded_is_not_bootstrapped() -> None:
+    """The bootstrap may have happened already, and been lost with the old volume."""
     world = Model(desired(replicas=3))
     while not world.cluster_id:
         world.step()
@@ -339,7 +340,7 @@ def test_a_disk_that_was_replaced_before_the_order_came_bears_nothing() -> None:
 
 
 @pytest.mark.parametrize("how", [Model.empty_volume, Model.lose_volume])
-def test_a_disk_that_is_lost_before_the_order_could_be_given_is_chosen_anew(how: Callable[[Model, int], None]) -> None:
+def test_volume_lost_before_id_is_recorded_is_chosen_again(how: Callable[[Model, int], None]) -> None:
     world = Model(desired(replicas=3))
     while not any(claim.bootstrap_on for claim in world.claims.values()):
         world.step()
@@ -350,7 +351,7 @@ def test_a_disk_that_is_lost_before_the_order_could_be_given_is_chosen_anew(how:
 
 
 @pytest.mark.parametrize("rounds", range(1, 9))
-def test_whenever_the_first_volume_is_lost_a_cluster_begins_or_says_what_it_needs(rounds: int) -> None:
+def test_first_volume_lost_at_any_step_converges_or_is_reported(rounds: int) -> None:
     world = Model(desired(replicas=3))
     for _ in range(rounds):
         world.step()
@@ -362,8 +363,8 @@ def test_whenever_the_first_volume_is_lost_a_cluster_begins_or_says_what_it_need
         is_whole(world)
 
 
-def test_no_cluster_begins_while_a_kept_volume_has_not_been_asked() -> None:
-    """Volumes of release 0.1.0 have no id on their claims, and one of these pods can't be scheduled."""
+def test_bootstrap_waits_until_retained_volumes_are_polled() -> None:
+    """Claims of release 0.1.0 have no cluster id, and the pods of the retained ones cannot be scheduled."""
     world = remade(3, 1, {0}, deleted)
     for claim in world.claims.values():
         claim.cluster = ""
@@ -378,8 +379,8 @@ def test_no_cluster_begins_while_a_kept_volume_has_not_been_asked() -> None:
     is_whole(world)
 
 
-def test_an_upgraded_cluster_is_not_taken_for_a_new_one() -> None:
-    """No id was written by release 0.1.0, and its claims are as young as the BinlogCluster. But somebody has led."""
+def test_upgraded_cluster_is_not_mistaken_for_new_one() -> None:
+    """Release 0.1.0 recorded no cluster id, and its claims look fresh. But the cluster has had a leader."""
     world = running(3)
     world.cluster_id = ""
     for claim in world.claims.values():
@@ -397,8 +398,8 @@ def test_an_upgraded_cluster_is_not_taken_for_a_new_one() -> None:
     is_whole(world)
 
 
-def test_a_node_of_release_0_1_0_that_leads_is_enough() -> None:
-    """It does not say to which cluster its disk belongs, nor its number."""
+def test_leader_of_release_0_1_0_counts_as_bootstrapped() -> None:
+    """Such a node reports neither a cluster id nor an incarnation."""
     world = running(3)
     seen = world.observed()
     old = [replace(pod, node=pod.node and replace(pod.node, cluster="", incarnation="")) for pod in seen.pods]
@@ -412,8 +413,8 @@ def test_a_node_of_release_0_1_0_that_leads_is_enough() -> None:
 
 
 @pytest.mark.parametrize("room", [{0}, {0, 1}])
-def test_three_were_wanted_and_there_is_room_for_fewer(room: set[int]) -> None:
-    """The source is not read before three vote; unless one is wanted after all."""
+def test_replication_waits_for_expected_voters_until_scaled_down(room: set[int]) -> None:
+    """The source is not read until there are three voters, unless the spec is changed to one."""
     world = Model(desired(replicas=3), unschedulable={0, 1, 2} - room)
     for _ in range(30):
         world.step()
@@ -427,7 +428,7 @@ def test_three_were_wanted_and_there_is_room_for_fewer(room: set[int]) -> None:
     is_whole(world)
 
 
-def test_one_is_wanted_after_all_before_anything_could_be_scheduled() -> None:
+def test_scale_down_to_one_before_any_pod_is_scheduled() -> None:
     world = Model(desired(replicas=3), unschedulable={0, 1, 2})
     for _ in range(10):
         world.step()
@@ -437,7 +438,7 @@ def test_one_is_wanted_after_all_before_anything_could_be_scheduled() -> None:
     is_whole(world)
 
 
-def test_one_three_one_three_and_the_first_volume_lost_each_time() -> None:
+def test_repeated_scaling_survives_loss_of_first_volume() -> None:
     world = running(1)
     for size in (3, 1, 3):
         world.change(replicas=size)
@@ -449,8 +450,8 @@ def test_one_three_one_three_and_the_first_volume_lost_each_time() -> None:
             is_whole(world)
 
 
-def test_scaled_to_one_whose_volume_is_lost_the_older_volumes_are_asked() -> None:
-    """They lack what was acknowledged since, so none of them leads; but people may go on with one."""
+def test_volume_loss_after_scale_to_one_polls_retained_volumes() -> None:
+    """They lack the latest commits, so none may lead. An administrator can force a new cluster from one of them."""
     world = running(3)
     world.change(replicas=1)
     world.settle()
@@ -462,8 +463,8 @@ def test_scaled_to_one_whose_volume_is_lost_the_older_volumes_are_asked() -> Non
     assert "kubectl exec orders-1 -- kingbus init --force-new-cluster" in problems(world)["MajorityLost"]
 
 
-def test_deleted_with_its_volumes_made_again_with_one_and_scaled_to_three() -> None:
-    """Release 0.1.0 had two clusters then, and said that all was as the spec wants it."""
+def test_recreated_with_one_pod_then_scaled_to_three_is_same_cluster() -> None:
+    """Release 0.1.0 ended up with two clusters here, and reported that it had converged."""
     world = remade(3, 1, {0}, deleted)
     for _ in range(4):
         world.step()
@@ -472,8 +473,8 @@ def test_deleted_with_its_volumes_made_again_with_one_and_scaled_to_three() -> N
     is_whole(world)
 
 
-def test_volumes_that_go_with_the_former_cluster_are_not_built_on() -> None:
-    """``storage.reclaim: Delete``, and it was made again at once: they go when the garbage collector comes to them."""
+def test_volumes_awaiting_garbage_collection_are_not_reused() -> None:
+    """A cluster with ``storage.reclaim: Delete`` is recreated before the garbage collector deletes its claims."""
     world = running(3)
     world.recreate(3)
     seen = world.observed()
@@ -484,8 +485,8 @@ def test_volumes_that_go_with_the_former_cluster_are_not_built_on() -> None:
     assert made.progress == "waiting for the volumes of a previous BinlogCluster of this name to be deleted"
 
 
-def test_volumes_that_are_being_deleted_do_not_say_which_cluster_this_is() -> None:
-    """Who begins anew does not wait for his old claims to be gone; what they say must not be written down for good."""
+def test_cluster_id_is_not_taken_from_terminating_claims() -> None:
+    """A user who starts over may not wait for the old claims to go. Their id must not be recorded permanently."""
     world = running(3)
     seen = world.observed()
     claims = [replace(claim, terminating=True) for claim in seen.claims]
@@ -499,7 +500,7 @@ def test_volumes_that_are_being_deleted_do_not_say_which_cluster_this_is() -> No
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_a_pod_whose_claim_was_deleted_is_not_restarted(size: int) -> None:
-    """``kubectl delete pvc`` hangs for as long as the pod runs, and the volume goes with it."""
+    """``kubectl delete pvc`` blocks while the pod runs, so a restart would destroy the volume."""
     world = running(size)
     world.claims[0].terminating = True
     world.change(image="kingbus:2")
@@ -513,8 +514,8 @@ def test_a_pod_whose_claim_was_deleted_is_not_restarted(size: int) -> None:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_pod_that_has_mounted_what_is_gone_is_not_restarted(size: int) -> None:
-    """Somebody deleted the PersistentVolumes; what was on them lasts as long as the pods. No leader, another image."""
+def test_pod_with_deleted_persistent_volume_is_not_restarted(size: int) -> None:
+    """The data lasts only as long as the pods keep it mounted. There is no leader, and an update is pending."""
     world = running(size)
     for ordinal in range(size // 2, size):
         world.claims[ordinal].lost = True
@@ -537,8 +538,8 @@ def test_a_pod_that_has_mounted_what_is_gone_is_not_restarted(size: int) -> None
         is_whole(world)
 
 
-def test_nobody_goes_whose_volume_is_needed_when_those_that_stay_lose_theirs() -> None:
-    """``kubectl delete pvc`` hangs for as long as the pod runs; then one member is wanted, that one."""
+def test_scale_down_waits_while_remaining_claim_is_terminating() -> None:
+    """``kubectl delete pvc`` blocks while the pod runs. The cluster is then scaled down to that very member."""
     world = running(3)
     world.claims[0].terminating = True
     world.change(replicas=1)
@@ -556,8 +557,8 @@ def test_nobody_goes_whose_volume_is_needed_when_those_that_stay_lose_theirs() -
 
 
 @pytest.mark.parametrize("leader", [0, 1, 2])
-def test_whose_volume_does_not_last_goes_first_when_fewer_are_wanted(leader: int) -> None:
-    """``kubectl scale --replicas=1``, then ``kubectl delete pvc data-orders-1 data-orders-2``: somebody tidies up."""
+def test_scale_down_completes_when_departing_claims_are_deleted(leader: int) -> None:
+    """A user runs ``kubectl scale --replicas=1``, and at once ``kubectl delete pvc data-orders-1 data-orders-2``."""
     world = running(3)
     world.raft.leader = name(leader)
     world.change(replicas=1)
@@ -569,10 +570,8 @@ def test_whose_volume_does_not_last_goes_first_when_fewer_are_wanted(leader: int
 
 
 @pytest.mark.parametrize(("size", "doomed"), [(1, (0,)), (3, (0, 1)), (3, (0, 1, 2)), (5, (0, 1, 2, 3))])
-def test_what_people_are_told_of_volumes_that_go_with_their_pods_keeps_the_log(
-    size: int, doomed: tuple[int, ...]
-) -> None:
-    """They do it literally, again and again, until nothing is said any more."""
+def test_advice_for_terminating_claims_preserves_log(size: int, doomed: tuple[int, ...]) -> None:
+    """Follow the advice literally and repeatedly, until no problem is reported."""
     world = running(size)
     for ordinal in doomed:
         world.claims[ordinal].terminating = True
@@ -590,8 +589,8 @@ def test_what_people_are_told_of_volumes_that_go_with_their_pods_keeps_the_log(
     is_whole(world)
 
 
-def test_a_removal_that_is_not_committed_is_none() -> None:
-    """One follower is far behind. The other one, whose PersistentVolume is gone, has what was acknowledged mounted."""
+def test_volume_replacement_waits_for_member_removal_to_commit() -> None:
+    """One follower lags. The other has lost its PersistentVolume, but still has the committed entries mounted."""
     world = running(3)
     lost = next(ordinal for ordinal in world.pods if name(ordinal) != world.raft.leader)
     world.claims[lost].lost = True
@@ -609,8 +608,8 @@ def test_a_removal_that_is_not_committed_is_none() -> None:
     assert isinstance(plan(world.wanted, seen).disruptive, ReplaceVolume)
 
 
-def test_copies_of_disks_from_another_namespace_are_told_from_a_cluster_that_has_lost_its_majority() -> None:
-    """A backup is restored under another name: pods are called the same there, and are others."""
+def test_volume_copies_from_another_namespace_are_recognized() -> None:
+    """A backup is restored into another namespace, where the pods have the same names but other addresses."""
     world = running(3)
     seen = world.observed()
     there = [f"{name(ordinal)}.{NAME}-nodes.production.svc:7401" for ordinal in range(3)]
@@ -627,8 +626,8 @@ def test_copies_of_disks_from_another_namespace_are_told_from_a_cluster_that_has
     assert "`kubectl exec orders-0 -- kingbus init --force-new-cluster`" in problem.message
 
 
-def test_everything_is_made_only_if_it_is_not_there_and_changed_only_as_it_was_seen() -> None:
-    """An operator that was stopped before its request left must not undo what its successor did."""
+def test_every_apply_has_resource_version_precondition() -> None:
+    """A delayed request from a paused operator must not undo the work of its successor."""
     world = running(1)
     for body in world.objects.values():
         metadata = body["metadata"]
@@ -643,8 +642,8 @@ def test_everything_is_made_only_if_it_is_not_there_and_changed_only_as_it_was_s
     assert set(versions.values()) == {"17"}
 
 
-def test_volumes_that_were_exchanged_are_named() -> None:
-    """All disks are whole, but none is where the cluster knows it, and nobody can lead."""
+def test_swapped_volumes_are_reported() -> None:
+    """All volumes are intact, but two are not where the cluster expects them, so no leader can be elected."""
     world = remade(3, 3, set(), deleted)
     world.claims[0].incarnation, world.claims[1].incarnation = world.claims[1].incarnation, world.claims[0].incarnation
     for _ in range(10):
@@ -658,7 +657,7 @@ def test_volumes_that_were_exchanged_are_named() -> None:
 
 
 def with_stranger(world: Model, ordinal: int) -> None:
-    """Another cluster's disk is there, which leads in a high term."""
+    """Give the pod a volume of another cluster, in which it is the only voter and has a high term."""
     other = running(1).raft
     other.id, other.term, other.members = "another", 99, {name(ordinal): other.members.pop(name(0))}
     disk = Disk(4711, "another", other.commit_index)
@@ -668,7 +667,7 @@ def with_stranger(world: Model, ordinal: int) -> None:
     world.rafts.clusters.append(other)
 
 
-def test_a_disk_of_another_cluster_takes_no_part_and_is_named() -> None:
+def test_volume_of_another_cluster_is_excluded_and_reported() -> None:
     world = running(3)
     own = world.raft
     with_stranger(world, 2)
@@ -688,8 +687,8 @@ def test_a_disk_of_another_cluster_takes_no_part_and_is_named() -> None:
     assert (seen["ready"], seen["leader"], seen["clusterId"]) == ("2/3", own.leader, own.id)
 
 
-def test_a_stranger_does_not_take_the_place_of_a_cluster_that_has_lost_its_majority() -> None:
-    """The last disk with what was acknowledged would be called the stranger then, and people told to delete it."""
+def test_foreign_volume_does_not_replace_cluster_without_majority() -> None:
+    """Otherwise the last volume with the committed data would count as foreign, with advice to delete it."""
     world = running(3)
     own = world.raft
     with_stranger(world, 2)
@@ -705,7 +704,7 @@ def test_a_stranger_does_not_take_the_place_of_a_cluster_that_has_lost_its_major
     assert "(orders-2: another): if their data is not needed" in told["DiskOfAnotherCluster"]
 
 
-def test_of_two_clusters_nobody_knows_it_is_for_people_to_choose() -> None:
+def test_volumes_of_two_unknown_clusters_need_manual_choice() -> None:
     world = remade(3, 3, {0}, deleted)
     with_stranger(world, 0)
     world.claims[0].cluster = "another"
@@ -718,7 +717,7 @@ def test_of_two_clusters_nobody_knows_it_is_for_people_to_choose() -> None:
 
 
 def go_on_from(world: Model, ordinal: int) -> FakeRaft:
-    """``kingbus init --force-new-cluster``: the cluster of a new id, with what that disk holds."""
+    """Simulate ``kingbus init --force-new-cluster`` on this pod, and return the old cluster."""
     old, disk = world.raft, world.claims[ordinal].incarnation
     disk.cluster = f"{old.id}.1"
     member = {name(ordinal): replace(old.members[name(ordinal)])}
@@ -727,7 +726,7 @@ def go_on_from(world: Model, ordinal: int) -> FakeRaft:
 
 
 def two_given_up() -> tuple[Model, FakeRaft]:
-    """Two of three machines are out of reach, and somebody goes on with the third one's log; the old cluster."""
+    """Force a new cluster on one pod while the other two are unreachable. Return the model and the old cluster."""
     world = running(3)
     for ordinal in (0, 1):
         world.crash(ordinal)
@@ -735,7 +734,7 @@ def two_given_up() -> tuple[Model, FakeRaft]:
     return world, go_on_from(world, 2)
 
 
-def test_what_goes_on_from_one_log_is_followed() -> None:
+def test_operator_adopts_forced_new_cluster() -> None:
     world = remade(3, 3, {0, 1}, deleted)
     for _ in range(10):
         world.step()
@@ -751,8 +750,8 @@ def test_what_goes_on_from_one_log_is_followed() -> None:
 
 
 @pytest.mark.parametrize("scaled", [False, True])
-def test_what_goes_on_from_one_log_is_not_called_a_stranger_while_others_have_the_old_one(scaled: bool) -> None:
-    """Who is told to delete the volume that he has chosen, and believes it, has nothing left."""
+def test_forced_new_cluster_is_not_reported_as_foreign(scaled: bool) -> None:
+    """Advice to delete the volume that was chosen for recovery would destroy the remaining data."""
     world = running(5)
     if scaled:
         world.change(replicas=3)
@@ -780,8 +779,8 @@ def test_what_goes_on_from_one_log_is_not_called_a_stranger_while_others_have_th
         world.settle()
 
 
-def test_what_goes_on_waits_until_people_give_up_volumes_that_are_out_of_reach() -> None:
-    """They may come back, and would have a majority."""
+def test_forced_new_cluster_waits_for_unreachable_claims_to_be_deleted() -> None:
+    """The unreachable members may come back, and would then have a majority."""
     world, old = two_given_up()
     for _ in range(5):
         world.step()
@@ -798,8 +797,8 @@ def test_what_goes_on_waits_until_people_give_up_volumes_that_are_out_of_reach()
     is_whole(world)
 
 
-def test_claims_that_hang_on_a_dead_machine_are_given_up_when_they_are_deleted() -> None:
-    """Kubernetes keeps them as long as their pods are there, and these as long as the machine does not answer."""
+def test_terminating_claims_on_dead_node_count_as_given_up() -> None:
+    """Kubernetes keeps a claim while its pod exists, and keeps the pod while its node is unreachable."""
     world, old = two_given_up()
     for ordinal in (0, 1):
         world.claims[ordinal].terminating = True
@@ -816,8 +815,8 @@ def test_claims_that_hang_on_a_dead_machine_are_given_up_when_they_are_deleted()
     is_whole(world)
 
 
-def test_replicas_get_one_history_while_another_one_goes_on_from_a_log_of_it() -> None:
-    """The machines that were given up are back, and nobody has deleted their claims."""
+def test_only_one_history_is_served_when_old_majority_returns() -> None:
+    """The abandoned members are back after a forced new cluster, and their claims were never deleted."""
     world, old = two_given_up()
     for _ in range(5):
         world.step()
@@ -829,8 +828,8 @@ def test_replicas_get_one_history_while_another_one_goes_on_from_a_log_of_it() -
 
 
 @pytest.mark.parametrize("new", SIZES)
-def test_made_again_what_went_on_from_a_log_is_not_called_lost_for_the_older_claims(new: int) -> None:
-    """Claims of pods that had gone by scaling before still have the former id."""
+def test_recreated_forced_cluster_ignores_claims_with_old_id(new: int) -> None:
+    """The claims of pods that an earlier scale-down removed still have the old cluster id."""
     world = running(5)
     world.change(replicas=3)
     world.settle()
@@ -851,8 +850,8 @@ def test_made_again_what_went_on_from_a_log_is_not_called_lost_for_the_older_cla
 
 
 @pytest.mark.parametrize("wanted", [1, 3])
-def test_a_cluster_that_went_on_on_another_pod_comes_home(wanted: int) -> None:
-    """A second voter waits for a third: so there are three for a while, also where one is wanted."""
+def test_cluster_on_highest_ordinal_converges_to_desired_pods(wanted: int) -> None:
+    """A second voter is promoted only with a third, so there are three for a while even if one is desired."""
     world = running(3)
     world.change(replicas=wanted)
     raft = world.raft
@@ -861,8 +860,8 @@ def test_a_cluster_that_went_on_on_another_pod_comes_home(wanted: int) -> None:
     is_whole(world)
 
 
-def test_a_second_volume_is_not_thrown_away_while_the_first_one_is_still_filled() -> None:
-    """Both PersistentVolumes were deleted; the pods go on with what is mounted, until they are told to go."""
+def test_second_volume_replacement_waits_for_first_to_catch_up() -> None:
+    """Both PersistentVolumes were deleted. The pods keep using what is mounted until they are deleted."""
     world = running(3)
     first, second = (ordinal for ordinal in world.pods if name(ordinal) != world.raft.leader)
     for ordinal in (first, second):

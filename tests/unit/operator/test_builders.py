@@ -1,4 +1,4 @@
-"""What is built: a configuration that nodes accept, pods that harm nobody, Services that find them."""
+"""The manifests that the operator builds: node configuration, pod template, Services, RBAC and monitoring."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from kingbus_operator.planning.observed import dig
 
 
 def node_config(given: Inputs, pod: str = "orders-1") -> Config:
-    """What the node makes of its file and environment. Fails if it would not start."""
+    """Parse the configuration file and environment as a node does. Raises if the node would not start."""
     text = str(dig(built(given, "ConfigMap", "orders-config"), "data", FILE))
     environment = {}
     for variable in dig(built(given, "StatefulSet"), "spec", "template", "spec", "containers", 0, "env"):  # type: ignore[attr-defined]
@@ -61,7 +61,7 @@ def test_a_node_accepts_its_configuration(changes: dict[str, object]) -> None:
     assert config.admin.token_file == Path("/etc/kingbus/admin/token")
 
 
-def test_where_kubernetes_speaks_ipv6_nodes_do() -> None:
+def test_nodes_listen_on_ipv6_in_ipv6_cluster() -> None:
     config = node_config(replace(inputs(), listen_host="[::]"))
     assert [str(where.listen) for where in (config.raft, config.serve, config.admin)] == [
         "[::]:7401",
@@ -70,13 +70,13 @@ def test_where_kubernetes_speaks_ipv6_nodes_do() -> None:
     ]
 
 
-def test_a_certificate_for_the_source_is_shown_if_there_is_one() -> None:
+def test_source_client_certificate_is_used_if_present() -> None:
     given = inputs(source__tls={"mode": "Required", "secretRef": {"name": "mine"}})
     assert node_config(given).source.tls.cert is None
     assert node_config(replace(given, source_certificate=True)).source.tls.cert is not None
 
 
-def test_the_source_s_public_key_is_used_if_its_secret_has_one() -> None:
+def test_source_public_key_is_used_if_present() -> None:
     given = inputs()
     assert node_config(given).source.public_key_file is None
     source = node_config(replace(given, source_key=True)).source
@@ -84,13 +84,13 @@ def test_the_source_s_public_key_is_used_if_its_secret_has_one() -> None:
     assert source.public_key_file.parent == source.password_file.parent  # type: ignore[union-attr]
 
 
-def test_compression_toward_the_source_is_none_unless_asked_for() -> None:
+def test_source_compression_is_off_by_default() -> None:
     assert node_config(inputs()).source.compression == ("uncompressed",)
     assert node_config(inputs(source__compression=["zstd", "zlib"])).source.compression == ("zstd", "zlib")
 
 
-def test_nodes_of_release_0_1_0_are_told_whom_to_ask_before_they_begin_a_cluster() -> None:
-    """A node that is told of nobody begins alone, beside the one that is there: spec.image may name that release."""
+def test_config_lists_peers_for_release_0_1_0_nodes() -> None:
+    """`spec.image` may name release 0.1.0, whose nodes bootstrap a second cluster if they have no peers."""
     raft = node_config(inputs()).raft
     assert (raft.peers, raft.join) == ([f"orders-{pod}.orders-nodes.default.svc:7401" for pod in range(3)], True)
     assert config_digest(inputs()) == config_digest(replace(inputs(), replicas=5)), "which restarts nobody"
@@ -117,7 +117,7 @@ ARCHIVE: Json = {
 }
 
 
-def test_nodes_know_the_archive_and_have_its_secrets() -> None:
+def test_archive_settings_and_secrets_reach_nodes() -> None:
     given = inputs(archive=ARCHIVE)
     archive = node_config(given).archive
     assert (archive.url, archive.endpoint) == (ARCHIVE["url"], ARCHIVE["endpoint"])
@@ -140,25 +140,25 @@ def test_nodes_know_the_archive_and_have_its_secrets() -> None:
 
 
 def test_an_archive_without_region_or_tls_leaves_both_out() -> None:
-    """AWS_REGION counts then, nodes of an earlier release accept the file, and no pod restarts for a new default."""
+    """AWS_REGION then applies, older nodes accept the file, and no pod restarts for a new default."""
     text = dig(built(inputs(archive={"url": "s3://binlogs/orders"}), "ConfigMap", "orders-config"), "data", FILE)
     assert yaml.safe_load(text)["archive"] == {"url": "s3://binlogs/orders", "interval": "10s", "cache": 1024**3}
 
 
-def test_without_an_archive_nodes_of_an_older_release_are_told_of_none() -> None:
+def test_config_omits_archive_section_when_unset() -> None:
     assert "archive" not in str(dig(built(inputs(), "ConfigMap", "orders-config"), "data", FILE))
     assert config_digest(inputs(archive=ARCHIVE)) != config_digest(inputs()), "nodes read of it when they start"
 
 
 @pytest.mark.parametrize("size", ["1Gi", "3Gi", "10Gi", "2Ti"])
-def test_what_is_read_from_the_archive_has_room_beside_the_log(size: str) -> None:
+def test_archive_cache_and_log_fit_on_volume(size: str) -> None:
     config = node_config(inputs(storage__size=size, archive=ARCHIVE))
     assert config.storage.retention.max_bytes is not None
     taken = config.storage.retention.max_bytes + config.storage.min_free_bytes + config.archive.cache
     assert taken <= quantity(size)
 
 
-def test_pods_may_have_a_role_of_the_cloud_and_are_made_again_for_it() -> None:
+def test_service_account_annotations_apply_and_restart_pods() -> None:
     role = {"eks.amazonaws.com/role-arn": "arn:aws:iam::1:role/binlogs"}
     given = inputs(serviceAccountAnnotations=role)
     assert dig(built(given, "ServiceAccount"), "metadata", "annotations") == role
@@ -172,12 +172,12 @@ def test_the_retention_leaves_a_fifth_of_the_volume_by_default() -> None:
     assert config.storage.min_free_bytes == 5 * 1024**3
 
 
-def test_no_secret_is_shown_as_it_is() -> None:
+def test_admin_token_is_not_in_plain_text_in_manifests() -> None:
     for manifest in objects(replace(inputs(), admin_token="token-value")):
         assert "token-value" not in str(manifest)
 
 
-def test_what_the_log_holds_restarts_nothing_and_other_settings_do() -> None:
+def test_config_digest_ignores_replicated_source_settings() -> None:
     before = inputs()
     for name, value in (
         ("endpoints", [{"host": "other"}]),
@@ -197,7 +197,7 @@ def test_what_the_log_holds_restarts_nothing_and_other_settings_do() -> None:
         assert config_digest(new) != config_digest(old), "the name must be in the nodes' file"
 
 
-def test_the_template_says_which_version_it_is() -> None:
+def test_template_version_changes_with_template() -> None:
     one, two = pod_template(inputs()), pod_template(inputs(image="kingbus:2"))
     assert template_version(one) != template_version(two)
     assert template_version(one) == template_version(pod_template(inputs()))
@@ -207,21 +207,21 @@ def test_the_number_of_pods_does_not_change_the_template() -> None:
     assert template_version(pod_template(inputs())) == template_version(pod_template(replace(inputs(), replicas=5)))
 
 
-def test_probes_never_ask_for_leadership_and_liveness_never_for_a_quorum() -> None:
+def test_probes_use_livez_and_readyz() -> None:
     container = dig(pod_template(inputs()), "spec", "containers", 0)
     assert dig(container, "livenessProbe", "httpGet", "path") == "/livez"
     assert dig(container, "startupProbe", "httpGet", "path") == "/livez"
     assert dig(container, "readinessProbe", "httpGet", "path") == "/readyz"
 
 
-def test_pods_are_restarted_by_the_operator_only_and_start_together() -> None:
+def test_statefulset_uses_on_delete_and_parallel_policies() -> None:
     spec = built(inputs(), "StatefulSet")["spec"]
     assert dig(spec, "updateStrategy", "type") == "OnDelete"
     assert dig(spec, "podManagementPolicy") == "Parallel"
 
 
 @pytest.mark.parametrize(("replicas", "away"), [(1, 1), (3, 1), (5, 2), (7, 3)])
-def test_drains_leave_a_majority(replicas: int, away: int) -> None:
+def test_disruption_budget_keeps_majority(replicas: int, away: int) -> None:
     budget = built(replace(inputs(), replicas=replicas), "PodDisruptionBudget")
     assert dig(budget, "spec", "maxUnavailable") == away
 
@@ -233,14 +233,14 @@ def test_the_leader_service_leaves_its_selector_to_the_leader() -> None:
     assert dig(built(inputs(), "Service", "orders-nodes"), "spec", "publishNotReadyAddresses") is True
 
 
-def test_services_are_published_as_asked() -> None:
+def test_service_type_and_annotations_come_from_spec() -> None:
     given = inputs(services={"leader": {"type": "LoadBalancer", "annotations": {"a": "b"}}})
     service = built(given, "Service")
     assert dig(service, "spec", "type") == "LoadBalancer"
     assert dig(service, "metadata", "annotations") == {"a": "b"}
 
 
-def test_a_pod_may_touch_its_own_leader_service_only() -> None:
+def test_pod_role_covers_only_leader_service() -> None:
     rule: Json = {
         "apiGroups": [""],
         "resources": ["services"],
@@ -250,14 +250,14 @@ def test_a_pod_may_touch_its_own_leader_service_only() -> None:
     assert built(inputs(), "Role")["rules"] == [rule]
 
 
-def test_raft_is_for_the_clusters_own_pods() -> None:
+def test_network_policy_restricts_raft_port() -> None:
     raft, others = built(inputs(), "NetworkPolicy")["spec"]["ingress"]  # type: ignore[index]
     assert raft["ports"] == [{"protocol": "TCP", "port": "raft"}]
     assert "from" in raft
     assert {port["port"] for port in others["ports"]} == {"mysql", "admin"}
 
 
-def test_what_the_user_wants_of_pods_reaches_them() -> None:
+def test_pod_settings_from_spec_reach_template() -> None:
     wanted: dict[str, object] = {
         "nodeSelector": {"disk": "ssd"},
         "tolerations": [{"key": "a", "operator": "Exists"}],
@@ -283,7 +283,7 @@ def test_what_the_user_wants_of_pods_reaches_them() -> None:
     assert dig(spread, "labelSelector", "matchLabels", "app.kubernetes.io/instance") == "orders"
 
 
-def test_objects_of_optional_apis_are_made_only_where_they_are() -> None:
+def test_optional_kinds_are_built_only_if_installed() -> None:
     plain = {m["kind"] for m in objects(inputs())}
     assert not plain & {"PodMonitor", "PrometheusRule", "Certificate"}
     kinds = frozenset(OPTIONAL)
@@ -304,7 +304,7 @@ def test_monitoring_labels_are_on_both_objects_and_restart_no_pod() -> None:
     assert pod_template(given) == pod_template(inputs())
 
 
-def test_alerts_are_those_of_the_deployment_for_this_cluster_alone() -> None:
+def test_alert_rules_match_deploy_and_are_scoped_to_cluster() -> None:
     given = replace(inputs(), optional_kinds=frozenset(OPTIONAL))
     rules = str(built(given, "PrometheusRule")["spec"])
     assert 'namespace="default",job="orders"' in rules
@@ -313,14 +313,14 @@ def test_alerts_are_those_of_the_deployment_for_this_cluster_alone() -> None:
     assert ours.read_text() == (ROOT / "deploy" / "monitoring" / "rules.yaml").read_text(), "run scripts/manifests"
 
 
-def test_all_names_start_with_the_clusters_and_all_objects_go_with_it() -> None:
+def test_all_objects_have_cluster_prefix_owner_and_label() -> None:
     for manifest in objects(inputs()):
         assert str(dig(manifest, "metadata", "name")).startswith("orders")
         assert dig(manifest, "metadata", "ownerReferences", 0, "uid") == "uid-of-cluster"
         assert dig(manifest, "metadata", "labels", "app.kubernetes.io/instance") == "orders"
 
 
-def test_a_manifest_is_found_in_what_the_server_made_of_it() -> None:
+def test_comparison_ignores_server_defaults_and_normalization() -> None:
     spec: Json = {"requests": {"storage": "1024Mi"}, "off": False, "none": {}, "list": [{"a": 1}]}
     wanted = stamped({"metadata": {"name": "a"}, "spec": spec})
     found: Json = {"requests": {"storage": "1Gi"}, "list": [{"a": 1, "defaulted": True}], "defaulted": 5}
@@ -331,13 +331,13 @@ def test_a_manifest_is_found_in_what_the_server_made_of_it() -> None:
         assert differences(wanted, {**live, "spec": {**found, **other}}), other
 
 
-def test_a_field_that_is_not_wanted_any_more_makes_a_difference() -> None:
+def test_removed_field_counts_as_difference() -> None:
     before = stamped({"metadata": {"name": "a"}, "spec": {"x": 1, "y": 2}})
     assert differences(stamped({"metadata": {"name": "a"}, "spec": {"x": 1}}), before)
 
 
-def test_what_people_add_to_pods_changes_nothing_that_is_said_here() -> None:
-    """Further things come in, with the names that tell them apart; none of ours goes or becomes another one."""
+def test_pod_template_adds_fields_but_overrides_none() -> None:
+    """Additions are merged by name, and never remove or replace what the operator sets."""
     plainly = pod_template(inputs())
     zone = {"name": "TZ", "value": "UTC"}
     ours = {"name": "kingbus", "image": "mine:1", "env": [zone, {"name": "POD_NAME", "value": "x"}]}
@@ -368,7 +368,7 @@ def test_what_people_add_to_pods_changes_nothing_that_is_said_here() -> None:
     assert dig(added, "spec", "volumes") == [*dig(plainly, "spec", "volumes"), {"name": "extra", "emptyDir": {}}]  # type: ignore[misc]
 
 
-def test_nodes_take_the_list_of_users_that_the_spec_makes(tmp_path: Path) -> None:
+def test_node_loads_users_file_built_from_spec(tmp_path: Path) -> None:
     users = [{"name": "cdc", "requireTls": True}, {"name": "ops", "privileges": ["PROCESS", "CONNECTION ADMIN"]}]
     given = inputs(access={"usersSecretRef": {"name": "s"}, "users": users})
     (tmp_path / "cdc").write_text("x")

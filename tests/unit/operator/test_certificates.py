@@ -1,4 +1,4 @@
-"""The operator's own CA: renewed in time, rotated without a moment in which somebody can't verify somebody."""
+"""The operator's own CA: certificates are renewed in time, and pods can verify each other throughout a rotation."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ def make(existing: Certificates | None, now: datetime, names: tuple[str, ...] = 
 
 
 def trusted(secrets: Certificates) -> list[x509.Certificate]:
-    """What is in ca.crt."""
+    """Return the CAs in ca.crt."""
     return x509.load_pem_x509_certificates(secrets.tls_secret["ca.crt"].encode())
 
 
 def verifies(trusting: Certificates, shown: Certificates, now: datetime) -> bool:
-    """Whether one pod, with its mounted files, verifies another."""
+    """Return whether a pod that has mounted `trusting` accepts the certificate in `shown`."""
     leaf = x509.load_pem_x509_certificate(shown.tls_secret["tls.crt"].encode())
     if not leaf.not_valid_before_utc <= now < leaf.not_valid_after_utc:
         return False
@@ -48,12 +48,12 @@ def test_a_new_cluster_gets_a_ca_and_a_certificate_for_all_its_names() -> None:
     assert len(list(usage)) == 2, "pods are servers and, toward one another, clients"
 
 
-def test_nothing_is_made_anew_while_nothing_is_due() -> None:
+def test_nothing_is_reissued_before_renewal_is_due() -> None:
     made = make(None, START)
     assert make(made, START + LEAF_LIFE / 2) is made
 
 
-def test_the_key_of_the_ca_is_not_where_pods_can_see_it() -> None:
+def test_ca_key_is_not_in_secret_that_pods_mount() -> None:
     made = make(None, START)
     assert set(made.tls_secret) == {"ca.crt", "tls.crt", "tls.key"}
     assert made.ca_secret["tls.key"] not in made.tls_secret.values()
@@ -78,7 +78,7 @@ def test_the_certificate_is_renewed_when_it_lacks_a_name() -> None:
     assert "db.example.com" in names.get_values_for_type(x509.DNSName)
 
 
-def test_for_years_whoever_is_a_day_behind_verifies_and_is_verified() -> None:
+def test_pod_with_day_old_secret_stays_trusted_across_ca_rotations() -> None:
     step = timedelta(hours=12)
     history: list[tuple[datetime, Certificates]] = []
     now, present = START, make(None, START)
@@ -98,7 +98,7 @@ def test_for_years_whoever_is_a_day_behind_verifies_and_is_verified() -> None:
 
 
 @pytest.mark.parametrize("damage", ["ca", "leaf", "bundle", "mixed", "gone"])
-def test_what_is_damaged_or_does_not_belong_together_is_made_anew(damage: str) -> None:
+def test_corrupt_or_mismatched_certificates_are_reissued(damage: str) -> None:
     made, other = make(None, START), make(None, START)
     ca, leaf = dict(made.ca_secret), dict(made.tls_secret)
     if damage == "ca":
@@ -116,7 +116,7 @@ def test_what_is_damaged_or_does_not_belong_together_is_made_anew(damage: str) -
     assert (after.ca_secret["tls.crt"] == made.ca_secret["tls.crt"]) == (damage != "ca")
 
 
-def test_the_secret_of_the_ca_may_get_lost_without_anybody_noticing() -> None:
+def test_lost_ca_secret_is_replaced_without_breaking_trust() -> None:
     made = make(None, START)
     now = START + timedelta(days=40)
     present = make(Certificates({}, made.tls_secret), now)
@@ -137,11 +137,11 @@ def test_the_secret_of_the_ca_may_get_lost_without_anybody_noticing() -> None:
 
 
 @pytest.mark.parametrize("lost", ["half written", "due", "restored"])
-def test_whatever_else_happens_pods_with_old_and_new_files_trust_one_another(lost: str) -> None:
+def test_old_and_new_certificates_stay_compatible_after_ca_loss(lost: str) -> None:
     made = make(None, START)
     now = START + (LEAF_LIFE * 0.9 if lost == "due" else timedelta(days=40))
     present = make(Certificates({}, made.tls_secret), now)
-    if lost == "half written":  # the operator ended between the two Secrets
+    if lost == "half written":  # the operator stopped between writing the two Secrets
         present = make(Certificates(present.ca_secret, made.tls_secret), now)
     elif lost == "restored":
         for _ in range(3):
@@ -157,7 +157,7 @@ def test_whatever_else_happens_pods_with_old_and_new_files_trust_one_another(los
     assert verifies(after, present, now)
 
 
-def test_a_ca_that_was_made_while_a_clock_was_ahead_is_replaced_at_once() -> None:
+def test_ca_that_is_not_yet_valid_is_replaced_at_once() -> None:
     made = make(None, START + timedelta(days=30))
     after = make(made, START)
     assert verifies(after, after, START)
@@ -166,7 +166,7 @@ def test_a_ca_that_was_made_while_a_clock_was_ahead_is_replaced_at_once() -> Non
     assert make(after, START + OVERLAP / 2) is after
 
 
-def test_after_years_without_an_operator_it_begins_anew() -> None:
+def test_expired_ca_is_replaced() -> None:
     made = make(None, START)
     now = START + 2 * CA_LIFE
     after = make(made, now)

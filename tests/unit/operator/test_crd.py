@@ -1,4 +1,4 @@
-"""The CustomResourceDefinition comes from the model, and is what the API server takes for a structural schema."""
+"""The CustomResourceDefinition is generated from the model, and has a structural schema."""
 
 from __future__ import annotations
 
@@ -34,11 +34,11 @@ def _schema() -> Json:
     return schema
 
 
-def test_the_file_in_crds_is_what_the_model_says() -> None:
+def test_checked_in_crd_is_up_to_date() -> None:
     assert (ROOT / "crds" / "binlogclusters.yaml").read_text() == text(), "run `make crds`"
 
 
-def test_the_text_is_the_definition() -> None:
+def test_crd_yaml_matches_definition() -> None:
     assert yaml.safe_load(text()) == definition()
 
 
@@ -67,7 +67,7 @@ def test_every_field_is_described_and_has_only_structural_keywords() -> None:
             assert schema.get("description"), path
 
 
-def test_every_rule_tells_what_to_do() -> None:
+def test_every_validation_rule_has_descriptive_message() -> None:
     rules = [rule for _, schema in _nodes(_schema()) for rule in schema.get("x-kubernetes-validations", [])]  # type: ignore[attr-defined]
     assert len(rules) >= 15
     for rule in rules:
@@ -75,7 +75,7 @@ def test_every_rule_tells_what_to_do() -> None:
         assert "\n" not in rule["message"]
 
 
-def test_sections_with_defaults_have_a_default_so_that_the_server_fills_them_in() -> None:
+def test_sections_have_defaults_so_nested_defaults_apply() -> None:
     nodes = dict(_nodes(_schema()))
     for path in ("access", "access.tls", "source.tls", "source.start", "storage.retention", "services.leader"):
         assert nodes[f".spec.{path}"]["default"], path
@@ -84,7 +84,7 @@ def test_sections_with_defaults_have_a_default_so_that_the_server_fills_them_in(
     assert nodes[".spec.source.tls.mode"]["enum"] == ["Disabled", "Preferred", "Required", "VerifyCA", "VerifyIdentity"]
 
 
-def test_the_manifest_of_the_interface_is_read() -> None:
+def test_typical_spec_is_parsed() -> None:
     spec = Spec.model_validate(
         {
             "replicas": 3,
@@ -105,6 +105,6 @@ def test_the_manifest_of_the_interface_is_read() -> None:
     assert spec.monitoring.pod_monitor
 
 
-def test_a_body_that_no_crd_checked_is_refused() -> None:
+def test_incomplete_spec_is_rejected_by_model() -> None:
     with pytest.raises(ValidationError):
         Cluster.parse({"metadata": {"namespace": "a", "name": "b"}, "spec": {"replicas": 3}})

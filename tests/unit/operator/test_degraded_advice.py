@@ -1,5 +1,6 @@
-"""Whatever was lost: the cluster comes to what the spec wants, or `Degraded` says what to do. Who does that literally,
-and nothing else, ends the trouble, and never has two histories.
+"""After any loss, the cluster either converges or `Degraded` says what to do.
+
+Following that advice literally, and doing nothing else, recovers the cluster and never causes a split brain.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ NOW, LATER = "2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z"
 
 
 def degraded(world: Model) -> str:
-    """What the status says some minutes later; empty if nobody is needed."""
+    """Return the Degraded message as of five minutes later, or "" if the cluster is not degraded."""
     seen = world.observed()
     made, found = plan(world.wanted, seen), dict[str, Json]()
     present: Json = {}
@@ -33,7 +34,7 @@ def degraded(world: Model) -> str:
 
 
 def begin_from(world: Model, pod: str) -> None:
-    """``kingbus init --force-new-cluster``, which is refused where a majority is there."""
+    """Simulate ``kingbus init --force-new-cluster``, which is rejected while the cluster has a quorum."""
     disk = world.claims[int(pod[-1])].incarnation
     old = world.rafts.cluster_of(disk)
     assert old is not None, "it holds no log"
@@ -44,7 +45,7 @@ def begin_from(world: Model, pod: str) -> None:
 
 
 def forget(world: Model, ordinal: int) -> None:
-    """The claim and the pod are deleted."""
+    """Delete the claim and the pod."""
     if ordinal in world.claims:
         world.claims[ordinal].terminating = True
         if ordinal not in world.pods:
@@ -53,7 +54,7 @@ def forget(world: Model, ordinal: int) -> None:
 
 
 def obey(world: Model, text: str) -> None:
-    """Does what the status says."""
+    """Follow the advice in a Degraded message."""
     if "delete this BinlogCluster and its PersistentVolumeClaims, and create it again" in text:
         for ordinal in list(world.claims):
             forget(world, ordinal)
@@ -75,7 +76,7 @@ def obey(world: Model, text: str) -> None:
 
 
 @pytest.mark.parametrize("seed", [*range(25), 93, 136])
-def test_what_the_status_says_ends_the_trouble(seed: int) -> None:
+def test_following_degraded_advice_recovers_cluster(seed: int) -> None:
     dice = random.Random(seed)
     world = running(dice.choice([1, 3, 3, 5]))
     for _ in range(dice.randint(1, 5)):
@@ -106,7 +107,7 @@ def test_what_the_status_says_ends_the_trouble(seed: int) -> None:
         assert text, f"silence: {made.progress}, after {told}"
         told.append(text)
         obey(world, text)
-        world.unschedulable.clear()  # machines that were off are on again, or others took their place
+        world.unschedulable.clear()  # failed Kubernetes nodes come back or are replaced
     else:
         raise AssertionError("\n".join(told))
     (raft,) = (raft for raft in world.rafts.clusters if raft.leader is not None)

@@ -1,4 +1,4 @@
-"""What is compared as a number, and what only looks like one."""
+"""Manifest comparison treats resource quantities as numbers, and digests that look like numbers as text."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ def annotated(value: str) -> Json:
     return {"metadata": {"annotations": {"kingbus.io/applied": value}}}
 
 
-def test_a_digest_is_no_number_however_much_it_looks_like_one() -> None:
-    """One in some thousands does, and the operator failed on it for ever."""
+def test_digest_that_looks_like_number_is_compared_as_text() -> None:
+    """One digest in a few thousand looks like a number, and parsing it would fail every reconcile."""
     assert differences(annotated("893e860894220588"), annotated("12"))
     assert differences(annotated("1000000000000000"), annotated("1000000000000e00"))
     assert not differences(annotated("893e860894220588"), annotated("893e860894220588"))
 
 
-def test_quantities_are_compared_as_numbers_where_they_stand() -> None:
+def test_resource_quantities_are_compared_as_numbers() -> None:
     def container(memory: str) -> Json:
         return {"containers": [{"resources": {"requests": {"memory": memory}}}]}
 
@@ -30,6 +30,6 @@ def test_quantities_are_compared_as_numbers_where_they_stand() -> None:
 
 
 @given(st.from_regex(r"[0-9]{1,9}e[0-9]{6,14}", fullmatch=True))
-def test_whatever_looks_like_a_number_can_be_compared(digest: str) -> None:
+def test_huge_exponent_does_not_break_comparison(digest: str) -> None:
     assert same_quantity(digest, digest) in (True, False)
     assert not differences(annotated(digest), annotated(digest))

@@ -1,4 +1,4 @@
-"""The operator's own port: probes get their answers, whatever else is done there."""
+"""The operator's health and metrics port answers probes, whatever other clients do."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def run(story: Callable[[], Awaitable[None]]) -> None:
 
 
 async def asked(port: int, request: bytes) -> bytes:
-    """The whole answer; nothing when the connection was cut."""
+    """Send a request and return the whole response, or no bytes if the connection is reset."""
     reader, writer = await asyncio.open_connection(_HOST, port)
     try:
         writer.write(request)
@@ -35,7 +35,7 @@ async def asked(port: int, request: bytes) -> bytes:
         writer.transport.abort()
 
 
-def test_each_path_says_how_it_is() -> None:
+def test_health_readiness_and_metrics_endpoints() -> None:
     wrong: list[str] = []
 
     async def story() -> None:
@@ -58,7 +58,7 @@ def test_each_path_says_how_it_is() -> None:
     run(story)
 
 
-def test_who_does_not_finish_a_request_gives_way_to_a_probe(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_idle_connections_are_evicted_for_probe(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(health, "REQUEST_TIMEOUT", _DEADLINE)
 
     async def story() -> None:
@@ -75,7 +75,7 @@ def test_who_does_not_finish_a_request_gives_way_to_a_probe(monkeypatch: pytest.
     run(story)
 
 
-def test_a_request_may_be_neither_long_nor_slow(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_or_slow_request_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story() -> None:
         async with HealthServer(Metrics(), lambda: None, lambda: True).serve(0, _HOST) as port:
             long = b"GET /healthz HTTP/1.1\r\nX: " + b"y" * health.MAX_HEADER_BYTES

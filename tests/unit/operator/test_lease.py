@@ -1,4 +1,4 @@
-"""An operator that ends gives the Lease back, whatever of its own or of others' comes in between."""
+"""An operator releases its Lease on shutdown, even if its own renewal or another writer races with the release."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ _DEADLINE = 60.0
 
 @dataclass(slots=True)
 class Store:
-    """The one Lease that an API server has."""
+    """The API server's copy of the Lease."""
 
     lease: Json | None = None
     version: int = 0
     before_a_release: list[Callable[[], None]] = field(default_factory=list)
-    """What comes between a release's GET and its PUT, one thing for each attempt."""
+    """Callbacks that run between the GET and the PUT of a release, one for each attempt."""
 
     @property
     def holder(self) -> object:
         return dig(self.lease, "spec", "holderIdentity")
 
     def put(self, body: Json) -> Json:
-        """A conflict when the body is not made from the present Lease."""
+        """Store the Lease, or raise a conflict if its resourceVersion is stale."""
         if dig(body, "metadata", "resourceVersion") != dig(self.lease, "metadata", "resourceVersion"):
             raise ApiError(409, "Conflict", "the object has been modified")
         self.version += 1
@@ -42,7 +42,7 @@ class Store:
         return self.lease
 
     def put_by(self, holder: str) -> None:
-        """Somebody writes the Lease as he finds it, with this holder."""
+        """Update the current Lease with this holder, as a concurrent writer would."""
         body = copy.deepcopy(self.lease)
         spec = dig(body, "spec")
         assert body is not None
@@ -52,7 +52,7 @@ class Store:
 
 
 class FakeApi(Api):
-    """A client of that API server. A renewal, if one is to get stuck, is noted instead of being made."""
+    """A client of `Store`. A renewal hangs, and is recorded in `stuck` instead of being applied."""
 
     def __init__(self, store: Store) -> None:
         super().__init__(Configuration("http://unused"))
@@ -84,7 +84,7 @@ class FakeApi(Api):
 
 
 def end_during_a_renewal(api: FakeApi, deadline: float = _DEADLINE) -> None:
-    """An operator that leads is ended while a renewal of its Lease is under way."""
+    """Shut down the active operator while a renewal of its Lease is in flight."""
 
     async def main() -> None:
         async def lost() -> None:
@@ -103,7 +103,7 @@ def end_during_a_renewal(api: FakeApi, deadline: float = _DEADLINE) -> None:
     asyncio.run(main())
 
 
-def test_a_renewal_that_comes_between_does_not_keep_the_lease() -> None:
+def test_release_is_retried_after_conflict_with_own_renewal() -> None:
     store = Store()
     api = FakeApi(store)
 
@@ -115,10 +115,10 @@ def test_a_renewal_that_comes_between_does_not_keep_the_lease() -> None:
     end_during_a_renewal(api)
     assert (store.holder, api.releases) == ("", 2)
     with pytest.raises(ApiError):
-        arrive()  # one that comes later still is refused
+        arrive()  # a renewal that arrives after the release is rejected
 
 
-def test_what_another_has_taken_in_the_meantime_stays_his() -> None:
+def test_release_leaves_lease_taken_by_another_operator() -> None:
     store = Store()
     api = FakeApi(store)
     store.before_a_release.append(lambda: store.put_by("two"))
@@ -126,7 +126,7 @@ def test_what_another_has_taken_in_the_meantime_stays_his() -> None:
     assert (store.holder, api.releases) == ("two", 1)
 
 
-def test_one_that_is_always_too_late_gives_up() -> None:
+def test_release_gives_up_after_repeated_conflicts() -> None:
     store = Store()
     api = FakeApi(store)
     store.before_a_release += [lambda: store.put_by("one")] * 1000
@@ -135,7 +135,7 @@ def test_one_that_is_always_too_late_gives_up() -> None:
     assert 1 < api.releases < 10
 
 
-def test_one_that_is_not_answered_gives_up_before_others_may_take_the_lease(caplog: pytest.LogCaptureFixture) -> None:
+def test_release_times_out_without_response(caplog: pytest.LogCaptureFixture) -> None:
     api = FakeApi(Store())
     api.silent = True
     end_during_a_renewal(api, deadline=0.5)

@@ -1,4 +1,4 @@
-"""The operator's client and the node's real admin API: with the certificates that the operator makes."""
+"""The operator's node client against the real admin API, with certificates that the operator issues."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ MADE = renew(None, "orders.shop", host_names(NAMES, "cluster.local"), datetime.n
 
 @pytest.fixture(autouse=True)
 def patient(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A look has as much time as an order: nobody is silent because the machine stood still for a moment."""
+    """Give polls the longer command timeout, so that a pause on a busy machine does not fail them."""
     monkeypatch.setattr(module, "_POLL_TIMEOUT", module._COMMAND_TIMEOUT)
 
 
@@ -50,7 +50,7 @@ def node() -> FakeNode:
 
 @pytest.fixture
 def target(tmp_path: Path, orders: FakeOrders, node: FakeNode) -> Iterator[Target]:
-    """A node that leads, as it runs in a pod."""
+    """Serve the admin API of a leader, configured as in a pod."""
     for name, text in MADE.tls_secret.items():
         (tmp_path / name).write_text(text)
     (tmp_path / "token").write_text("secret")
@@ -83,7 +83,7 @@ def run(work: Callable[[HttpNodes], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_a_leader_is_seen_with_its_members_by_the_names_of_their_pods(target: Target) -> None:
+def test_poll_reports_leader_and_members_by_pod_name(target: Target) -> None:
     async def story(nodes: HttpNodes) -> None:
         view = await nodes.poll(target)
         assert (view.role, view.term, view.quorum) == ("leader", 3, True)
@@ -95,8 +95,8 @@ def test_a_leader_is_seen_with_its_members_by_the_names_of_their_pods(target: Ta
 
 
 @pytest.mark.parametrize("lie", ["bomb", "endless", "nested", "many", "no object", "no member"])
-def test_a_node_that_lies_costs_the_operator_nothing(lie: str, tmp_path: Path) -> None:
-    """Who may create a BinlogCluster chooses its image. Unpacked, the bomb has 256 MiB."""
+def test_malicious_status_response_is_rejected_with_bounded_memory(lie: str, tmp_path: Path) -> None:
+    """A tenant chooses the image, so responses are untrusted. The gzip bomb expands to 256 MiB."""
     answer = {
         "bomb": gzip.compress(bytes(256 << 20)) if lie == "bomb" else b"",
         "endless": b" " * (8 << 20),
@@ -134,7 +134,7 @@ def test_a_node_that_lies_costs_the_operator_nothing(lie: str, tmp_path: Path) -
     run(story)
 
 
-def test_a_node_tells_which_disk_it_has_and_to_whom_it_belongs(target: Target, node: FakeNode) -> None:
+def test_poll_reports_cluster_id_incarnation_and_empty_log(target: Target, node: FakeNode) -> None:
     async def story(nodes: HttpNodes) -> None:
         node.now = replace(node.now, cluster_id="a-cluster", disk="4711", awaited_voters=3)
         view = await nodes.poll(target)
@@ -148,7 +148,7 @@ def test_a_node_tells_which_disk_it_has_and_to_whom_it_belongs(target: Target, n
     assert not node_view({"role": "follower", "members": []}, {}).empty, "release 0.1.0 does not say"
 
 
-def test_no_cluster_has_begun_while_the_archive_is_read(target: Target, node: FakeNode) -> None:
+def test_init_is_retryable_while_archive_is_being_read(target: Target, node: FakeNode) -> None:
     async def story(nodes: HttpNodes) -> None:
         order = target, "a-cluster", "7", 3, FromArchive(name="old")
         with pytest.raises(NodeError, match="still reading the archive") as caught:
@@ -162,7 +162,7 @@ def test_no_cluster_has_begun_while_the_archive_is_read(target: Target, node: Fa
     }
 
 
-def test_orders_reach_the_node(target: Target, orders: FakeOrders) -> None:
+def test_commands_reach_the_node(target: Target, orders: FakeOrders) -> None:
     async def story(nodes: HttpNodes) -> None:
         await nodes.init(target, "a-cluster", "4711", 3)
         await nodes.add_member(target, "orders-3", NAMES.address("orders-3"))
@@ -190,7 +190,7 @@ def test_orders_reach_the_node(target: Target, orders: FakeOrders) -> None:
         (lambda it: replace(it, token="wrong"), "token"),
     ],
 )
-def test_a_pod_that_cannot_prove_itself_or_refuses_us_is_an_error(
+def test_wrong_host_name_ca_or_token_raises_node_error(
     target: Target, change: Callable[[Target], Target], words: str
 ) -> None:
     async def story(nodes: HttpNodes) -> None:
@@ -201,7 +201,7 @@ def test_a_pod_that_cannot_prove_itself_or_refuses_us_is_an_error(
     run(story)
 
 
-def test_a_pod_that_is_not_there_is_an_error(target: Target) -> None:
+def test_unreachable_pod_raises_node_error(target: Target) -> None:
     async def story(nodes: HttpNodes) -> None:
         with pytest.raises(NodeError, match="does not respond"):
             await nodes.poll(replace(target, port=1))
@@ -210,7 +210,7 @@ def test_a_pod_that_is_not_there_is_an_error(target: Target) -> None:
     assert "secret" not in repr(target)
 
 
-def test_the_verdict_is_the_summary_or_the_text_of_an_older_node():
+def test_health_uses_summary_and_falls_back_to_text():
     verdict = {"state": "degraded", "text": "long"}
     assert node_view({"verdict": verdict}, {}).health == ("degraded", "long")
     assert node_view({"verdict": verdict | {"summary": "short"}}, {}).health == ("degraded", "short")

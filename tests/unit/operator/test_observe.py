@@ -1,4 +1,4 @@
-"""What the operator makes of what the API server answers."""
+"""How the operator builds its observation from the API server's objects."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from kingbus_operator.build.common import Names, selector
 from kingbus_operator.shell.observe import pod_view
 
 
-def test_a_deleted_secret_of_the_pods_is_made_again_by_the_same_ca() -> None:
-    """Who deletes it wants another certificate, not that no replica can verify the cluster any more."""
+def test_deleted_tls_secret_is_reissued_by_same_ca() -> None:
+    """Deleting the Secret asks for a new certificate. Replicas must still be able to verify the cluster."""
     hosts = host_names(Names(NAME, "default"), "cluster.local")
     first = renew(None, "orders.default", hosts, NOW)
     seen = observe_objects({("Secret", f"{NAME}-ca"): secret(first.ca_secret)})
@@ -27,13 +27,13 @@ def test_a_deleted_secret_of_the_pods_is_made_again_by_the_same_ca() -> None:
     assert again.tls_secret["tls.key"] != first.tls_secret["tls.key"]
 
 
-def test_the_source_s_public_key_may_be_in_its_secret() -> None:
+def test_source_public_key_is_detected_in_secret() -> None:
     account = {"username": "repl", "password": "pw"}
     for texts, there in ((account, False), ({**account, "publicKey": "-----BEGIN"}, True)):
         assert observe_objects({("Secret", "orders-source"): secret(texts)}).observed.source_key is there
 
 
-def test_the_secrets_of_an_archive_are_looked_at() -> None:
+def test_missing_archive_secrets_and_keys_are_reported() -> None:
     archive = Archive.model_validate(
         {
             "url": "s3://binlogs/orders",
@@ -58,7 +58,7 @@ def test_the_secrets_of_an_archive_are_looked_at() -> None:
     assert not problems({name: secret(texts) for name, texts in complete.items()})
 
 
-def test_a_claim_tells_whose_volume_it_is() -> None:
+def test_claim_phase_age_owner_and_cluster_id_are_parsed() -> None:
     ours, gone = {"kind": "StatefulSet", "uid": "present"}, {"kind": "StatefulSet", "uid": "former"}
     annotations = {"kingbus.io/cluster-id": "a-cluster", "kingbus.io/disk": "4711"}
     bodies: list[Json] = [
@@ -82,7 +82,7 @@ def test_a_claim_tells_whose_volume_it_is() -> None:
 
 
 def claim(metadata: Json, **spec: object) -> Json:
-    """As young as the BinlogCluster."""
+    """Return a bound claim that was created at the same time as the BinlogCluster."""
     made = "2026-01-01T00:00:00Z"
     body: Json = {"name": f"data-{NAME}-0", "uid": "0a1b-2c3d", "creationTimestamp": made, **metadata}
     return {"metadata": body, "spec": spec, "status": {"phase": "Bound"}}
@@ -96,8 +96,8 @@ def claim(metadata: Json, **spec: object) -> Json:
         ({"volumeName": "pvc-0a1b-2c3d", "dataSource": {"kind": "VolumeSnapshot", "name": "yesterday"}}, False),
     ],
 )
-def test_a_new_claim_may_have_an_old_volume(spec: Json, young: bool) -> None:
-    """What a provisioner makes for a claim is named after the claim's uid."""
+def test_new_claim_is_fresh_only_with_newly_provisioned_volume(spec: Json, young: bool) -> None:
+    """A dynamically provisioned volume is named after the uid of its claim."""
     cluster = replace(desired().cluster, created="2026-01-01T00:00:00Z")
     held = {("PersistentVolumeClaim", f"data-{NAME}-0"): claim({}, **spec)}
     assert [one.fresh for one in observe_objects(held, cluster).observed.claims] == [young]
@@ -112,13 +112,13 @@ def test_a_new_claim_may_have_an_old_volume(spec: Json, young: bool) -> None:
         ({"ownerReferences": [{"kind": "Cluster", "uid": "7"}]}, True),
     ],
 )
-def test_a_claim_of_the_right_name_is_ours_unless_it_says_something_else(metadata: Json, theirs: bool) -> None:
-    """The StatefulSet takes it whatever its labels are: people make claims by hand, and other charts leave some."""
+def test_claim_is_foreign_only_with_foreign_labels_or_owner(metadata: Json, theirs: bool) -> None:
+    """A StatefulSet uses a claim by name, whatever its labels. Users create claims, and other charts leave some."""
     seen = observe_objects({("PersistentVolumeClaim", f"data-{NAME}-0"): claim(metadata)}).observed
     assert (len(seen.claims), len(seen.foreign_claims)) == ((0, 1) if theirs else (1, 0))
 
 
-def test_a_pod_that_should_have_ended_long_ago_is_overdue() -> None:
+def test_pod_long_past_deletion_timestamp_is_overdue() -> None:
     ends = {"2025-12-31T23:58:00Z": True, "2026-01-01T00:00:30Z": False}
     bodies: list[Json] = [{"metadata": {"name": f"{NAME}-0", "deletionTimestamp": end}} for end in ends]
     assert [pod_view(body, 0, NOW).overdue for body in bodies] == list(ends.values())
@@ -133,13 +133,13 @@ def test_a_pod_that_should_have_ended_long_ago_is_overdue() -> None:
         ({"state": {"waiting": {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"exitCode": 1}}}, True),
     ],
 )
-def test_a_pod_tells_whether_it_has_ever_run(status: Json, has_run: bool) -> None:
+def test_has_run_is_derived_from_container_status(status: Json, has_run: bool) -> None:
     body: Json = {"metadata": {"name": f"{NAME}-0"}, "status": {"containerStatuses": [{"name": "kingbus", **status}]}}
     assert pod_view(body, 0, NOW).has_run is has_run
 
 
-def test_a_volume_of_a_former_binlogcluster_is_known_while_its_statefulset_is_still_there() -> None:
-    """Deleted and made again at once (``kubectl replace --force``): the garbage collector has not come yet."""
+def test_claim_of_deleted_cluster_is_detected_through_statefulset() -> None:
+    """After ``kubectl replace --force``, the garbage collector has not yet deleted the old StatefulSet."""
     name = f"data-{NAME}-0"
     owner: Json = {"kind": "BinlogCluster", "name": NAME, "uid": "former", "controller": True}
     claim: Json = {"name": name, "ownerReferences": [{"kind": "StatefulSet", "name": NAME, "uid": "set"}]}

@@ -1,4 +1,4 @@
-"""What the operator does next: never below a quorum, one thing at a time, followers first, nothing when all is well."""
+"""The planner keeps a quorum, disrupts one pod at a time, followers first, and does nothing once converged."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from kingbus_operator.planning.quorum import quorum
 
 
 @pytest.mark.parametrize("replicas", [1, 3, 5, 7])
-def test_a_new_cluster_is_made_and_then_left_alone(replicas: int) -> None:
+def test_new_cluster_converges_and_needs_no_further_actions(replicas: int) -> None:
     world = Model(desired(replicas=replicas))
     world.settle()
 
@@ -43,15 +43,15 @@ def test_a_new_cluster_is_made_and_then_left_alone(replicas: int) -> None:
     assert (made.actions, made.progress) == ((), None)
 
 
-def test_what_pods_need_is_applied_before_the_statefulset() -> None:
+def test_statefulset_is_applied_after_its_dependencies() -> None:
     made = plan(desired(), Model(desired()).observed())
     kinds = [action.kind for action in made.actions if isinstance(action, Apply)]
     assert kinds.index("StatefulSet") == len(kinds) - 1
     assert {"ServiceAccount", "Secret", "ConfigMap", "Service"} < set(kinds)
 
 
-def test_pods_have_no_right_to_a_service_that_is_not_there_and_may_become_somebody_elses() -> None:
-    """The API server may refuse the cluster's own for ever."""
+def test_role_is_created_only_after_leader_service_exists() -> None:
+    """The API server may never accept the cluster's Service, and another application could then take its name."""
     world = Model(desired())
     world.reconcile()
     assert ("Role", NAME) not in world.objects
@@ -63,7 +63,7 @@ def test_pods_have_no_right_to_a_service_that_is_not_there_and_may_become_somebo
     assert ("Role", NAME) in world.objects
 
 
-def test_a_new_image_restarts_followers_first_and_the_leader_after_it_has_handed_over() -> None:
+def test_rolling_update_restarts_leader_last_after_transfer() -> None:
     world = running()
     first = world.raft.leader
     world.change(image="kingbus:2")
@@ -87,7 +87,7 @@ def test_endpoints_are_switched_without_a_restart() -> None:
     assert not world.actions(RestartPod)
 
 
-def test_other_settings_of_the_source_are_told_to_the_leader_without_a_restart() -> None:
+def test_source_settings_are_applied_without_restart() -> None:
     world = running()
     source = world.wanted.cluster.spec.source
     compression = [Compression.ZSTD, Compression.UNCOMPRESSED]
@@ -100,8 +100,8 @@ def test_other_settings_of_the_source_are_told_to_the_leader_without_a_restart()
     assert not world.actions(RestartPod)
 
 
-def test_another_mode_of_tls_is_told_to_a_leader_whose_own_file_says_so() -> None:
-    """Before, it would refuse a laxer one."""
+def test_tls_mode_is_applied_after_leader_has_new_config() -> None:
+    """A leader that still has the old configuration file would reject a weaker mode."""
     world = running()
     source = world.wanted.cluster.spec.source
     world.change(source=source.model_copy(update={"tls": SourceTls(mode=TlsMode.DISABLED)}))
@@ -113,7 +113,7 @@ def test_another_mode_of_tls_is_told_to_a_leader_whose_own_file_says_so() -> Non
     assert TransferLeadership in done[: done.index(SetSource)]
 
 
-def test_one_three_five_three() -> None:
+def test_scaling_from_1_to_3_to_5_to_3() -> None:
     world = running(1)
     for size in (3, 5, 3):
         world.change(replicas=size)
@@ -125,7 +125,7 @@ def test_one_three_five_three() -> None:
     assert not world.actions(RestartPod)
 
 
-def test_a_leader_that_is_to_be_removed_hands_over_first() -> None:
+def test_leadership_is_transferred_before_leader_is_removed() -> None:
     world = running(5)
     world.raft.leader = name(4)
     world.change(replicas=3)
@@ -138,7 +138,7 @@ def test_a_leader_that_is_to_be_removed_hands_over_first() -> None:
     assert transfer.to in {name(0), name(1), name(2)}
 
 
-def test_nobody_is_removed_while_the_rest_would_have_no_majority() -> None:
+def test_scale_down_waits_while_remaining_members_lack_majority() -> None:
     world = running(5)
     world.change(replicas=3)
     world.pods[0].alive = world.pods[0].ready = False
@@ -150,7 +150,7 @@ def test_nobody_is_removed_while_the_rest_would_have_no_majority() -> None:
     assert not world.actions(RemoveMember)
 
 
-def test_what_the_leader_cannot_reach_does_not_count_however_ready_it_is() -> None:
+def test_ready_but_partitioned_pod_does_not_count_toward_quorum() -> None:
     world = running()
     far, near = sorted(world.raft.voters - {world.raft.leader})
     world.partitioned = {far}
@@ -162,7 +162,7 @@ def test_what_the_leader_cannot_reach_does_not_count_however_ready_it_is() -> No
     assert [a.pod for a in world.actions(RestartPod) if isinstance(a, RestartPod)] == [far], f"{near} is needed"
 
 
-def test_nobody_is_removed_while_those_that_remain_cannot_reach_one_another() -> None:
+def test_scale_down_waits_while_remaining_members_are_partitioned() -> None:
     world = running(5)
     world.raft.leader = name(0)
     world.partitioned = {name(1), name(2)}
@@ -173,10 +173,10 @@ def test_nobody_is_removed_while_those_that_remain_cannot_reach_one_another() ->
     assert not world.actions(RemoveMember)
 
 
-def test_a_pod_that_is_down_holds_a_rollout() -> None:
+def test_down_pod_blocks_rolling_update() -> None:
     world = running()
     world.change(image="kingbus:2")
-    world.reconcile()  # the StatefulSet
+    world.reconcile()  # applies the StatefulSet
     world.controller()
     down = next(o for o in world.pods if name(o) != world.raft.leader)
     world.pods[down].alive = world.pods[down].ready = False
@@ -186,7 +186,7 @@ def test_a_pod_that_is_down_holds_a_rollout() -> None:
         assert not [a for a in made.actions if isinstance(a, RestartPod) and a.pod != name(down)]
 
 
-def test_a_broken_image_stops_at_the_first_pod_and_is_cured_by_the_next_one() -> None:
+def test_broken_image_stops_at_first_pod_and_next_image_recovers() -> None:
     world = running()
     world.change(image="broken")
     for _ in range(20):  # the kubelet never starts the new pod
@@ -205,14 +205,14 @@ def test_a_broken_image_stops_at_the_first_pod_and_is_cured_by_the_next_one() ->
     assert len({pod.template for pod in world.pods.values()}) == 1
 
 
-def test_with_no_leader_for_long_a_new_template_reaches_pods_that_are_not_ready() -> None:
+def test_unready_pods_are_updated_after_long_time_without_leader() -> None:
     world = running()
     world.change(image="kingbus:2")
     for pod in world.pods.values():
         pod.alive = pod.ready = False
         pod.unready = 300.0
     world.rafts.step()
-    for _ in range(10):  # nothing comes up before it has the new template
+    for _ in range(10):  # no pod starts until it has the new template
         world.reconcile()
         world.controller()
 
@@ -225,8 +225,8 @@ def test_with_no_leader_for_long_a_new_template_reaches_pods_that_are_not_ready(
 
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])
-def test_a_cluster_that_never_received_anything_gets_the_spec_that_cures_it(replicas: int) -> None:
-    """Its credentials were wrong, so no pod has ever been ready; the leader needs the right ones to make them so."""
+def test_spec_fix_reaches_cluster_that_was_never_ready(replicas: int) -> None:
+    """With wrong source credentials no pod becomes ready, so the update that corrects them must not wait for that."""
     world = Model(desired(replicas=replicas))
     world.reconcile()
     world.no_source = {template(world)}
@@ -247,12 +247,12 @@ def test_a_cluster_that_never_received_anything_gets_the_spec_that_cures_it(repl
 
 
 def template(world: Model) -> str:
-    """The present version of the pod template."""
+    """Return the version of the current pod template."""
     annotations = dig(world.objects["StatefulSet", NAME], "spec", "template", "metadata", "annotations")
     return str(dig(annotations, TEMPLATE_ANNOTATION))
 
 
-def test_with_no_leader_for_a_moment_nothing_is_restarted() -> None:
+def test_brief_leader_loss_restarts_no_pod() -> None:
     world = running()
     world.change(image="kingbus:2")
     world.raft.leader = None
@@ -274,7 +274,7 @@ def test_a_paused_cluster_is_left_alone() -> None:
     assert plan(world.wanted, world.observed()).actions == ()
 
 
-def test_a_lost_volume_is_replaced_when_a_majority_is_there_without_it() -> None:
+def test_lost_volume_is_replaced_when_others_have_majority() -> None:
     world = running()
     lost = next(o for o in world.pods if name(o) != world.raft.leader)
     world.lose_volume(lost)
@@ -284,7 +284,7 @@ def test_a_lost_volume_is_replaced_when_a_majority_is_there_without_it() -> None
     assert all(pod.ready for pod in world.pods.values())
 
 
-def test_a_volume_that_nobody_wants_any_more_is_replaced_with_all_others_there() -> None:
+def test_requested_volume_replacement_waits_for_all_other_members() -> None:
     world = running()
     leader = int(str(world.raft.leader).removeprefix("orders-"))
     away = (leader + 1) % 3
@@ -309,8 +309,11 @@ def test_a_volume_that_nobody_wants_any_more_is_replaced_with_all_others_there()
 
 
 @pytest.mark.parametrize("what", ["terminating", "lost"])
-def test_nobody_hands_over_for_a_volume_that_can_not_be_replaced_yet(what: str) -> None:
-    """The leadership would go to and fro for ever: each of two is unwanted, and the third has a volume for hours."""
+def test_blocked_volume_replacement_does_not_bounce_leadership(what: str) -> None:
+    """Two volumes are marked for replacement and the third is going away, possibly for hours.
+
+    Leadership must not move back and forth between the first two all that time.
+    """
     world = running()
     setattr(world.claims[2], what, True)
     for ordinal in (0, 1):
@@ -320,8 +323,8 @@ def test_nobody_hands_over_for_a_volume_that_can_not_be_replaced_yet(what: str) 
     assert len(world.actions(TransferLeadership)) <= 3
 
 
-def test_volumes_that_were_never_of_this_cluster_are_not_thrown_away_with_its_own() -> None:
-    """One of last year is bound under the next name, to be looked at."""
+def test_reclaim_delete_keeps_volume_of_another_cluster() -> None:
+    """An old cluster's volume is bound for inspection, under the claim name of the next ordinal."""
     world = Model(desired(replicas=3, storage={"size": "50Gi", "reclaim": "Delete"}))
     world.settle()
     members = {name(ordinal): Member(True, 90 + ordinal) for ordinal in range(3)}
@@ -342,7 +345,7 @@ def test_volumes_that_were_never_of_this_cluster_are_not_thrown_away_with_its_ow
     assert world.served() == {world.cluster_id}, "what lies beside is of no matter"
 
 
-def test_nobody_makes_thousands_of_pods_because_of_a_number_somewhere() -> None:
+def test_huge_statefulset_replica_count_is_capped() -> None:
     world = running()
     statefulset = world.objects["StatefulSet", NAME]["spec"]
     assert isinstance(statefulset, dict)
@@ -352,7 +355,7 @@ def test_nobody_makes_thousands_of_pods_because_of_a_number_somewhere() -> None:
     assert dig(changes["StatefulSet"], "spec", "replicas") == 6
 
 
-def test_another_mode_of_tls_reaches_the_source_while_an_update_is_held() -> None:
+def test_tls_mode_is_applied_while_update_is_deferred() -> None:
     def source(mode: str) -> Json:
         return {"endpoints": [{"host": "db"}], "credentialsSecretRef": {"name": "s"}, "tls": {"mode": mode}}
 
@@ -364,7 +367,7 @@ def test_another_mode_of_tls_reaches_the_source_while_an_update_is_held() -> Non
     assert {pod.release for pod in world.pods.values()} == {"kingbus:1"}
 
 
-def test_a_volume_is_kept_as_soon_as_the_spec_says_so_even_of_a_paused_cluster() -> None:
+def test_reclaim_retain_takes_effect_on_paused_cluster() -> None:
     world = Model(desired(storage={"size": "50Gi", "reclaim": "Delete"}))
     world.settle()
     assert all(claim.owned for claim in world.claims.values())
@@ -374,14 +377,14 @@ def test_a_volume_is_kept_as_soon_as_the_spec_says_so_even_of_a_paused_cluster()
     assert not any(claim.owned for claim in world.claims.values())
 
 
-def test_a_volume_that_nobody_wants_is_given_up_with_a_machine_that_does_not_answer() -> None:
+def test_volume_on_dead_node_is_replaced_by_force_on_request() -> None:
     world = running()
     gone = next(o for o in world.pods if name(o) != world.raft.leader)
     world.crash(gone)
     world.claims[gone].replace_requested = True
 
     def seen() -> Observed:
-        """Its pod was told to end, and no kubelet says that it has."""
+        """Return an observation in which the pod was deleted, but no kubelet confirms its termination."""
         observed = world.observed()
         pods = [replace(pod, terminating=True, overdue=True) if pod.ordinal == gone else pod for pod in observed.pods]
         return replace(observed, pods=pods)
@@ -393,8 +396,8 @@ def test_a_volume_that_nobody_wants_is_given_up_with_a_machine_that_does_not_ans
     assert made.force, "without waiting for the pod"
 
 
-def test_a_pod_that_ends_is_counted_on_by_nobody() -> None:
-    """It still answers; without it there is no majority beside the one that goes."""
+def test_terminating_pod_does_not_count_toward_quorum() -> None:
+    """The pod still responds, but without it the removal of another member would leave no majority."""
     world = running()
     ends, unwanted = (o for o in world.pods if name(o) != world.raft.leader)
     world.claims[unwanted].replace_requested = True
@@ -404,8 +407,8 @@ def test_a_pod_that_ends_is_counted_on_by_nobody() -> None:
     assert plan(world.wanted, seen).disruptive == RemoveMember(name(unwanted))
 
 
-def test_a_volume_that_goes_with_its_pod_is_counted_on_by_nobody() -> None:
-    """Somebody has deleted its claim; the pod that he is told to delete next must not be one of two full copies."""
+def test_member_with_deleted_claim_does_not_count_toward_quorum() -> None:
+    """The user is advised to delete that pod next, so it must not hold one of only two full copies."""
     world = running()
     goes, unwanted = (o for o in world.pods if name(o) != world.raft.leader)
     world.claims[goes].terminating = True
@@ -416,7 +419,7 @@ def test_a_volume_that_goes_with_its_pod_is_counted_on_by_nobody() -> None:
 
 
 @pytest.mark.parametrize(("reclaim", "left"), [("Retain", 5), ("Delete", 3)])
-def test_volumes_of_removed_members_are_kept_or_not(reclaim: str, left: int) -> None:
+def test_reclaim_policy_applies_to_volumes_of_removed_members(reclaim: str, left: int) -> None:
     world = Model(desired(replicas=5, storage={"size": "50Gi", "reclaim": reclaim}))
     world.settle()
     world.change(replicas=3)
@@ -424,7 +427,7 @@ def test_volumes_of_removed_members_are_kept_or_not(reclaim: str, left: int) -> 
     assert len(world.claims) == left
 
 
-def test_the_only_copy_is_not_given_up_for_an_empty_volume() -> None:
+def test_only_volume_is_not_replaced_on_request() -> None:
     world = running(1)
     world.claims[0].replace_requested = True
     waits = [world.reconcile().progress for _ in range(5)]
@@ -432,8 +435,8 @@ def test_the_only_copy_is_not_given_up_for_an_empty_volume() -> None:
     assert "set spec.replicas to 3" in str(waits[-1])
 
 
-def test_a_lost_volume_that_was_deleted_without_its_pod_takes_the_pod_along() -> None:
-    """The operator ended between the two: the claim waits for its pod to go, which nobody would ever delete."""
+def test_pod_is_deleted_when_its_lost_claim_is_terminating() -> None:
+    """The operator stopped between deleting the claim and the pod. The claim stays until the pod is deleted."""
     world = running()
     lost = next(o for o in world.pods if name(o) != world.raft.leader)
     world.lose_volume(lost)
@@ -451,7 +454,7 @@ def test_a_lost_volume_that_was_deleted_without_its_pod_takes_the_pod_along() ->
     assert plan(world.wanted, going).disruptive is None
 
 
-def test_a_lost_volume_waits_while_nobody_leads() -> None:
+def test_lost_volume_is_not_replaced_without_leader() -> None:
     world = running()
     for ordinal in (0, 1):
         world.lose_volume(ordinal)
@@ -463,7 +466,7 @@ def test_a_lost_volume_waits_while_nobody_leads() -> None:
     assert not world.actions(ReplaceVolume)
 
 
-def test_the_only_volume_of_a_cluster_of_one_is_never_replaced() -> None:
+def test_lost_volume_of_single_node_cluster_is_not_replaced() -> None:
     world = running(1)
     world.lose_volume(0)
     for _ in range(5):
@@ -471,7 +474,7 @@ def test_the_only_volume_of_a_cluster_of_one_is_never_replaced() -> None:
     assert not world.actions(ReplaceVolume)
 
 
-def test_volumes_grow_with_the_spec_and_the_statefulset_is_not_made_again() -> None:
+def test_volumes_expand_without_recreating_statefulset() -> None:
     world = running()
     storage = world.wanted.cluster.spec.storage
     world.change(storage=storage.model_copy(update={"size": "80Gi"}))
@@ -482,7 +485,7 @@ def test_volumes_grow_with_the_spec_and_the_statefulset_is_not_made_again() -> N
     assert size == {"storage": "50Gi"}
 
 
-def test_a_leader_service_that_names_nobody_is_repaired_with_the_term() -> None:
+def test_leader_service_selecting_unknown_pod_is_repaired() -> None:
     world = running()
     service = world.objects["Service", NAME]
     spec = service["spec"]
@@ -495,8 +498,8 @@ def test_a_leader_service_that_names_nobody_is_repaired_with_the_term() -> None:
     assert (repair.pod, repair.term) == (world.raft.leader, world.raft.term)
 
 
-def test_a_leader_service_of_a_later_term_is_left_to_its_leader() -> None:
-    """The former leader was asked before it knew, and the new one has named itself meanwhile."""
+def test_leader_service_with_later_term_is_left_alone() -> None:
+    """The old leader was polled before it stepped down, and the new leader has since updated the Service."""
     world = running()
     successor, later = next(p for p in world.raft.voters if p != world.raft.leader), world.raft.term + 1
     world._point(successor, later)
@@ -510,8 +513,8 @@ def test_a_leader_service_of_a_later_term_is_left_to_its_leader() -> None:
     assert not [a for a in made.actions if isinstance(a, PointLeaderService)]
 
 
-def test_a_leader_service_of_another_history_is_repaired() -> None:
-    """The pod that it names has never known that term: it is of a cluster that was there before."""
+def test_leader_service_with_term_of_previous_cluster_is_repaired() -> None:
+    """The selected pod has never seen that term, so the term is left over from a previous cluster."""
     world = running()
     metadata = world.objects["Service", NAME]["metadata"]
     assert isinstance(metadata, dict)
@@ -533,7 +536,7 @@ def test_labels_never_name_two_leaders() -> None:
 @pytest.mark.parametrize(
     ("kind", "thing"), [("Service", f"{NAME}-replicas"), ("ConfigMap", f"{NAME}-config"), ("Role", NAME)]
 )
-def test_what_somebody_deletes_or_changes_is_put_back(kind: str, thing: str) -> None:
+def test_deleted_object_is_recreated(kind: str, thing: str) -> None:
     world = running()
     before = world.objects.pop((kind, thing))
     made = world.reconcile()
@@ -554,10 +557,8 @@ STRANGERS: Json = {"app": "shop"}
         ("ConfigMap", f"{NAME}-config"),
     ],
 )
-def test_what_belongs_to_somebody_else_is_neither_taken_over_nor_deleted_with_the_cluster(
-    kind: str, thing: str
-) -> None:
-    """A cluster may be named as the server that it reads from: its Service must go on leading there."""
+def test_foreign_object_with_same_name_is_not_adopted(kind: str, thing: str) -> None:
+    """A cluster may have the same name as its source, whose Service must keep routing to that server."""
     world = Model(desired())
     theirs: Json = {"kind": kind, "metadata": {"name": thing, "uid": "theirs", "labels": STRANGERS}}
     world.objects[kind, thing] = theirs
@@ -574,8 +575,8 @@ def test_what_belongs_to_somebody_else_is_neither_taken_over_nor_deleted_with_th
     assert all(pod.ready for pod in world.pods.values())
 
 
-def test_a_claim_of_somebody_else_is_not_taken() -> None:
-    """Another chart has left the only copy of its data there; the StatefulSet would use it, and delete it some day."""
+def test_foreign_claim_is_not_adopted() -> None:
+    """The claim may hold another chart's only copy of its data. The StatefulSet would use it, and later delete it."""
     world = Model(desired())
     theirs = ClaimView(f"data-{NAME}-0", 0, "theirs", "500Gi")
     made = plan(world.wanted, replace(world.observed(), foreign_claims=[theirs]))
@@ -588,8 +589,8 @@ def test_a_claim_of_somebody_else_is_not_taken() -> None:
     assert plan(world.wanted, replace(world.observed(), foreign_claims=[beyond])).problems == ()
 
 
-def test_an_object_that_another_controller_owns_is_left_to_it() -> None:
-    """A second cluster, whose name makes the same names: `orders-replicas` beside `orders`."""
+def test_object_owned_by_another_cluster_is_not_adopted() -> None:
+    """The object names of two clusters can collide, as with `orders-replicas` and `orders`."""
     world = Model(desired())
     other = {"kind": "BinlogCluster", "name": "orders", "uid": "of-the-other", "controller": True}
     metadata: Json = {"name": f"{NAME}-nodes", "labels": labels(NAME), "ownerReferences": [{**other, "name": "others"}]}
@@ -598,14 +599,14 @@ def test_an_object_that_another_controller_owns_is_left_to_it() -> None:
     assert made.actions == ()
     assert "belongs to BinlogCluster others" in made.problems[0].message
 
-    metadata["ownerReferences"] = [other]  # what a cluster of this very name has left goes by itself
+    metadata["ownerReferences"] = [other]  # left by a cluster of the same name, so the garbage collector deletes it
     made = world.reconcile()
     assert (made.actions, made.problems) == ((), ())
     assert made.progress == f"waiting for Service {NAME}-nodes of a previous BinlogCluster of this name to be deleted"
 
 
-def test_what_a_cluster_of_the_same_name_has_left_without_an_owner_is_taken_over() -> None:
-    """As `kubectl delete --cascade=orphan` leaves it: pods and their disks go on."""
+def test_orphaned_objects_are_adopted_without_restart() -> None:
+    """`kubectl delete --cascade=orphan` leaves the pods and their volumes running."""
     world = running()
     for body in world.objects.values():
         metadata = body["metadata"]
@@ -617,7 +618,7 @@ def test_what_a_cluster_of_the_same_name_has_left_without_an_owner_is_taken_over
     assert not world.actions(RestartPod)
 
 
-def test_a_statefulset_that_was_deleted_is_made_again_for_all_that_may_be_members() -> None:
+def test_deleted_statefulset_is_recreated_for_initial_members() -> None:
     world = running()
     world.change(replicas=1)
     del world.objects["StatefulSet", NAME]
@@ -627,7 +628,7 @@ def test_a_statefulset_that_was_deleted_is_made_again_for_all_that_may_be_member
     assert sorted(world.pods) == [0]
 
 
-def test_a_statefulset_that_was_deleted_on_the_way_to_fewer_pods_is_made_again_for_all_members() -> None:
+def test_statefulset_deleted_during_scale_down_keeps_all_members() -> None:
     world = running()
     world.change(replicas=7)
     world.settle()
@@ -642,7 +643,7 @@ def test_a_statefulset_that_was_deleted_on_the_way_to_fewer_pods_is_made_again_f
     assert world.raft.voters == {name(ordinal) for ordinal in range(3)}
 
 
-def test_a_deposed_leader_is_not_believed() -> None:
+def test_quorum_view_reports_leader_and_majority() -> None:
     world = running()
     observed = world.observed()
     view = quorum(observed)
@@ -697,7 +698,7 @@ def _move(world: Model, what: str, number: int) -> None:
     elif what == "room":
         world.unschedulable.discard(number)
     elif number in world.pods and world.rafts.clusters:
-        # Bad luck strikes only where a majority survives it: the operator can't be blamed for what comes after.
+        # Inject only faults that leave a majority; the operator cannot recover from others by itself.
         fleeting = {name(ordinal) for ordinal, claim in world.claims.items() if claim.terminating or claim.lost}
         rest = world.raft.voters & (world.rafts.live_members(world.raft) - {name(number)} - fleeting)
         if len(rest) < len(world.raft.voters) // 2 + 1:
@@ -721,9 +722,7 @@ def _move(world: Model, what: str, number: int) -> None:
 
 @pytest.mark.fuzz
 @given(st.sampled_from([1, 3, 5]), st.booleans(), st.lists(MOVES, max_size=60))
-def test_whatever_happens_in_between_there_is_one_cluster_with_a_quorum_and_it_settles(
-    size: int, born: bool, moves: list[tuple[str, int]]
-) -> None:
+def test_random_faults_converge_to_one_cluster_with_quorum(size: int, born: bool, moves: list[tuple[str, int]]) -> None:
     world = running(size) if born else Model(desired(replicas=size))
     for what, number in moves:
         _move(world, what, number)
@@ -734,7 +733,7 @@ def test_whatever_happens_in_between_there_is_one_cluster_with_a_quorum_and_it_s
     for ordinal in [ordinal for ordinal, claim in world.claims.items() if claim.terminating]:
         for _ in range(50):
             world.step()
-        world.stop(ordinal)  # as people are told, when enough others have the log
+        world.stop(ordinal)  # as the status advises, once enough other members have the log
     world.settle()
 
     wanted = {name(ordinal) for ordinal in range(world.wanted.cluster.spec.replicas)}

@@ -1,4 +1,4 @@
-"""Names are worked on one at a time each, again after failures, and not at all while this operator does not lead."""
+"""The work queue: one reconcile at a time for each cluster, retries after failures, and no work on a standby."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def run(story: Callable[[], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-def test_what_is_added_while_it_is_worked_on_is_worked_on_once_more() -> None:
+def test_adds_during_reconcile_coalesce_into_one_more_run() -> None:
     async def story() -> None:
         rounds: list[str] = []
         started, go_on = asyncio.Event(), asyncio.Event()
@@ -51,7 +51,7 @@ def test_what_is_added_while_it_is_worked_on_is_worked_on_once_more() -> None:
     run(story)
 
 
-def test_a_standby_only_remembers() -> None:
+def test_standby_queues_work_until_resumed() -> None:
     async def story() -> None:
         rounds: list[str] = []
         worked = asyncio.Event()
@@ -79,7 +79,9 @@ def test_a_standby_only_remembers() -> None:
 @pytest.mark.parametrize(
     "error", [ApiError(0, "", "away"), ApiError(503, "", "busy"), RuntimeError("a mistake of ours")]
 )
-def test_a_failure_is_tried_again_and_harms_nobody_else(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failure_is_retried_and_does_not_block_other_clusters(
+    error: Exception, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.001)
 
     async def story() -> None:
@@ -111,7 +113,7 @@ def test_a_failure_is_tried_again_and_harms_nobody_else(error: Exception, monkey
     run(story)
 
 
-def test_a_namespace_whose_nodes_hang_keeps_nobody_else_waiting() -> None:
+def test_hanging_namespace_does_not_block_other_namespaces() -> None:
     async def story() -> None:
         hanging: set[str] = set()
         done = asyncio.Event()
@@ -138,7 +140,7 @@ def test_a_namespace_whose_nodes_hang_keeps_nobody_else_waiting() -> None:
     run(story)
 
 
-def test_a_cluster_that_is_gone_is_forgotten_until_it_is_named_again() -> None:
+def test_deleted_cluster_is_reconciled_when_added_again() -> None:
     async def story() -> None:
         rounds = 0
         again = asyncio.Event()
@@ -175,7 +177,7 @@ def test_metrics_count_clusters_by_phase() -> None:
     assert 'kingbus_operator_clusters{phase="Running"} 0.0' in metrics.exposition().decode()
 
 
-def test_a_namespace_that_is_being_deleted_is_no_error(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_terminating_namespace_is_not_counted_as_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.001)
     said = 'services "orders" is forbidden: unable to create new content in namespace a because it is being terminated'
 
@@ -202,8 +204,8 @@ def test_a_namespace_that_is_being_deleted_is_no_error(monkeypatch: pytest.Monke
     run(story)
 
 
-def test_a_round_that_was_fenced_is_made_up_for_when_the_lease_is_held_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A renewal that takes long fences rounds, and nobody pauses the queue when it comes through after all."""
+def test_reconcile_aborted_by_lease_loss_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A slow Lease renewal aborts reconciles. If it then succeeds, the queue is never paused and resumed."""
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.01)
 
     async def story() -> None:
@@ -229,7 +231,7 @@ def test_a_round_that_was_fenced_is_made_up_for_when_the_lease_is_held_again(mon
     run(story)
 
 
-def test_however_long_it_fails_and_whatever_the_server_asks_for_it_is_tried_again(
+def test_retries_survive_backoff_overflow_and_infinite_retry_after(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.0)
@@ -242,7 +244,7 @@ def test_however_long_it_fails_and_whatever_the_server_asks_for_it_is_tried_agai
         async def work(_namespace: str, _name: str) -> float | None:
             nonlocal rounds
             rounds += 1
-            if rounds <= 1100:  # 2 to that power is too much for a float
+            if rounds <= 1100:  # 2 ** 1100 overflows a float
                 raise ApiError(429, "TooManyRequests", "later", retry_after=float("inf"))
             done.set()
             return None
@@ -256,8 +258,8 @@ def test_however_long_it_fails_and_whatever_the_server_asks_for_it_is_tried_agai
     run(story)
 
 
-def test_where_all_is_calm_clusters_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    """To look costs the same whether there is something to see or not: hundreds would keep the operator busy."""
+def test_periodic_resyncs_are_paced_but_changes_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A resync costs the same when nothing has changed, so hundreds of idle clusters would keep the operator busy."""
     monkeypatch.setattr(module, "PACE", 1000.0)
 
     async def story() -> None:

@@ -1,4 +1,4 @@
-"""The operator's process ends in order when it is told to, also while the API server refuses it."""
+"""The operator process shuts down cleanly on a signal, even while the API server rejects its requests."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ type(kopf.OperatorSettings().process).__init__.__defaults__ = (0.0,)
 assert kopf.OperatorSettings().process.ultimate_exiting_timeout == 0.0
 main()
 """
-"""The operator, with a kopf that kills a process which has not ended at once and not in ten minutes."""
+"""A program that runs the operator with kopf's forced-exit timeout set to zero instead of ten minutes."""
 
 
 class RefusingServer(ThreadingHTTPServer):
-    """An API server that knows nobody. Until it is let go it does not even answer."""
+    """An API server that holds each request until `let_go` is set, and then answers 401."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Refusal)
@@ -46,7 +46,7 @@ class _Refusal(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         self.server.let_go.wait()
-        with suppress(ConnectionError):  # an operator that has ended does not listen any more
+        with suppress(ConnectionError):  # the operator may have exited already
             self.send_error(HTTPStatus.UNAUTHORIZED)
 
     def log_message(self, format: str, *args: object) -> None:  # noqa: A002
@@ -62,7 +62,7 @@ class Running:
     log: Path
 
     def ready(self) -> bool:
-        """Whether it watches."""
+        """Return whether the readiness probe passes, which means that the watches have started."""
         try:
             with urllib.request.urlopen(f"http://127.0.0.1:{self.port}/readyz", timeout=5) as answer:
                 return bool(answer.status == HTTPStatus.OK)
@@ -71,16 +71,16 @@ class Running:
             return False
 
     def told(self, words: str) -> bool:
-        """Whether its log has these words."""
+        """Return whether the log contains this text."""
         self.check()
         return words in self.log.read_text()
 
     def check(self) -> None:
-        """It still runs."""
+        """Assert that the process is still running."""
         assert self.process.poll() is None, self.log.read_text()
 
     def ends(self, how: signal.Signals) -> None:
-        """Sends the signal, and waits for the end."""
+        """Send the signal, and assert that the process exits with status 0."""
         self.process.send_signal(how)
         try:
             code = self.process.wait(_DEADLINE)
@@ -104,7 +104,7 @@ def server() -> Iterator[RefusingServer]:
 
 @contextmanager
 def started(server: RefusingServer, directory: Path, *program: str) -> Iterator[Running]:
-    """The operator of this server, begun with these arguments of Python's."""
+    """Run the operator against this server. `program` holds the Python interpreter's arguments."""
     kubeconfig, log, port = directory / "kubeconfig", directory / "operator.log", ReservedPort()
     kubeconfig.write_text(
         yaml.safe_dump(
@@ -134,20 +134,20 @@ def operator(server: RefusingServer, tmp_path: Path) -> Iterator[Running]:
         yield running
 
 
-def test_sigterm_ends_it_while_it_watches(operator: Running) -> None:
+def test_sigterm_stops_operator_while_watching(operator: Running) -> None:
     wait_until(operator.ready, _DEADLINE, "the operator to watch", found=operator.log.read_text)
     operator.ends(signal.SIGTERM)
 
 
-def test_sigterm_ends_it_while_kopf_takes_failed_watches_apart(server: RefusingServer, operator: Running) -> None:
-    """Which takes seconds: kopf waits for what it has begun itself."""
+def test_sigterm_stops_operator_while_kopf_tears_down_watches(server: RefusingServer, operator: Running) -> None:
+    """The teardown takes seconds, because kopf waits for its own tasks."""
     server.let_go.set()
     wait_until(lambda: operator.told("has failed: "), _DEADLINE, "kopf to fail", found=operator.log.read_text)
     operator.ends(signal.SIGTERM)
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_before_it_watches_again(
+def test_signal_stops_operator_between_watch_retries(
     server: RefusingServer, operator: Running, how: signal.Signals
 ) -> None:
     server.let_go.set()
@@ -156,8 +156,8 @@ def test_a_signal_ends_it_before_it_watches_again(
     operator.ends(how)
 
 
-def test_an_operator_whose_watches_have_failed_is_not_killed(server: RefusingServer, tmp_path: Path) -> None:
-    """By kopf, which takes a failure for the process's end."""
+def test_kopf_does_not_kill_operator_after_watch_failure(server: RefusingServer, tmp_path: Path) -> None:
+    """kopf treats a watch failure as a shutdown, and would kill the process after its exit timeout."""
     with started(server, tmp_path, "-c", _HASTY) as operator:
         server.let_go.set()
         what = "the watches to end"

@@ -80,5 +80,5 @@ def test_a_cluster_ip_source_raises_a_warning_event_and_does_not_degrade_the_clu
     assert condition(after, "Degraded")["status"] == "False"
 
 
-def test_without_failover_any_service_will_do():
+def test_source_routable_condition_is_absent_without_failover():
     assert "SourceRoutable" not in [one["type"] for one in status_with("virtual", "Off")["conditions"]]

@@ -1,4 +1,4 @@
-"""What people see: conditions with the usual meanings, and Events of what has changed, each once."""
+"""The BinlogCluster's status conditions, and the Events that report each change once."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ AT = datetime(2026, 1, 1, tzinfo=UTC)
 
 
 def with_source(world: Model, source: SourceView) -> Observed:
-    """The leader sees its source like this."""
+    """Return an observation in which the nodes report this source state."""
 
     def change(pod: PodView) -> PodView:
         node = pod.node
@@ -32,7 +32,7 @@ def with_source(world: Model, source: SourceView) -> Observed:
     return replace(seen, pods=[change(pod) for pod in seen.pods])
 
 
-def test_a_settled_cluster_is_ready_and_nothing_else() -> None:
+def test_conditions_of_healthy_cluster() -> None:
     world = running()
     found = status_of(world)
     states = {one["type"]: one["status"] for one in found["conditions"]}  # type: ignore[attr-defined]
@@ -53,7 +53,7 @@ def test_a_new_cluster_is_pending() -> None:
     assert condition(found, "SourceConnected")["status"] == "Unknown"
 
 
-def test_progress_is_told_in_words() -> None:
+def test_progressing_message_describes_rolling_update() -> None:
     world = running()
     world.change(image="kingbus:2")
     world.reconcile()
@@ -64,7 +64,7 @@ def test_progress_is_told_in_words() -> None:
     assert found["phase"] == "Progressing"
 
 
-def test_transition_times_move_with_the_status_only() -> None:
+def test_transition_time_changes_only_with_condition_status() -> None:
     world = running()
     first = status_of(world)
     again = status_of(world, present=first, now=LATER)
@@ -76,7 +76,7 @@ def test_transition_times_move_with_the_status_only() -> None:
     assert events(first, first) == []
 
 
-def test_a_lost_quorum_is_a_warning_and_its_return_is_none() -> None:
+def test_quorum_loss_is_warning_event_and_recovery_is_normal() -> None:
     world = running()
     first = status_of(world)
     leader, world.raft.leader = world.raft.leader, None
@@ -91,7 +91,7 @@ def test_a_lost_quorum_is_a_warning_and_its_return_is_none() -> None:
     assert "LeaderElected" in [n.reason for n in found]
 
 
-def test_a_source_that_lacks_transactions_is_told_with_them() -> None:
+def test_source_condition_lists_missing_transactions() -> None:
     world = running()
     source = SourceView("db:3306", "refused", "it lacks transactions", configured=("db:3306",), missing="uuid:7-9")
     found = status_of(world, with_source(world, source))
@@ -101,7 +101,7 @@ def test_a_source_that_lacks_transactions_is_told_with_them() -> None:
     assert condition(found, "Degraded")["reason"] == "SourceRefused"
 
 
-def test_what_will_go_wrong_with_the_source_is_told_before() -> None:
+def test_source_warnings_appear_in_connected_condition() -> None:
     world = running()
     source = SourceView("db:3306", "connected", configured=("db:3306",), warnings=("db will ask for a key",))
     connected = condition(status_of(world, with_source(world, source)), "SourceConnected")
@@ -109,7 +109,7 @@ def test_what_will_go_wrong_with_the_source_is_told_before() -> None:
 
 
 def with_archive(world: Model, archive: ArchiveView | None) -> Observed:
-    """The leader says this of its archive."""
+    """Return an observation in which the nodes report this archive state."""
     if world.wanted.cluster.spec.archive is None:
         world.change(archive=Archive(url="s3://binlogs/orders", interval="1h"))
     seen = world.observed()
@@ -127,14 +127,14 @@ def with_archive(world: Model, archive: ArchiveView | None) -> Observed:
         (ArchiveView("s3://b", AT, "AccessDenied"), ("False", "NotStored")),
     ],
 )
-def test_whether_binlogs_are_archived_is_told(archive: ArchiveView | None, said: tuple[str, str]) -> None:
+def test_archived_condition(archive: ArchiveView | None, said: tuple[str, str]) -> None:
     world = running()
     found = condition(status_of(world, with_archive(world, archive)), "Archived")
     assert (found["status"], found["reason"]) == said
     Status.model_validate(status_of(world))
 
 
-def test_the_moment_up_to_which_all_is_archived_stays_when_nobody_leads() -> None:
+def test_last_recoverable_time_is_kept_without_leader() -> None:
     world = running()
     seen = with_archive(world, ArchiveView("s3://b", AT))
     found = status_of(world, seen)
@@ -144,7 +144,7 @@ def test_the_moment_up_to_which_all_is_archived_stays_when_nobody_leads() -> Non
     assert "lastRecoverableTime" not in status_of(world, seen, present=found)
 
 
-def test_a_moment_that_moves_and_how_long_an_error_took_are_not_worth_a_write() -> None:
+def test_recoverable_time_and_error_durations_cause_no_status_write() -> None:
     world = running()
     one, other, well = (
         status_of(world, with_archive(world, ArchiveView("s3://b", AT + timedelta(seconds=seconds), trouble)))
@@ -160,7 +160,7 @@ def test_a_moment_that_moves_and_how_long_an_error_took_are_not_worth_a_write() 
     assert [note.type for note in events(one, well)] == ["Normal"]
 
 
-def test_ready_pods_without_a_leader_are_said_to_lack_one() -> None:
+def test_ready_condition_reports_missing_leader() -> None:
     world = running()
 
     def leaderless(pod: PodView) -> PodView:
@@ -172,13 +172,13 @@ def test_ready_pods_without_a_leader_are_said_to_lack_one() -> None:
     assert condition(found, "Ready")["message"] == "3 of 3 pods are ready; there is no leader"
 
 
-def test_a_new_leader_is_said_to_begin_with_its_source() -> None:
+def test_source_condition_reports_leader_not_replicating_yet() -> None:
     world = running()
     found = status_of(world, with_source(world, SourceView(state="stopped", endpoint="mysql-0.mysql:3306")))
     assert condition(found, "SourceConnected")["message"] == "the leader is not replicating from mysql-0.mysql:3306 yet"
 
 
-def test_a_secret_that_is_missing_explains_why_there_is_no_source() -> None:
+def test_missing_secret_key_is_reported_as_cause_of_source_failure() -> None:
     world = running()
     problem = Problem("SourceCredentialsKeyMissing", "Secret orders-source has no key password")
     seen = with_source(world, SourceView("db:3306", "connecting", "access denied", configured=("db:3306",)))
@@ -188,7 +188,7 @@ def test_a_secret_that_is_missing_explains_why_there_is_no_source() -> None:
     assert found["phase"] == "Degraded"
 
 
-def test_a_stuck_pod_is_named() -> None:
+def test_degraded_condition_names_stuck_pod() -> None:
     world = running()
     seen = world.observed()
     stuck = replace(
@@ -201,8 +201,8 @@ def test_a_stuck_pod_is_named() -> None:
     assert condition(found, "Degraded")["message"] == f"pod {name(2)}: ImagePullBackOff: no"
 
 
-def test_nodes_that_the_operator_cannot_reach_are_a_problem_after_a_minute() -> None:
-    """Their kubelets hear them; a NetworkPolicy may forbid the rest. Nothing begins or heals then."""
+def test_unreachable_nodes_degrade_cluster_after_a_minute() -> None:
+    """A NetworkPolicy may admit the kubelet's probes but not the operator, which blocks bootstrap and repair."""
     seen = Model(desired()).observed()
     pods = [PodView(name(ordinal), ordinal, "uid", started=True) for ordinal in range(3)]
     silent = replace(seen, pods=pods)
@@ -214,7 +214,7 @@ def test_nodes_that_the_operator_cannot_reach_are_a_problem_after_a_minute() -> 
     assert condition(status_of(running(), starting, present=first, now=LATER), "Degraded")["status"] == "False"
 
 
-def test_a_pod_that_waits_for_a_dead_machine_is_named_with_what_to_do() -> None:
+def test_pod_stuck_terminating_gets_force_delete_advice() -> None:
     world = running()
     seen = world.observed()
     pods = [replace(pod, terminating=True, overdue=True, node=None) if pod.ordinal == 2 else pod for pod in seen.pods]
@@ -223,7 +223,7 @@ def test_a_pod_that_waits_for_a_dead_machine_is_named_with_what_to_do() -> None:
     assert "`kubectl delete pod orders-2 --force`" in str(degraded["message"])
 
 
-def test_a_paused_cluster_says_so() -> None:
+def test_paused_cluster_reports_paused_phase() -> None:
     world = running()
     world.change(paused=True)
     found = status(world.wanted, world.observed(), Plan(), {}, NOW)
@@ -231,7 +231,7 @@ def test_a_paused_cluster_says_so() -> None:
     assert condition(found, "Progressing")["reason"] == "Paused"
 
 
-def test_the_verdict_is_what_the_nodes_say_and_what_only_the_operator_knows() -> None:
+def test_verdict_combines_node_health_and_operator_problems() -> None:
     world = running()
     assert status_of(world)["verdict"] == "Healthy: all is well"
     seen = world.observed()
@@ -250,7 +250,7 @@ def test_the_verdict_is_what_the_nodes_say_and_what_only_the_operator_knows() ->
     assert str(status_of(world, replace(seen, pods=[]))["verdict"]).startswith("Down: no pod reports being a leader")
 
 
-def test_numbers_that_always_move_are_not_worth_a_write() -> None:
+def test_gtid_lag_and_index_changes_cause_no_status_write() -> None:
     world = running()
     one = status_of(world)
     source, members = one["source"], one["members"]
@@ -266,7 +266,7 @@ def test_numbers_that_always_move_are_not_worth_a_write() -> None:
     assert without_volatile(one) != without_volatile({**one, "leader": "another"})
 
 
-def test_very_long_gtid_sets_are_cut() -> None:
+def test_long_gtid_set_is_truncated() -> None:
     world = running()
     seen = world.observed()
     pods = [replace(pod, node=replace(pod.node, executed="x" * 100_000)) for pod in seen.pods if pod.node is not None]
@@ -275,7 +275,7 @@ def test_very_long_gtid_sets_are_cut() -> None:
     assert len(gtid["executed"]) < 5000
 
 
-def test_what_a_node_says_is_read() -> None:
+def test_node_status_is_parsed() -> None:
     view = node_view(
         {
             "role": "leader",
@@ -306,7 +306,7 @@ def test_what_a_node_says_is_read() -> None:
     ("recoverable", "known"),
     [(AT.timestamp() + 0.9, AT), (None, None), (1e300, None), (float("nan"), None), ("", None)],
 )
-def test_what_a_leader_says_of_its_archive_is_read(recoverable: object, known: datetime | None) -> None:
+def test_archive_status_is_parsed(recoverable: object, known: datetime | None) -> None:
     said: Json = {"url": "s3://b", "recoverable": recoverable, "trouble": "", "parcels": 3, "bytes": 7}
     assert node_view({"role": "leader", "archive": said}, {}).archive == ArchiveView("s3://b", known)
     assert node_view({"role": "follower", "archive": None}, {}).archive is None
@@ -316,7 +316,7 @@ def _body(**state: object) -> Json:
     return {"metadata": {"name": "orders-0", "uid": "u", "creationTimestamp": NOW}, "status": state}
 
 
-def test_pods_that_cannot_start_are_known_as_stuck() -> None:
+def test_pod_that_cannot_start_is_detected_as_stuck() -> None:
     now = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=90)
     waiting: Json = {"waiting": {"reason": "CrashLoopBackOff", "message": "back-off"}}
     crash = pod_view(_body(containerStatuses=[{"name": "kingbus", "state": waiting}]), 0, now)
@@ -331,14 +331,14 @@ def test_pods_that_cannot_start_are_known_as_stuck() -> None:
 
 
 def stood_still(world: Model) -> Json:
-    """What the status says after a while in which nobody could do anything."""
+    """Return the Degraded condition after some time without progress."""
     for _ in range(10):
         world.step()
     return condition(status_of(world, present=status_of(world), now=LATER), "Degraded")
 
 
-def test_a_cluster_that_is_on_a_volume_which_is_away_says_so_and_not_how_to_begin_another() -> None:
-    """Two volumes are lost, the third one is whole, and its machine is off."""
+def test_unreachable_last_volume_is_reported_without_init_advice() -> None:
+    """Two volumes are lost. The third is intact, but its Kubernetes node is down."""
     world = running()
     world.unschedulable = {2}
     world.crash(2)
@@ -351,7 +351,7 @@ def test_a_cluster_that_is_on_a_volume_which_is_away_says_so_and_not_how_to_begi
     assert needs in str(degraded["message"])
     assert "kingbus init" not in str(status_of(world))
 
-    # As it says, if it is gone for good. What to do next stands there then.
+    # Follow the advice for a permanently lost volume. The condition then gives the next step.
     world.claims[2].terminating = True
     world.stop(2)
     world.unschedulable.clear()
@@ -359,8 +359,8 @@ def test_a_cluster_that_is_on_a_volume_which_is_away_says_so_and_not_how_to_begi
     assert len(world.rafts.clusters) == 1
 
 
-def test_a_majority_that_depends_on_a_silent_pod_is_a_problem_after_a_minute() -> None:
-    """One volume is lost, one pod does not answer, and Kubernetes does not say that it is stuck."""
+def test_unresponsive_pod_needed_for_quorum_degrades_after_a_minute() -> None:
+    """One volume is lost, and another pod does not respond although Kubernetes does not report it as stuck."""
     world = running()
     world.empty_volume(0)
     world.kubelet(0)
@@ -376,7 +376,7 @@ def test_a_majority_that_depends_on_a_silent_pod_is_a_problem_after_a_minute() -
     )
 
 
-def test_a_round_that_fails_does_not_leave_the_status_as_if_all_were_well() -> None:
+def test_failed_reconcile_marks_status_degraded() -> None:
     first = status_of(running())
     failed = failure_status(first, 2, "it fails", LATER)
     assert (condition(failed, "Degraded")["message"], failed["phase"]) == ("it fails", "Degraded")
@@ -385,8 +385,8 @@ def test_a_round_that_fails_does_not_leave_the_status_as_if_all_were_well() -> N
     assert failure_status(failed, 2, "it fails", "2026-01-01T00:09:00Z") == failed, "it is written once"
 
 
-def test_a_node_that_has_no_room_is_named_with_what_to_do() -> None:
-    """A learner never catches up then, and nobody else would say so."""
+def test_node_with_full_disk_is_reported_with_advice() -> None:
+    """A learner with a full disk never catches up, and nothing else reports that."""
     full: Json = {"role": "learner", "suspended": "the disk is full"}
     seen = running().observed()
     pods = [replace(pod, node=node_view(full, {})) if pod.ordinal == 2 else pod for pod in seen.pods]

@@ -1,4 +1,4 @@
-"""Restarts that nobody has asked for: they have their time, and their turn."""
+"""Rolling updates caused by an operator upgrade: maintenance windows, approval and the concurrency limit."""
 
 from __future__ import annotations
 
@@ -36,12 +36,12 @@ from kingbus_operator.shell.reconcile import Reconciler, Settings, _ClusterCache
         ("Thu 00:00-00:00", "2026-12-25T00:00", False),
     ],
 )
-def test_a_window_is_open_when_it_says_so(window: str, now: str, expected: bool) -> None:
+def test_update_window_boundaries(window: str, now: str, expected: bool) -> None:
     assert in_window([window], datetime.fromisoformat(now)) is expected
 
 
 def upgraded(world: Model, **updates: object) -> Desired:
-    """As a new release of the operator wants it: another image for clusters that name none."""
+    """Return the desired state after an operator upgrade, which changes the default image."""
     spec = desired(updates=updates).cluster.spec
     return replace(world.wanted, image="kingbus:2", cluster=replace(world.wanted.cluster, spec=spec))
 
@@ -52,7 +52,7 @@ def template(world: Model) -> Json:
     return found
 
 
-def test_an_update_waits_for_its_turn_and_pods_that_are_made_again_meanwhile_are_as_they_were() -> None:
+def test_deferred_update_keeps_old_template_for_recreated_pods() -> None:
     world = running()
     before = template(world)
     world.wanted = replace(upgraded(world), update_limit_reached=True)
@@ -72,8 +72,8 @@ def test_an_update_waits_for_its_turn_and_pods_that_are_made_again_meanwhile_are
     assert dig(template(world), "spec", "containers", 0, "image") == "kingbus:2"
 
 
-def test_pods_have_their_disk_whatever_somebody_does_to_the_statefulset_while_an_update_waits() -> None:
-    """`kubectl patch --type merge` with a list of containers replaces all of it."""
+def test_volume_mounts_are_restored_while_update_is_deferred() -> None:
+    """`kubectl patch --type merge` with a list of containers replaces the whole list."""
     world = running()
     world.wanted = replace(upgraded(world), update_limit_reached=True)
     world.settle()
@@ -87,7 +87,7 @@ def test_pods_have_their_disk_whatever_somebody_does_to_the_statefulset_while_an
     assert not world.actions(RestartPod)
 
 
-def test_an_update_that_has_begun_goes_on_to_its_end_when_the_next_one_waits() -> None:
+def test_started_update_finishes_while_next_one_awaits_approval() -> None:
     world = Model(desired(updates={"approval": "Manual"}))
     world.settle()
     approved = replace(world.wanted.cluster, approved_update="kingbus:2")
@@ -99,7 +99,7 @@ def test_an_update_that_has_begun_goes_on_to_its_end_when_the_next_one_waits() -
     assert {pod.release for pod in world.pods.values()} == {"kingbus:2"}
 
 
-def test_what_the_spec_asks_for_waits_for_nothing() -> None:
+def test_spec_change_ignores_update_limit() -> None:
     world = running()
     world.wanted = replace(desired(resources={"requests": {"cpu": "1"}}), update_limit_reached=True)
     world.settle()
@@ -107,7 +107,7 @@ def test_what_the_spec_asks_for_waits_for_nothing() -> None:
 
 
 @pytest.mark.parametrize("change", [{"replicas": 5}, {"services": {"leader": {"port": 3307}}}])
-def test_a_change_that_restarts_nobody_brings_no_update_with_it(change: dict[str, Any]) -> None:
+def test_change_without_restart_does_not_apply_deferred_update(change: dict[str, Any]) -> None:
     world = running()
     before = template(world)
     spec = desired(updates={"approval": "Manual"}, **change).cluster.spec
@@ -117,7 +117,7 @@ def test_a_change_that_restarts_nobody_brings_no_update_with_it(change: dict[str
     assert len(world.pods) == spec.replicas
 
 
-def test_an_update_waits_for_its_window_and_for_the_approval_that_it_asks_for() -> None:
+def test_update_waits_for_window_and_approval() -> None:
     world = running()
     world.wanted = replace(upgraded(world, windows=["Sat 02:00-04:00"]), now=datetime(2026, 12, 24, 3))
     assert "waiting for Sat 02:00-04:00 (UTC)" in str(world.reconcile().update_delay)
@@ -131,7 +131,7 @@ def test_an_update_waits_for_its_window_and_for_the_approval_that_it_asks_for() 
     assert world.reconcile().updating
 
 
-def test_what_the_spec_asks_for_meanwhile_comes_with_the_former_image() -> None:
+def test_spec_change_keeps_old_image_while_update_is_deferred() -> None:
     world = running()
     spec = desired(updates={"approval": "Manual"}, resources={"requests": {"cpu": "1"}}).cluster.spec
     world.wanted = replace(world.wanted, image="kingbus:2", cluster=replace(world.wanted.cluster, spec=spec))
@@ -142,8 +142,8 @@ def test_what_the_spec_asks_for_meanwhile_comes_with_the_former_image() -> None:
     assert "your approval" in str(world.reconcile().update_delay)
 
 
-def test_the_way_back_to_the_former_release_waits_for_nothing() -> None:
-    """Its image does not start; whoever takes the operator back wants that to end, and no new pods of it."""
+def test_operator_rollback_needs_no_approval() -> None:
+    """The new image does not start. After a rollback of the operator, no more pods may be created with it."""
     world = running()
     former = world.wanted
     wanted = upgraded(world, approval="Manual")
@@ -188,8 +188,8 @@ CHANGES: dict[str, list[Any]] = {
 }  # fmt: skip
 
 
-def test_what_restarts_pods_is_known_as_asked_for() -> None:
-    """Else it would wait with an update that waits."""
+def test_every_spec_change_that_restarts_pods_changes_spec_annotation() -> None:
+    """Otherwise the change would be held back together with a deferred update."""
     assert set(CHANGES) == {field.alias for field in Spec.model_fields.values()}, "every field has to be here"
     before = pod_template(inputs())
     plainly = inputs().cluster.spec.model_dump(by_alias=True, exclude_none=True, mode="json")
@@ -203,7 +203,7 @@ def test_what_restarts_pods_is_known_as_asked_for() -> None:
             assert not restarts or marks[0] != marks[1], (field, value)
 
 
-def test_a_cluster_in_which_nothing_moves_or_that_never_ends_keeps_no_other_waiting() -> None:
+def test_stalled_or_endless_update_does_not_block_other_clusters() -> None:
     now = datetime(2026, 12, 24, tzinfo=UTC)
     reconciler = Reconciler(cast("Api", None), HttpNodes(), Settings("kingbus:2", "operator"), Metrics(), lambda: True)
     mine, busy = _ClusterCache(), _ClusterCache(update_started=now, progress=("", now))
@@ -216,8 +216,8 @@ def test_a_cluster_in_which_nothing_moves_or_that_never_ends_keeps_no_other_wait
     assert not reconciler._update_limit_reached(mine, now + timedelta(minutes=31)), "for ever"
 
 
-def test_an_operator_that_has_just_begun_updates_nobody() -> None:
-    """The one before it may have begun with another cluster."""
+def test_updates_are_deferred_right_after_operator_becomes_active() -> None:
+    """The previous operator may have started to update another cluster."""
     now = datetime(2026, 12, 24, tzinfo=UTC)
     settings = Settings("kingbus:2", "operator")
     reconciler = Reconciler(cast("Api", None), HttpNodes(), settings, Metrics(), lambda: True, lambda: now)

@@ -1,6 +1,6 @@
-"""docs/kubernetes.md, *What v1alpha1 promises*: this release takes the manifests that the one before it took.
+"""This release accepts the manifests of the previous one (docs/kubernetes.md, *What v1alpha1 promises*).
 
-`data/released-crd.yaml` is the CRD of that release; docs/releasing.md says when it is replaced.
+`data/released-crd.yaml` is the previous release's CRD; docs/releasing.md says when to replace it.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ FIXED = ("type", "format", "pattern", "x-kubernetes-list-type", "x-kubernetes-li
 
 
 def spec(crd: Object) -> Object:
-    """The schema of `spec` in v1alpha1, which is served and stored."""
+    """Return the schema of `spec` in v1alpha1, the served and stored version."""
     versions = {str(version["name"]): version for version in mappings(mapping(crd["spec"])["versions"])}
     assert versions["v1alpha1"]["served"]
     schema = mapping(mapping(versions["v1alpha1"]["schema"])["openAPIV3Schema"])
@@ -32,7 +32,7 @@ def spec(crd: Object) -> Object:
 
 
 def narrowed(old: Object, new: Object, path: str = "spec") -> Iterator[str]:
-    """Fields that are gone, of another type, needed now, or have another default, a tighter limit or a new rule."""
+    """Yield the fields that were removed, retyped or made required, or have a new default, limit or rule."""
     before, now = mapping(old.get("properties", {})), mapping(new.get("properties", {}))
     if (
         any(key in new and new[key] != old.get(key) for key in FIXED)
@@ -78,7 +78,7 @@ def _number(value: object) -> float:
     return value
 
 
-def test_what_the_release_before_took_is_taken_or_the_list_of_changes_says_so() -> None:
+def test_incompatible_crd_changes_are_listed_in_changelog() -> None:
     warning = changes().partition("### Added")[0]
     assert warning.startswith("### Before you upgrade")
     fields = {path.rpartition(".")[2] for path in narrowed(spec(RELEASED), spec(definition()))}
@@ -104,7 +104,7 @@ def test_what_the_release_before_took_is_taken_or_the_list_of_changes_says_so() 
         ("spec.storage", "x-kubernetes-validations", [{"rule": "self.size != '1Gi'", "message": "too little"}], True),
     ],
 )
-def test_a_field_that_takes_less_is_found(field: str, keyword: str, value: object, less: bool) -> None:
+def test_narrowed_field_is_detected(field: str, keyword: str, value: object, less: bool) -> None:
     new = copy.deepcopy(spec(RELEASED))
     changed = new
     for name in field.split(".")[1:]:
@@ -113,7 +113,7 @@ def test_a_field_that_takes_less_is_found(field: str, keyword: str, value: objec
     assert bool(list(narrowed(spec(RELEASED), new))) is less
 
 
-def test_new_fields_and_their_rules_take_nothing_away() -> None:
+def test_new_field_with_its_own_rule_is_compatible() -> None:
     new = copy.deepcopy(spec(RELEASED))
     mapping(new["properties"])["colour"] = {"type": "string", "maxLength": 9}
     rule: Object = {"rule": "!has(self.colour) || self.paused", "message": "a paused cluster has no colour"}
