@@ -1,4 +1,4 @@
-"""Quotas and policies refuse single things. That is told, and all else goes on."""
+"""When a quota or policy denies one change, the operator reports it and carries out the others."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _POLICIES = "admissionregistration.k8s.io/v1"
 
 
 async def refuse(it: Harness, operation: str, expression: str) -> None:
-    """A policy about the PersistentVolumeClaims of this namespace, when it is in force."""
+    """Install a validating policy for this namespace's claims, and wait until it is in effect."""
     RESOURCES["ValidatingAdmissionPolicy"] = f"{_POLICIES}/validatingadmissionpolicies"
     RESOURCES["ValidatingAdmissionPolicyBinding"] = f"{_POLICIES}/validatingadmissionpolicybindings"
     here, name = it.namespace.name, f"{operation.lower()}-{it.namespace.name}"
@@ -54,14 +54,14 @@ async def go_on(it: Harness, rounds: int) -> None:
     budget: Json = {"status": {**HEALTHY_PDB, "observedGeneration": 9, "disruptionsAllowed": 1}}
     for _ in range(rounds):
         it.now += timedelta(seconds=30)
-        with contextlib.suppress(ApiError):  # told, and tried again
+        with contextlib.suppress(ApiError):  # reported in the status, and retried
             await it.settle(1)
         await statefulset_controller(it.admin, it.namespace.name, "orders")
         await kubelet(it.admin, it.namespace.name, "orders", it.nodes)
         await it.admin.merge_patch("PodDisruptionBudget", it.namespace.name, "orders/status", budget)
 
 
-def test_a_lost_volume_is_replaced_although_the_others_may_not_grow(namespace: Namespace) -> None:
+def test_denied_volume_expansion_does_not_block_replacement(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -75,7 +75,7 @@ def test_a_lost_volume_is_replaced_although_the_others_may_not_grow(namespace: N
             )
 
             before = await it.get("PersistentVolumeClaim", "data-orders-1")
-            free: Json = {"metadata": {"finalizers": None}}  # nobody is here who does that when the pod is gone
+            free: Json = {"metadata": {"finalizers": None}}  # no controller here removes it when the pod is gone
             await it.admin.merge_patch("PersistentVolumeClaim", namespace.name, "data-orders-1", free)
             await set_phase(it.admin, namespace.name, "data-orders-1", "Lost")
             await delete_now(it.admin, namespace.name, "orders-1")
@@ -88,7 +88,7 @@ def test_a_lost_volume_is_replaced_although_the_others_may_not_grow(namespace: N
     asyncio.run(story())
 
 
-def test_who_protects_volumes_from_deletion_gets_all_other_changes(namespace: Namespace) -> None:
+def test_denied_volume_deletion_does_not_block_other_changes(namespace: Namespace) -> None:
     async def story() -> None:
         body = with_field(minimal_cluster(replicas=5), "spec.storage.reclaim", "Delete")
         async with new_harness(namespace, body=body) as it:

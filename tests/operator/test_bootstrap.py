@@ -1,4 +1,7 @@
-"""What release 0.1.0 made two clusters of, or none, on a real API server: volumes that are kept, lost, made again."""
+"""Bootstrap on a real API server, with retained, lost and recreated volumes.
+
+Release 0.1.0 ended up with two clusters, or none, in these cases.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +18,12 @@ from kingbus_operator.planning.observed import dig
 
 
 async def scale(it: Harness, replicas: int) -> None:
-    """As a person does."""
+    """Change `spec.replicas`, as a user would."""
     await it.admin.apply(it.namespace.scoped(minimal_cluster(replicas=replicas)), manager="a-person")
 
 
 async def make_again(it: Harness, replicas: int, lost: tuple[int, ...] = ()) -> None:
-    """The BinlogCluster is deleted, its volumes are kept but for some, and it is made again."""
+    """Delete and recreate the BinlogCluster, retaining all volumes except `lost`."""
     where, body = it.namespace.name, await it.get("BinlogCluster", it.name)
     await it.admin.delete("BinlogCluster", where, it.name, str(dig(body, "metadata", "uid")))
     await garbage_collector(it.admin, where, it.name)
@@ -31,7 +34,7 @@ async def make_again(it: Harness, replicas: int, lost: tuple[int, ...] = ()) -> 
 
 
 async def check_whole(it: Harness, replicas: int) -> None:
-    """The only cluster that there ever was has everything, as many members as are wanted, and its id on every claim."""
+    """Assert that the original cluster is the only one, has the desired voters, and has its id on every claim."""
     pods = [f"{it.name}-{ordinal}" for ordinal in range(replicas)]
     status = await it.status()
     assert status["phase"] == "Running", status
@@ -46,13 +49,13 @@ async def check_whole(it: Harness, replicas: int) -> None:
 
 
 async def degraded(it: Harness) -> tuple[str, str]:
-    """Why a person is needed."""
+    """Assert that the cluster is degraded, and return the reason and message."""
     found = await it.condition("Degraded")
     assert found["status"] == "True", found
     return str(found["reason"]), str(found["message"])
 
 
-def test_a_cluster_begins_on_one_disk_and_the_others_join(namespace: Namespace) -> None:
+def test_first_pod_bootstraps_and_others_join(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -69,7 +72,7 @@ def test_a_cluster_begins_on_one_disk_and_the_others_join(namespace: Namespace) 
     ("old", "lost", "new"), [(3, (0,), 1), (3, (), 1), (1, (), 3), (5, (), 3), (5, (1, 4), 3), (3, (0,), 5)]
 )
 @pytest.mark.long(but="1-lost2-3")
-def test_made_again_over_kept_volumes_it_is_the_same_cluster(
+def test_recreating_over_retained_volumes_resumes_same_cluster(
     namespace: Namespace, old: int, lost: tuple[int, ...], new: int
 ) -> None:
     async def story() -> None:
@@ -89,7 +92,7 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
     asyncio.run(story())
 
 
-def test_one_old_disk_and_two_empty_ones_wait_for_a_person(namespace: Namespace) -> None:
+def test_lost_majority_waits_for_force_new_cluster(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -103,8 +106,8 @@ def test_one_old_disk_and_two_empty_ones_wait_for_a_person(namespace: Namespace)
     asyncio.run(story())
 
 
-def test_scaled_to_one_whose_volume_is_lost_no_other_cluster_begins(namespace: Namespace) -> None:
-    """The volumes of the members that went are older, and are asked: with one of them people may go on."""
+def test_volume_loss_after_scale_to_one_does_not_rebootstrap(namespace: Namespace) -> None:
+    """The removed members' stale volumes are polled, so an administrator can force a new cluster from one."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -124,7 +127,7 @@ def test_scaled_to_one_whose_volume_is_lost_no_other_cluster_begins(namespace: N
     asyncio.run(story())
 
 
-def test_grown_from_one_to_three_the_first_volume_may_be_lost(namespace: Namespace) -> None:
+def test_first_volume_can_be_lost_after_scale_up(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace, 1) as it:
             await it.settle()
@@ -137,7 +140,7 @@ def test_grown_from_one_to_three_the_first_volume_may_be_lost(namespace: Namespa
     asyncio.run(story())
 
 
-def test_three_are_wanted_and_one_has_room(namespace: Namespace) -> None:
+def test_replication_waits_for_expected_voters_until_scaled_down(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             it.nodes.capacity = 1
@@ -154,14 +157,14 @@ def test_three_are_wanted_and_one_has_room(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_the_leader_lets_go_of_a_node_before_its_lost_volume_is_thrown_away(namespace: Namespace) -> None:
+def test_member_is_removed_before_its_lost_volume_is_deleted(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
             lost = dig(await it.get("PersistentVolumeClaim", "data-orders-2"), "metadata", "uid")
             await set_phase(it.admin, namespace.name, "data-orders-2", "Lost")
-            it.nodes.required_pod = "orders-2"  # a moment ago all were there
+            it.nodes.required_pod = "orders-2"  # the leader rejects the removal for now
             await it.reconcile()
             await it.reconcile()
             assert it.nodes.commands == ["remove orders-2"] * 2
@@ -180,8 +183,8 @@ def test_the_leader_lets_go_of_a_node_before_its_lost_volume_is_thrown_away(name
     asyncio.run(story())
 
 
-def test_claims_that_people_made_by_hand_are_asked_and_get_our_labels(namespace: Namespace) -> None:
-    """Two volumes are left of a cluster, and were bound again; nobody had a reason to label their claims."""
+def test_manually_created_claims_are_polled_and_labelled(namespace: Namespace) -> None:
+    """Two surviving volumes of a cluster were bound again, to claims without labels."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -204,8 +207,8 @@ def test_claims_that_people_made_by_hand_are_asked_and_get_our_labels(namespace:
     asyncio.run(story())
 
 
-def test_volumes_that_go_with_their_cluster_are_not_built_on(namespace: Namespace) -> None:
-    """``storage.reclaim: Delete``: the garbage collector comes to them when the next cluster is being made already."""
+def test_volumes_awaiting_garbage_collection_are_not_reused(namespace: Namespace) -> None:
+    """A cluster with ``storage.reclaim: Delete`` is recreated before the garbage collector deletes its claims."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:

@@ -1,7 +1,7 @@
-"""What deploy/ installs, in a real API server: accepted field by field, enough for the operator, and not more.
+"""The manifests in deploy/ on a real API server: they are valid, and grant the operator only what it needs.
 
-The manifests are those of deploy/kustomize, which are the chart's with its default values. The operator runs as a
-process with the arguments and the environment of its Deployment, as its own ServiceAccount.
+They come from deploy/kustomize, which is the chart rendered with default values. The operator runs as a process
+with the arguments, environment and ServiceAccount of its Deployment.
 """
 
 from __future__ import annotations
@@ -36,14 +36,12 @@ MONITORING = KUSTOMIZE.parent / "monitoring"
 
 @pytest.fixture
 def operator(account: Configuration, tmp_path: Path) -> Iterator[OperatorProcess]:
-    """For one test."""
+    """Run the operator for one test."""
     with run_operator(account, tmp_path / "operator") as running:
         yield running
 
 
-def test_the_deployed_operator_makes_a_cluster_with_the_rights_that_it_has(
-    operator: OperatorProcess, namespace: Namespace
-) -> None:
+def test_deployed_operator_creates_cluster_with_its_own_rights(operator: OperatorProcess, namespace: Namespace) -> None:
     container = operator_container()
     assert [dig(port, "containerPort") for port in mappings(container["ports"])] == [
         int(str(dig(find_env(container, "KINGBUS_OPERATOR_PORT"), "value")))
@@ -82,8 +80,8 @@ def test_the_deployed_operator_makes_a_cluster_with_the_rights_that_it_has(
     assert dig(lease, "spec", "holderIdentity") == "", "the Lease is given back, so that the next one need not wait"
 
 
-def test_requests_without_an_end_take_no_memory_of_the_operator(operator: OperatorProcess) -> None:
-    """Its pod has 256 MiB, and every pod may reach its port."""
+def test_unfinished_requests_do_not_inflate_operator_memory(operator: OperatorProcess) -> None:
+    """The operator's pod has 256 MiB, and any pod can reach its port."""
     wait_until(lambda: operator.status("/healthz") == 200, 90, "the operator's port", found=operator.log.read_text)
     before = resident(operator.process.pid)
     head = b"GET /healthz HTTP/1.1\r\n" + b"".join(b"X-%d: %s\r\n" % (n, b"y" * 7000) for n in range(60))
@@ -97,7 +95,7 @@ def test_requests_without_an_end_take_no_memory_of_the_operator(operator: Operat
 
 
 def resident(process: int) -> int:
-    """MiB of memory."""
+    """Return the resident memory of a process, in MiB."""
     pages = int(Path(f"/proc/{process}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE") >> 20
 
@@ -119,7 +117,7 @@ def find_env(container: Json, name: str) -> Json:
         ("GET", "/apis/coordination.k8s.io/v1/namespaces/default/leases/kingbus-operator"),
     ],
 )
-def test_what_the_operator_does_not_need_is_forbidden(
+def test_unneeded_api_requests_are_forbidden(
     installed: Namespace, account: Configuration, method: str, where: str
 ) -> None:
     async def ask(api: Api) -> Json:
@@ -130,8 +128,8 @@ def test_what_the_operator_does_not_need_is_forbidden(
     assert caught.value.status == 403
 
 
-def test_the_operator_cannot_give_what_it_does_not_have(namespace: Namespace, account: Configuration) -> None:
-    """A Role that its maker does not hold itself is an escalation, which the API server refuses."""
+def test_operator_cannot_escalate_through_roles(namespace: Namespace, account: Configuration) -> None:
+    """The API server rejects a Role that grants rights which its creator does not hold."""
     rule: Json = {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"]}
     role: Json = {
         "apiVersion": "rbac.authorization.k8s.io/v1",

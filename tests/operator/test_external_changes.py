@@ -1,4 +1,4 @@
-"""Objects that are not as they were applied: a policy rewrites them on their way, or somebody changes them back."""
+"""Objects that differ from what was applied, because admission mutates them or another writer reverts them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _IMAGE = "object.spec.template.spec.containers[0].image"
 
 
 def mirror(namespace: str) -> list[Json]:
-    """A policy as registry mirrors have it: all images come from another place."""
+    """Return a mutating admission policy that rewrites images to a registry mirror."""
     RESOURCES["MutatingAdmissionPolicy"] = f"{_GROUP}/mutatingadmissionpolicies"
     RESOURCES["MutatingAdmissionPolicyBinding"] = f"{_GROUP}/mutatingadmissionpolicybindings"
     rule: Json = {
@@ -53,12 +53,12 @@ def mirror(namespace: str) -> list[Json]:
 
 
 async def image(it: Harness) -> str:
-    """Of the StatefulSet."""
+    """Return the StatefulSet's image."""
     return str(dig(await it.get("StatefulSet", "orders"), "spec", "template", "spec", "containers", 0, "image"))
 
 
 async def until_mirrored(it: Harness, *, wanted: bool) -> None:
-    """Until the API server goes by the policy, or does not any more."""
+    """Wait until the policy is in effect, or no longer is."""
     container: Json = {"name": "c", "image": "plain"}
     template: Json = {"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [container]}}
     probe: Json = {
@@ -76,7 +76,7 @@ async def until_mirrored(it: Harness, *, wanted: bool) -> None:
     await eventually(is_so)
 
 
-def test_images_that_are_rewritten_on_admission_keep_no_cluster_from_growing(namespace: Namespace) -> None:
+def test_image_rewritten_on_admission_does_not_block_scaling(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace, 1) as it:
             policy = [await it.admin.apply(manifest, manager="a-person") for manifest in mirror(namespace.name)]
@@ -108,8 +108,8 @@ def test_images_that_are_rewritten_on_admission_keep_no_cluster_from_growing(nam
     asyncio.run(story())
 
 
-def test_what_somebody_adds_to_pods_is_told(namespace: Namespace) -> None:
-    """An apply leaves it there."""
+def test_container_added_by_another_writer_is_reported(namespace: Namespace) -> None:
+    """Server-side apply does not remove the container."""
 
     async def story() -> None:
         async with new_harness(namespace, 1) as it:
@@ -127,8 +127,8 @@ def test_what_somebody_adds_to_pods_is_told(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_a_variable_that_somebody_adds_is_told_and_all_else_goes_on(namespace: Namespace) -> None:
-    """As `kubectl set env` does, or whatever restarts pods when a Secret changes."""
+def test_added_env_variable_is_reported_and_scaling_continues(namespace: Namespace) -> None:
+    """`kubectl set env` adds variables, and so do tools that restart pods when a Secret changes."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -147,8 +147,8 @@ def test_a_variable_that_somebody_adds_is_told_and_all_else_goes_on(namespace: N
     asyncio.run(story())
 
 
-def test_two_operators_who_want_different_things_are_told(namespace: Namespace) -> None:
-    """Two releases of the chart that both look after all namespaces: their images differ."""
+def test_conflicting_operators_back_off_and_are_reported(namespace: Namespace) -> None:
+    """Two Helm releases with different images both watch all namespaces."""
 
     async def story() -> None:
         async with new_harness(namespace, 1) as it:
@@ -169,8 +169,8 @@ def test_two_operators_who_want_different_things_are_told(namespace: Namespace) 
     asyncio.run(story())
 
 
-def test_nothing_is_tried_again_while_the_cluster_is_paused(namespace: Namespace) -> None:
-    """It may have been scaled to nothing for a night."""
+def test_mutated_objects_are_not_reapplied_while_paused(namespace: Namespace) -> None:
+    """A paused cluster may have been scaled to zero on purpose."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -189,8 +189,8 @@ def test_nothing_is_tried_again_while_the_cluster_is_paused(namespace: Namespace
     asyncio.run(story())
 
 
-def test_what_is_taken_off_again_and_again_is_told(namespace: Namespace) -> None:
-    """By something that knows no foreign annotations."""
+def test_repeatedly_removed_annotation_is_reported(namespace: Namespace) -> None:
+    """Some tools strip annotations that they do not know."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -205,9 +205,7 @@ def test_what_is_taken_off_again_and_again_is_told(namespace: Namespace) -> None
     asyncio.run(story())
 
 
-def test_an_outage_is_not_called_somebody_who_undoes_things(
-    namespace: Namespace, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_api_server_outage_is_not_reported_as_contested(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
     async def away(*_: object) -> None:
         raise ApiError(503, "ServiceUnavailable", "etcdserver: no leader")
 
@@ -228,9 +226,7 @@ def test_an_outage_is_not_called_somebody_who_undoes_things(
     asyncio.run(story())
 
 
-def test_who_waits_for_another_source_is_told_why_nothing_happens(
-    namespace: Namespace, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_source_switch_connection_error_is_reported(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
     async def silent(*_: object) -> None:
         raise NodeError("the server cannot be asked: db2:3306: Connection refused")
 
@@ -248,8 +244,8 @@ def test_who_waits_for_another_source_is_told_why_nothing_happens(
     asyncio.run(story())
 
 
-def test_a_configuration_waits_for_the_statefulset_that_somebody_changes_back(namespace: Namespace) -> None:
-    """Pods that are made again meanwhile do not have the files that it names."""
+def test_config_change_waits_for_contested_statefulset(namespace: Namespace) -> None:
+    """Pods recreated in the meantime would lack the files that the new configuration names."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:

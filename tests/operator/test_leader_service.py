@@ -1,4 +1,4 @@
-"""The node's own client against a real API server: the leader of the later term wins, whoever comes last."""
+"""Nodes update the leader Service on a real API server. The highest term wins, in whatever order they write."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def reign(term: int) -> FakeLeaderTerm:
 
 @pytest.fixture
 def pod_api(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ServiceApi:
-    """What a pod of the cluster `orders` has: its account's token, mounted; the operator has made all objects."""
+    """Let the operator create the cluster `orders`, and return a client with its pods' service account token."""
 
     async def story() -> str:
         async with new_harness(namespace, 1) as it:
@@ -44,7 +44,7 @@ def pod_api(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
                 await wait_allowed(pod, ("Service", namespace.name, "orders"))
             return token
 
-    # A node that gets no answer tries again; most tests here ask just once, of an API server on a busy machine.
+    # A node retries after a timeout, but most tests here send one request, and the machine may be busy.
     monkeypatch.setattr("kingbus_node.kube.api._TIMEOUT", _DEADLINE)
     (tmp_path / "token").write_text(asyncio.run(story()))
     admin = namespace.plane.admin
@@ -52,7 +52,7 @@ def pod_api(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
 
 def names(api: ServiceApi) -> tuple[object, object]:
-    """Pod and term of the leader Service."""
+    """Return the pod that the leader Service selects, and its term."""
     service = api.get("orders")
     return (
         dig(service, "spec", "selector", "statefulset.kubernetes.io/pod-name"),
@@ -62,7 +62,7 @@ def names(api: ServiceApi) -> tuple[object, object]:
 
 @dataclass(frozen=True, slots=True)
 class Paused:
-    """A client whose node is stopped between reading the Service and patching it."""
+    """A client whose node is paused between reading the Service and patching it."""
 
     api: ServiceApi
     has_read: threading.Event
@@ -77,13 +77,13 @@ class Paused:
         return self.api.patch(name, operations, manager)
 
 
-def test_the_elected_node_names_itself_with_its_own_rights(pod_api: ServiceApi) -> None:
+def test_leader_selects_itself_with_pod_account(pod_api: ServiceApi) -> None:
     assert select_pod(pod_api, "orders", "orders-1", 1000)
     assert names(pod_api) == ("orders-1", "1000")
     assert select_pod(pod_api, "orders", "orders-1", 1000), "nothing to write, and no error"
 
 
-def test_a_stale_leader_that_wakes_up_late_cannot_overwrite_its_successor(pod_api: ServiceApi) -> None:
+def test_stale_leader_cannot_overwrite_successor(pod_api: ServiceApi) -> None:
     paused = Paused(pod_api, threading.Event(), threading.Event())
     told: list[ApiError] = []
 
@@ -106,7 +106,7 @@ def test_a_stale_leader_that_wakes_up_late_cannot_overwrite_its_successor(pod_ap
     assert names(pod_api) == ("orders-2", "1002")
 
 
-def test_many_leaders_at_once_end_with_the_latest(pod_api: ServiceApi) -> None:
+def test_highest_term_wins_among_concurrent_leaders(pod_api: ServiceApi) -> None:
     leaders = [LeaderService(pod_api, "orders", f"orders-{number}") for number in range(6)]
     try:
         for number, leader in enumerate(leaders):
@@ -124,7 +124,7 @@ def test_many_leaders_at_once_end_with_the_latest(pod_api: ServiceApi) -> None:
     assert names(pod_api) == ("orders-5", "2005"), "nobody came after"
 
 
-def test_the_operator_does_not_take_the_selector_back(namespace: Namespace, pod_api: ServiceApi) -> None:
+def test_selector_is_owned_by_leader_field_manager(namespace: Namespace, pod_api: ServiceApi) -> None:
     select_pod(pod_api, "orders", "orders-0", 3000)
 
     async def story() -> None:
@@ -139,8 +139,8 @@ def test_the_operator_does_not_take_the_selector_back(namespace: Namespace, pod_
     asyncio.run(story())
 
 
-def test_a_pod_may_change_nothing_but_who_leads(pod_api: ServiceApi) -> None:
-    """Its image is the choice of whoever makes a BinlogCluster, and RBAC lets it patch the whole Service."""
+def test_pod_may_change_only_selector_and_term(pod_api: ServiceApi) -> None:
+    """A tenant chooses the pod's image, and RBAC alone would let the pod patch the whole Service."""
     assert select_pod(pod_api, "orders", "orders-0", 5000)
     numbers = itertools.count(1)
 
@@ -151,7 +151,7 @@ def test_a_pod_may_change_nothing_but_who_leads(pod_api: ServiceApi) -> None:
             return str(error)
         return ""
 
-    # An API server goes by a policy a moment after it has got it.
+    # A new policy takes effect after a short delay.
     wait_until(lambda: refusal("/spec/externalIPs", [f"10.0.0.{next(numbers) % 250}"]), _DEADLINE, "the policy")
     assert "may change only the selector" in refusal("/spec/externalIPs", ["10.20.30.40"])
     assert "may change only the selector" in refusal("/spec/ports/0/port", 443)
@@ -165,7 +165,7 @@ def test_a_pod_may_change_nothing_but_who_leads(pod_api: ServiceApi) -> None:
     assert names(pod_api) == ("orders-1", "5001")
 
 
-def test_a_token_that_does_not_count_is_an_error_and_not_a_crash(pod_api: ServiceApi) -> None:
+def test_invalid_token_raises_api_error_without_leaking_it(pod_api: ServiceApi) -> None:
     pod_api.token_file.write_text("not-a-token")
     with pytest.raises(ApiError) as caught:
         select_pod(pod_api, "orders", "orders-0", 4000)

@@ -1,4 +1,4 @@
-"""Two operators, one Lease: one acts at a time, and the other takes over."""
+"""Leader election between operators: one holds the Lease at a time, and a standby takes over."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Clock:
         return self.now
 
 
-def test_one_leads_and_another_follows_when_it_is_silent(namespace: Namespace) -> None:
+def test_standby_takes_over_when_lease_expires(namespace: Namespace) -> None:
     async def story() -> None:
         clock = Clock()
         async with Api(namespace.plane.admin) as api:
@@ -48,7 +48,7 @@ def test_one_leads_and_another_follows_when_it_is_silent(namespace: Namespace) -
     asyncio.run(story())
 
 
-def test_of_many_that_begin_at_once_one_leads(namespace: Namespace) -> None:
+def test_one_of_many_concurrent_candidates_gets_lease(namespace: Namespace) -> None:
     async def story() -> None:
         async with AsyncExitStack() as stack:
             apis = [await stack.enter_async_context(Api(namespace.plane.admin)) for _ in range(5)]
@@ -60,7 +60,7 @@ def test_of_many_that_begin_at_once_one_leads(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_one_that_ends_gives_the_lease_back(namespace: Namespace) -> None:
+def test_lease_is_released_on_shutdown(namespace: Namespace) -> None:
     async def story() -> None:
         async with Api(namespace.plane.admin) as api:
             one, two = Lease(api, namespace.name, "one", period=0.05), Lease(api, namespace.name, "two")

@@ -1,4 +1,4 @@
-"""What people may write into a BinlogCluster and not mean: it is refused with a sentence that helps, or it works."""
+"""Unusual values in a BinlogCluster are either rejected with a helpful message, or work."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ ODD: dict[str, Sequence[object]] = {
 
 
 async def faults(api: Api, body: Json) -> list[str]:
-    """What is wrong with a manifest that the API server has taken."""
+    """Return the problems with a manifest that the API server has accepted."""
     cluster = Cluster.parse(body)
     names = Names(cluster.name, cluster.namespace)
     certificates = renew(None, cluster.name, host_names(names, "cluster.local"), datetime.now(UTC))
@@ -121,7 +121,7 @@ async def faults(api: Api, body: Json) -> list[str]:
         try:
             live = await api.apply(manifest)
         except ApiError as error:
-            # The operator says so in the status, with the API server's own advice.
+            # The operator copies the API server's message into the status, so it must name the field.
             if not (error.rejected and any(word in error.message for word in ("spec", "metadata", "quantities must"))):
                 found.append(f"{kind} is refused, which helps nobody: {error}")
         else:
@@ -137,7 +137,7 @@ async def faults(api: Api, body: Json) -> list[str]:
 
 
 def manifests(namespace: str) -> Iterator[tuple[str, Json]]:
-    """What it is about, and all of it."""
+    """Yield a description and a complete manifest for each unusual value."""
     for number, (field, values) in enumerate(ODD.items()):
         for second, value in enumerate(values):
             body = with_field(
@@ -146,7 +146,7 @@ def manifests(namespace: str) -> Iterator[tuple[str, Json]]:
             yield f"{field} = {value!r:.80}", body
 
 
-def test_what_is_odd_is_refused_with_advice_or_works(namespace: Namespace) -> None:
+def test_unusual_values_are_rejected_with_advice_or_work(namespace: Namespace) -> None:
     async def story(api: Api) -> list[str]:
         told = []
         for what, body in manifests(namespace.name):

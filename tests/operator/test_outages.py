@@ -1,4 +1,4 @@
-"""Two operators as processes: one is killed, the API server goes and comes back; clusters are made nevertheless."""
+"""Two operator processes keep creating clusters after one is killed, and after an API server restart."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def own_plane(tmp_path: Path) -> Iterator[ControlPlane]:
 
 @pytest.fixture
 def operators(own_plane: ControlPlane, tmp_path: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
-    """Two of them, as a Deployment would start them."""
+    """Start two operators, as their Deployment would."""
     file = tmp_path / "kubeconfig"
     file.write_text(kubeconfig(own_plane.admin))
     running: dict[str, subprocess.Popen[bytes]] = {}
@@ -63,7 +63,7 @@ def _quietly(question: Callable[[], Json | None]) -> Json | None:
         return None
 
 
-def test_a_killed_operator_is_followed_by_the_other_and_an_outage_is_outlived(
+def test_standby_operator_takes_over_and_survives_api_server_restart(
     own_plane: ControlPlane, operators: dict[str, subprocess.Popen[bytes]]
 ) -> None:
     default = Namespace(own_plane, "default")

@@ -1,7 +1,6 @@
 """`make test-pods` (root): the deployed operator and real nodes on a real API server, with a real source and replica.
 
-Two long stories, because their parts build on one another. What stands in for the kubelet is described in
-`support.kube.pods`.
+The two scenarios are long because their steps build on one another. `support.kube.pods` stands in for the kubelet.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ def pods(namespace: Namespace, tmp_path: Path) -> Iterator[Pods]:
 
 
 class Story:
-    """What is looked at between the steps."""
+    """A view of the cluster, for the checks between a scenario's steps."""
 
     def __init__(self, namespace: Namespace, pods: Pods, operator: OperatorProcess) -> None:
         self.namespace, self.pods, self.operator = namespace, pods, operator
@@ -53,7 +52,7 @@ class Story:
         return found if isinstance(found, dict) else {}
 
     def told(self) -> str:
-        """For when something does not come."""
+        """Return the status and logs, for a failure message."""
         return f"{self.status()}\n{self.operator.log.read_text()[-4000:]}\n{self.pods.logs()}\n{self.pods.failure!r}"
 
     def running(self, size: int) -> bool:
@@ -64,7 +63,7 @@ class Story:
         return status.get("phase") == "Running" and sorted(map(str, roles)) == ["follower"] * (size - 1) + ["leader"]
 
     def wait_running(self, size: int) -> str:
-        """The leader's pod."""
+        """Wait until `size` members are running, and return the leader's pod."""
         wait_until(lambda: self.running(size), PATIENCE, f"{size} pods to run", interval=0.3, found=self.told)
         return str(self.status()["leader"])
 
@@ -73,18 +72,18 @@ class Story:
         return list(found) if isinstance(found, list) else []
 
     def restarted(self, size: int) -> bool:
-        """Whether all pods carry the annotation that was asked for."""
+        """Return whether all pods have the `restart` annotation."""
         assert self.pods.failure is None, self.told()
         bodies = self.namespace.run(lambda api: api.list("Pod", self.namespace.name))
         return len(bodies) == size and all(dig(body, "metadata", "annotations", "restart") == "yes" for body in bodies)
 
     def served(self) -> str | None:
-        """The pod that the leader Service selects."""
+        """Return the pod that the leader Service selects."""
         found = dig(self.namespace.get("Service", NAME), "spec", "selector", "statefulset.kubernetes.io/pod-name")
         return None if found is None else str(found)
 
 
-def test_the_life_of_a_cluster(
+def test_cluster_lifecycle_with_failover_scaling_and_restart(
     account: Configuration, namespace: Namespace, pods: Pods, module_pool: Pool, tmp_path: Path
 ) -> None:
     source = module_pool.server("mysql-8.4")
@@ -94,7 +93,7 @@ def test_the_life_of_a_cluster(
     body = with_field(body, "spec.storage.size", "1Gi")
 
     def follow(pod: str) -> None:
-        """The replica reads from this pod from now on, as it would by a Service that names it."""
+        """Point the replica at this pod, as a Service that selects it would."""
         host = f", SOURCE_HOST = '{pods.ip(pod)}'"
         replicate(replica, Upstream(3306, "reader", "reading"), options=host)
 
@@ -116,14 +115,14 @@ def test_the_life_of_a_cluster(
         namespace.post(secret("orders-replicas", reader="reading"))
         leader = story.wait_running(3)
         wait_until(lambda: story.served() == leader, 60, "the leader Service", found=story.told)
-        # The phase "Running" speaks of pods: the leader may be on its way to the source yet.
+        # The phase "Running" describes the pods; the leader may still be connecting to the source.
         wait_until(lambda: dig(story.status(), "source", "state") == "Connected", 60, "the source", found=story.told)
         follow(leader)
         converges()
         operator.process.terminate()
         assert operator.process.wait(60) == 0
 
-    # The leader dies while no operator is there: the elected node repoints the Service itself.
+    # The leader dies while no operator runs, so the new leader updates the Service itself.
     pods.kill(leader)
     wait_until(lambda: story.served() not in (None, leader), PATIENCE, "the Service to follow", found=story.told)
     follow(str(story.served()))
@@ -150,10 +149,10 @@ def test_the_life_of_a_cluster(
         assert '"level": "error"' not in operator.log.read_text()
 
 
-def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
+def test_cluster_survives_volume_loss_and_recreation(
     account: Configuration, namespace: Namespace, pods: Pods, module_pool: Pool, tmp_path: Path
 ) -> None:
-    """Release 0.1.0 made a second cluster of the empty disk, each time."""
+    """Release 0.1.0 bootstrapped a second cluster on the empty volume in both cases."""
     source = module_pool.server("mysql-8.4")
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT)")
     body = with_field(
@@ -165,7 +164,7 @@ def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
     where = namespace.name
 
     def converges(pod: str) -> None:
-        """A replica that begins with nothing gets everything from this pod."""
+        """Assert that a new, empty replica gets all data from this pod."""
         replica = module_pool.server("mysql-8.4")
         host = f", SOURCE_HOST = '{pods.ip(pod)}'"
         replicate(replica, Upstream(3306, "reader", "reading"), options=host)
@@ -182,14 +181,14 @@ def test_a_cluster_outlives_its_volumes_and_its_binlogcluster(
         namespace.update(with_field(body, "spec.replicas", 3))
         story.wait_running(3)
 
-        # The disk on which it began is lost.
+        # Lose the volume on which the cluster was bootstrapped.
         namespace.run(lambda api: delete_claim(api, where, "data-orders-0"))
         namespace.run(lambda api: delete_now(api, where, "orders-0"))
         wait_until(lambda: story.status().get("ready") != "3/3", PATIENCE, "the loss to be seen", found=story.told)
         story.wait_running(3)
         converges("orders-0")
 
-        # It is deleted, loses that disk again, and is made again with one pod. Only the cluster has the past by now.
+        # Delete the BinlogCluster and that volume, purge the source's binlogs, and recreate it with one pod.
         found = namespace.get("BinlogCluster", NAME)
         namespace.run(lambda api: api.delete("BinlogCluster", where, NAME, str(dig(found, "metadata", "uid"))))
         namespace.run(lambda api: garbage_collector(api, where, NAME))

@@ -1,4 +1,4 @@
-"""The operator against a real API server, with just the rights that it is installed with."""
+"""The reconciler against a real API server, with only the RBAC rights that it is installed with."""
 
 from __future__ import annotations
 
@@ -24,10 +24,10 @@ from kingbus_operator.shell.observe import values
 from kingbus_operator.shell.reconcile import LeaseLost
 
 WRONG: Json = {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}
-"""Resources that only the API server's check of the StatefulSet finds to be wrong."""
+"""Resources that pass the CRD's schema but fail the validation of the StatefulSet."""
 
 
-def test_everything_is_made_and_then_nothing_is_written_any_more(namespace: Namespace) -> None:
+def test_all_objects_are_created_and_converged_cluster_gets_no_writes(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -45,7 +45,7 @@ def test_everything_is_made_and_then_nothing_is_written_any_more(namespace: Name
     asyncio.run(story())
 
 
-def test_another_release_waits_for_approval_and_a_change_of_the_spec_does_not(namespace: Namespace) -> None:
+def test_operator_upgrade_waits_for_approval_but_scaling_does_not(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(
             namespace, body=with_field(minimal_cluster(), "spec.updates", {"approval": "Manual"})
@@ -84,10 +84,10 @@ def test_another_release_waits_for_approval_and_a_change_of_the_spec_does_not(na
 @pytest.mark.parametrize("pinned", [None, "registry.example.com/kingbus:0.2.0"])
 @pytest.mark.parametrize("deleted", [False, True])
 @pytest.mark.long(but="False-registry.example.com/kingbus:0.2.0")
-def test_pods_stay_as_they_are_while_an_update_waits(
+def test_pods_are_not_restarted_while_update_awaits_approval(
     namespace: Namespace, monkeypatch: pytest.MonkeyPatch, deleted: bool, pinned: str | None
 ) -> None:
-    """Whatever else somebody does to the StatefulSet: weeks before, or now."""
+    """This holds even if the StatefulSet was edited before the upgrade, or is deleted after it."""
     restart: Json = {"metadata": {"annotations": {"kubectl.kubernetes.io/restartedAt": "2026-12-01T00:00:00Z"}}}
     restart["spec"] = {"containers": [{"name": "kingbus", "env": [{"name": "TZ", "value": "UTC"}]}]}
 
@@ -102,7 +102,7 @@ def test_pods_stay_as_they_are_while_an_update_waits(
             await it.admin._call("PATCH", where, {"fieldManager": "kubectl"}, {"spec": {"template": restart}}, how)
             await it.settle(3)
             before = await pods(it)
-            monkeypatch.setattr(statefulset, "_GRACE_SECONDS", 90)  # what the next release says of pods
+            monkeypatch.setattr(statefulset, "_GRACE_SECONDS", 90)  # the next release changes the pod template
             it.reconciler = it.operator("kingbus:2")
             await it.settle(3)
             if deleted:
@@ -118,8 +118,8 @@ def test_pods_stay_as_they_are_while_an_update_waits(
     asyncio.run(story())
 
 
-def test_a_change_that_is_refused_as_a_whole_changes_nothing_that_pods_read(namespace: Namespace) -> None:
-    """Those that are made again after a drain would not start: their files name what is not mounted."""
+def test_rejected_statefulset_change_leaves_config_unchanged(namespace: Namespace) -> None:
+    """Otherwise pods recreated after a drain would not start: their configuration would name unmounted files."""
 
     async def story() -> None:
         body = with_field(minimal_cluster(), "spec.access.users", [{"name": "replica"}])
@@ -138,7 +138,7 @@ def test_a_change_that_is_refused_as_a_whole_changes_nothing_that_pods_read(name
     asyncio.run(story())
 
 
-def test_pods_have_a_configuration_whatever_the_statefulset_is_refused_for(namespace: Namespace) -> None:
+def test_configmap_is_recreated_while_statefulset_is_rejected(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -152,7 +152,7 @@ def test_pods_have_a_configuration_whatever_the_statefulset_is_refused_for(names
     asyncio.run(story())
 
 
-def test_a_round_that_never_comes_to_its_end_is_told(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeated_api_timeouts_are_reported_as_degraded(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
     async def slow(*_: object, **__: object) -> None:
         raise ApiError(0, "Unreachable", "no answer within 15 s")
 
@@ -169,7 +169,7 @@ def test_a_round_that_never_comes_to_its_end_is_told(namespace: Namespace, monke
     asyncio.run(story())
 
 
-def test_certificates_and_privileges_do_not_wait_for_a_statefulset_that_is_refused(namespace: Namespace) -> None:
+def test_rejected_statefulset_does_not_block_certificates_or_users(namespace: Namespace) -> None:
     async def story() -> None:
         users = [{"name": "dba", "privileges": ["BINLOG ADMIN"]}]
         body = with_field(minimal_cluster(), "spec.access.users", users)
@@ -188,7 +188,7 @@ def test_certificates_and_privileges_do_not_wait_for_a_statefulset_that_is_refus
     asyncio.run(story())
 
 
-def test_who_had_the_name_before_does_not_know_the_keys_of_the_next_cluster(namespace: Namespace) -> None:
+def test_recreated_cluster_does_not_reuse_orphaned_secrets(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle(3)
@@ -207,8 +207,8 @@ def test_who_had_the_name_before_does_not_know_the_keys_of_the_next_cluster(name
     asyncio.run(story())
 
 
-def test_volumes_go_with_the_cluster_and_never_with_its_statefulset(namespace: Namespace) -> None:
-    """Who deletes a StatefulSet wants it made anew."""
+def test_claims_are_owned_by_cluster_and_not_by_statefulset(namespace: Namespace) -> None:
+    """A user who deletes the StatefulSet expects it to be recreated, with its data."""
 
     async def owners(it: Harness) -> set[object]:
         claims = await it.admin.list("PersistentVolumeClaim", namespace.name)
@@ -231,7 +231,7 @@ def test_volumes_go_with_the_cluster_and_never_with_its_statefulset(namespace: N
     asyncio.run(story())
 
 
-def test_a_service_gets_its_type_and_its_port_of_the_machines_at_once(namespace: Namespace) -> None:
+def test_service_type_and_node_port_change_together(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -246,7 +246,7 @@ def test_a_service_gets_its_type_and_its_port_of_the_machines_at_once(namespace:
     asyncio.run(story())
 
 
-def test_a_volume_that_is_not_wanted_any_more_is_replaced(namespace: Namespace) -> None:
+def test_replace_annotation_replaces_volume(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -263,7 +263,7 @@ def test_a_volume_that_is_not_wanted_any_more_is_replaced(namespace: Namespace) 
     asyncio.run(story())
 
 
-def test_a_round_that_fails_is_seen_in_the_status_until_one_succeeds(
+def test_internal_error_is_shown_in_status_until_reconcile_succeeds(
     namespace: Namespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def story() -> None:
@@ -285,8 +285,8 @@ def test_a_round_that_fails_is_seen_in_the_status_until_one_succeeds(
     asyncio.run(story())
 
 
-def test_a_wait_that_does_not_end_is_a_problem(namespace: Namespace) -> None:
-    """Here nobody plays the StatefulSet controller: a quota may forbid the pods, say."""
+def test_lack_of_progress_is_reported_as_standstill(namespace: Namespace) -> None:
+    """No StatefulSet controller runs here, so no pods appear, as when a quota forbids them."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -304,7 +304,7 @@ def test_a_wait_that_does_not_end_is_a_problem(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_the_status_tells_how_it_is(namespace: Namespace) -> None:
+def test_status_of_new_and_running_cluster(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.reconcile()
@@ -335,7 +335,7 @@ def test_the_status_tells_how_it_is(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_a_transition_is_dated_once_and_told_once(namespace: Namespace) -> None:
+def test_condition_transition_sets_time_and_emits_one_event(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -358,7 +358,7 @@ def test_a_transition_is_dated_once_and_told_once(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_one_three_five_three(namespace: Namespace) -> None:
+def test_scaling_from_1_to_3_to_5_to_3(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace, 1) as it:
             await it.settle()
@@ -379,7 +379,7 @@ def test_one_three_five_three(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_an_image_is_rolled_out_by_evictions_the_leader_last(namespace: Namespace) -> None:
+def test_rolling_update_evicts_leader_last(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -400,14 +400,14 @@ def test_an_image_is_rolled_out_by_evictions_the_leader_last(namespace: Namespac
     asyncio.run(story())
 
 
-def test_an_eviction_that_the_budget_forbids_waits(namespace: Namespace) -> None:
+def test_disruption_budget_blocks_eviction(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             before = await it.admin.list("Pod", namespace.name)
             body = with_field(minimal_cluster(), "spec.image", "kingbus:2")
             await it.admin.apply(namespace.scoped(body), manager="a-person")
-            await it.settle(4)  # nobody has updated the budget's status here: it allows nothing
+            await it.settle(4)  # nothing updates the budget's status here, so it allows no eviction
             after = await it.admin.list("Pod", namespace.name)
             assert {dig(p, "metadata", "uid") for p in before} == {dig(p, "metadata", "uid") for p in after}
             assert (await it.condition("Progressing"))["status"] == "True"
@@ -415,8 +415,8 @@ def test_an_eviction_that_the_budget_forbids_waits(namespace: Namespace) -> None
     asyncio.run(story())
 
 
-def test_pods_that_are_not_ready_get_a_new_template_although_their_budget_is_not_met(namespace: Namespace) -> None:
-    """The API server evicts no running pod while fewer than wanted are healthy; the new template may be the cure."""
+def test_unready_pods_are_updated_despite_disruption_budget(namespace: Namespace) -> None:
+    """The API server evicts no running pod while too few are healthy, but the new template may be the fix."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -438,10 +438,8 @@ def test_pods_that_are_not_ready_get_a_new_template_although_their_budget_is_not
     asyncio.run(story())
 
 
-def test_late_requests_of_an_operator_that_was_stopped_change_nothing(
-    namespace: Namespace, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Between its look at the Lease and a request it may sleep for minutes; another one works by then."""
+def test_delayed_requests_of_paused_operator_conflict(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An operator may pause for minutes between checking its Lease and sending a request, while another takes over."""
 
     async def story() -> None:
         async with new_harness(namespace, 1) as it:
@@ -472,8 +470,8 @@ def test_late_requests_of_an_operator_that_was_stopped_change_nothing(
     asyncio.run(story())
 
 
-def test_a_definition_that_is_older_than_the_operator_is_told(namespace: Namespace) -> None:
-    """Helm never touches a CRD that is there, so an upgrade of the operator alone finds the former one."""
+def test_outdated_crd_is_reported(namespace: Namespace) -> None:
+    """Helm never upgrades an installed CRD, so an upgraded operator may run with the old one."""
 
     async def knows_the_id(api: Api) -> bool:
         probe = namespace.scoped(minimal_cluster("probe"))
@@ -511,7 +509,7 @@ def test_a_definition_that_is_older_than_the_operator_is_told(namespace: Namespa
     asyncio.run(story())
 
 
-def test_what_is_somebody_elses_is_left_alone_and_told(namespace: Namespace) -> None:
+def test_foreign_service_is_left_alone_and_reported(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             ports = [{"name": "mysql", "port": 3306, "protocol": "TCP", "targetPort": 3306}]
@@ -528,8 +526,8 @@ def test_what_is_somebody_elses_is_left_alone_and_told(namespace: Namespace) -> 
     asyncio.run(story())
 
 
-def test_where_only_some_of_the_optional_kinds_are_there_the_others_are_not_made(namespace: Namespace) -> None:
-    """PodMonitor without PrometheusRule is what collectors other than Prometheus ask people to install."""
+def test_pod_monitor_is_created_without_prometheus_rule_crd(namespace: Namespace) -> None:
+    """Collectors other than Prometheus often install the PodMonitor CRD alone."""
 
     async def story() -> None:
         async with new_harness(
@@ -595,10 +593,10 @@ async def served(api: Api, namespace: str) -> bool:
         ({"limits": {"memory": "1Gi"}, "requests": {"memory": "2Gi"}}, "must be less than or equal to memory limit"),
     ],
 )
-def test_what_the_api_server_refuses_is_told_and_the_leader_is_followed_all_the_same(
+def test_rejected_statefulset_is_reported_and_routing_continues(
     wrong_resources: Json, told: str, namespace: Namespace
 ) -> None:
-    """What the schema passes on as it is may be wrong: only the StatefulSet's own check says so."""
+    """The CRD passes some fields through unchecked, and only the StatefulSet's validation rejects them."""
 
     async def story() -> None:
         async with new_harness(namespace) as it:
@@ -607,7 +605,7 @@ def test_what_the_api_server_refuses_is_told_and_the_leader_is_followed_all_the_
             wrong = with_field(wrong, "spec.source.endpoints", [{"host": "other"}])
             await it.admin.apply(namespace.scoped(wrong), manager="a-person")
             it.nodes.rafts.transfer("orders-0", "orders-1")
-            with pytest.raises(ApiError):  # the queue counts it, and tries again with growing waits
+            with pytest.raises(ApiError):  # the queue counts the error, and retries with backoff
                 await it.reconcile()
 
             degraded = await it.condition("Degraded")
@@ -630,8 +628,8 @@ def test_what_the_api_server_refuses_is_told_and_the_leader_is_followed_all_the_
     asyncio.run(story())
 
 
-def test_a_service_that_nobody_may_have_is_no_reason_to_have_no_pods(namespace: Namespace) -> None:
-    """A quota for load balancers, say; here it is an annotation."""
+def test_rejected_service_does_not_block_pods(namespace: Namespace) -> None:
+    """An invalid annotation stands in for causes such as a load balancer quota."""
     wrong = with_field(minimal_cluster(), "spec.services", {"replicas": {"annotations": {"not a name": "x"}}})
 
     async def story() -> None:
@@ -645,7 +643,7 @@ def test_a_service_that_nobody_may_have_is_no_reason_to_have_no_pods(namespace: 
     asyncio.run(story())
 
 
-def test_others_keep_what_they_set_and_the_operator_puts_its_own_back(namespace: Namespace) -> None:
+def test_operator_restores_own_fields_and_keeps_those_of_others(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -671,10 +669,8 @@ def test_others_keep_what_they_set_and_the_operator_puts_its_own_back(namespace:
 
 
 @pytest.mark.parametrize("kind", ["ClusterIP", "NodePort"])
-def test_addresses_and_ports_that_a_leader_service_got_from_others_are_taken_away(
-    namespace: Namespace, kind: str
-) -> None:
-    """Whoever may patch it could have the traffic of others by these."""
+def test_foreign_ips_and_ports_are_removed_from_leader_service(namespace: Namespace, kind: str) -> None:
+    """Anyone who may patch the Service could use them to intercept other applications' traffic."""
 
     async def story() -> None:
         async with new_harness(namespace, 1) as it:
@@ -705,7 +701,7 @@ def test_addresses_and_ports_that_a_leader_service_got_from_others_are_taken_awa
         ({"username": "", "password": "x"}, "SourceCredentialsKeyMissing", "Secret orders-source has no key username"),
     ],
 )
-def test_a_wrong_secret_is_a_condition_that_names_secret_and_key(
+def test_degraded_condition_names_missing_secret_or_key(
     namespace: Namespace, content: dict[str, str] | None, reason: str, words: str
 ) -> None:
     async def story() -> None:
@@ -724,7 +720,7 @@ def test_a_wrong_secret_is_a_condition_that_names_secret_and_key(
     asyncio.run(story())
 
 
-def test_a_source_that_lacks_transactions_is_not_moved_to(namespace: Namespace) -> None:
+def test_switch_to_source_missing_transactions_is_reported_and_retried(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -747,7 +743,7 @@ def test_a_source_that_lacks_transactions_is_not_moved_to(namespace: Namespace) 
     asyncio.run(story())
 
 
-def test_a_paused_cluster_is_only_looked_at(namespace: Namespace) -> None:
+def test_paused_cluster_gets_only_status_updates(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -763,7 +759,7 @@ def test_a_paused_cluster_is_only_looked_at(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_an_operator_that_does_not_lead_writes_nothing(namespace: Namespace) -> None:
+def test_operator_without_lease_writes_nothing(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             it.is_active = False
@@ -774,7 +770,7 @@ def test_an_operator_that_does_not_lead_writes_nothing(namespace: Namespace) -> 
     asyncio.run(story())
 
 
-def test_a_deleted_cluster_needs_nothing_from_the_operator(namespace: Namespace) -> None:
+def test_cluster_deletion_needs_no_finalizer(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -787,19 +783,19 @@ def test_a_deleted_cluster_needs_nothing_from_the_operator(namespace: Namespace)
     asyncio.run(story())
 
 
-def test_pods_fit_the_restricted_standard(namespace: Namespace) -> None:
+def test_pods_meet_restricted_pod_security_standard(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             label: Json = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}
             where = path("Namespace", None, namespace.name)
             await it.admin._call("PATCH", where, {}, label, "application/merge-patch+json")
-            await it.settle(2)  # pods that do not fit are refused
+            await it.settle(2)  # pods that violate the standard would be rejected
             assert len(await it.admin.list("Pod", namespace.name)) == 3
 
     asyncio.run(story())
 
 
-def test_a_pods_account_may_reach_its_own_leader_service_and_nothing_else(namespace: Namespace) -> None:
+def test_pod_account_can_access_only_its_leader_service(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle(2)
@@ -828,7 +824,7 @@ def test_a_pods_account_may_reach_its_own_leader_service_and_nothing_else(namesp
     asyncio.run(story())
 
 
-def test_the_operators_account_may_not_do_more_than_it_needs(namespace: Namespace) -> None:
+def test_operator_account_has_no_excess_rights(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle(1)
@@ -850,7 +846,7 @@ def test_the_operators_account_may_not_do_more_than_it_needs(namespace: Namespac
     asyncio.run(story())
 
 
-def test_the_certificate_belongs_to_the_pods(namespace: Namespace) -> None:
+def test_pods_mount_tls_secret_but_not_ca_key(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle(1)

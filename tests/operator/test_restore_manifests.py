@@ -1,4 +1,4 @@
-"""The manifests of deploy/restore are taken by an API server, and fit what the operator makes."""
+"""The API server accepts the manifests in deploy/restore, and they match the objects that the operator creates."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from kingbus_operator.kube.resources import RESOURCES
 
 
 @pytest.mark.parametrize("name", ["pod", "drill"])
-def test_it_mounts_all_that_reading_the_archive_needs(
+def test_restore_manifest_mounts_archive_config_and_secrets(
     namespace: Namespace, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
 ) -> None:
     manifest = yaml.safe_load((ROOT / f"deploy/restore/{name}.yaml").read_text())
     monkeypatch.setitem(RESOURCES, "CronJob", "batch/v1/cronjobs")
     namespace.update({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}})
-    namespace.update(manifest)  # which refuses unknown fields, too
+    namespace.update(manifest)  # this also rejects unknown fields
 
     archive = yaml.safe_load(blocks("docs/kubernetes.md", "## Archive", "yaml")[0])["spec"]["archive"]
     cluster = Cluster.parse(namespace.post(with_field(minimal_cluster(), "spec.archive", archive)))

@@ -1,4 +1,4 @@
-"""The API server checks what it is given, fills in defaults, and tells what to do about what it refuses."""
+"""The CRD on a real API server: validation, defaults, and error messages that say what to do."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kingbus_operator.api.types import Cluster, Json, Reclaim
 from kingbus_operator.planning.observed import dig
 
 
-def test_the_least_manifest_is_taken_and_filled_in(namespace: Namespace) -> None:
+def test_minimal_manifest_is_accepted_and_defaulted(namespace: Namespace) -> None:
     made = namespace.post(minimal_cluster())
 
     assert dig(made, "spec", "source", "start", "from") == "Earliest"
@@ -24,7 +24,7 @@ def test_the_least_manifest_is_taken_and_filled_in(namespace: Namespace) -> None
     assert cluster.spec.storage.reclaim is Reclaim.RETAIN
 
 
-def test_every_field_of_the_interface_is_kept(namespace: Namespace) -> None:
+def test_spec_fields_are_not_pruned(namespace: Namespace) -> None:
     body = minimal_cluster()
     fields: list[tuple[str, object]] = [
         ("spec.image", "registry.example/kingbus:1"),
@@ -57,16 +57,12 @@ def test_every_field_of_the_interface_is_kept(namespace: Namespace) -> None:
 
 
 @pytest.mark.parametrize(("path", "value", "message"), INVALID_CREATES)
-def test_a_manifest_that_makes_no_sense_is_refused_with_advice(
-    namespace: Namespace, path: str, value: object, message: str
-) -> None:
+def test_invalid_manifest_is_rejected_with_advice(namespace: Namespace, path: str, value: object, message: str) -> None:
     assert message in namespace.rejection(with_field(minimal_cluster(), path, value))
 
 
 @pytest.mark.parametrize(("path", "value", "message"), INVALID_UPDATES)
-def test_a_change_that_cannot_be_is_refused_with_advice(
-    namespace: Namespace, path: str, value: object, message: str
-) -> None:
+def test_invalid_update_is_rejected_with_advice(namespace: Namespace, path: str, value: object, message: str) -> None:
     body = with_field(
         with_field(minimal_cluster(), "spec.storage.storageClassName", "fast"), "spec.source.flavor", "MySQL"
     )
@@ -88,7 +84,7 @@ def test_a_change_that_cannot_be_is_refused_with_advice(
         ("spec.archive", {"url": "s3://binlogs/orders", "interval": "1m30s"}),
     ],
 )
-def test_what_may_change_can_be_changed(namespace: Namespace, path: str, value: object) -> None:
+def test_mutable_fields_can_be_updated(namespace: Namespace, path: str, value: object) -> None:
     namespace.update(minimal_cluster())
 
     made = namespace.update(with_field(minimal_cluster(), path, value))
@@ -99,11 +95,11 @@ def test_what_may_change_can_be_changed(namespace: Namespace, path: str, value: 
 @pytest.mark.parametrize(
     "gtids", [f"{UUID}:1-5", f"{UUID}:1-5:7,\n{UUID}:tag:1-3", UUID.replace("-", "") + ":1", "0-1-5", "0-1-5, 1-2-7"]
 )
-def test_every_form_of_a_gtid_set_is_taken(namespace: Namespace, gtids: str) -> None:
+def test_every_gtid_set_format_is_accepted(namespace: Namespace, gtids: str) -> None:
     namespace.post(with_field(minimal_cluster(), "spec.source.start", {"from": "GtidSet", "gtidSet": gtids}))
 
 
-def test_kubectl_scale_works_and_obeys_the_rules(namespace: Namespace) -> None:
+def test_scale_subresource_sets_replicas(namespace: Namespace) -> None:
     namespace.update(minimal_cluster())
     scale: Json = {"spec": {"replicas": 5}}
 
@@ -125,8 +121,8 @@ def test_kubectl_scale_works_and_obeys_the_rules(namespace: Namespace) -> None:
         ("spec.services.leader.annotations", {"a": "b"}),
     ],
 )
-def test_a_map_may_lose_its_keys(namespace: Namespace, path: str, value: Json) -> None:
-    """Server-side apply, as GitOps does it, makes null of it."""
+def test_map_field_can_be_emptied(namespace: Namespace, path: str, value: Json) -> None:
+    """Server-side apply, which GitOps tools use, turns an emptied map into null."""
     namespace.update(with_field(minimal_cluster(), path, value))
     left = dig(namespace.update(with_field(minimal_cluster(), path, {})), *path.split("."))
     assert left in (None, {})

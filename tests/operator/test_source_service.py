@@ -71,21 +71,21 @@ class Leader:
         return self._getaddrinfo(host, port, *args, **kwargs)
 
     def elected(self):
-        """Return the service of a new leader, which remembers nothing."""
+        """Return the SourceService of a newly elected leader, which has no cached state."""
         self._term += 1
         service = SourceService(self.slices, "orders-source", self._where)
         service.set_leader_term(FakeLeaderTerm(MemoryLog(), self._term))
         return closing(service)
 
     def routes(self, source, dns):
-        """Return the slice's addresses after a whole round in which DNS gives this address or error."""
+        """Return the slice's addresses after a full sync in which DNS returns this address or error."""
         self._state = source, dns
         before = self._rounds
         wait_until(lambda: self._rounds >= before + 2, 60, "a whole round")
         return [one["addresses"][0] for one in self.slices.get("orders-source").get("endpoints") or []]
 
 
-def test_a_dns_outage_keeps_the_address_of_the_source_and_of_no_other_server(slices, monkeypatch):
+def test_dns_outage_keeps_address_of_current_source_only(slices, monkeypatch):
     leader = Leader(slices, monkeypatch)
     with leader.elected():
         assert leader.routes(DB1, "192.0.2.1") == ["192.0.2.1"]
@@ -108,7 +108,7 @@ def test_a_dns_outage_keeps_the_address_of_the_source_and_of_no_other_server(sli
         assert leader.routes(DB2, socket.EAI_AGAIN) == []
 
 
-def test_nodes_pass_the_access_check_of_openshift_for_their_own_slice_only(slices, namespace):
+def test_nodes_pass_openshift_access_check_for_own_slice_only(slices, namespace):
     """Ask the authorizer what OpenShift's RestrictedEndpointsAdmission asks when a slice gets a pod's address."""
 
     async def allowed(api, name):
@@ -123,7 +123,7 @@ def test_nodes_pass_the_access_check_of_openshift_for_their_own_slice_only(slice
     assert namespace.run(lambda api: allowed(api, "another"), node) is False
 
 
-def test_a_candidate_behind_a_cluster_ip_is_reported_until_it_has_a_headless_service(namespace):
+def test_cluster_ip_candidate_is_reported_until_service_is_headless(namespace):
     def service(name, **spec):
         spec |= {"selector": {"app": "mysql"}, "ports": [{"port": 3306}], "publishNotReadyAddresses": True}
         return namespace.scoped({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})

@@ -1,4 +1,4 @@
-"""Claims beside those of the cluster: copies, and volumes of last year. They are neither used nor thrown away."""
+"""Claims that only look like the cluster's, such as copies and old volumes, are neither used nor deleted."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ DELETING = with_field(minimal_cluster(), "spec.storage.reclaim", "Delete")
 
 
 async def claim(it: Harness, name: str, labels: object = None) -> None:
-    """A volume that somebody has bound to a claim of his own."""
+    """Create a claim that is bound to an existing volume, as a user would."""
     spec: Json = {
         "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "50Gi"}},
@@ -32,7 +32,7 @@ async def claim(it: Harness, name: str, labels: object = None) -> None:
 @pytest.mark.parametrize("name", ["data-orders-3", "data-orders-01", "data-orders-20261224"])
 @pytest.mark.parametrize("from_backup", [False, True])
 @pytest.mark.long(but="True-data-orders-3")
-def test_what_the_cluster_does_not_use_is_not_its_own(namespace: Namespace, name: str, from_backup: bool) -> None:
+def test_unused_claim_with_matching_name_is_not_adopted(namespace: Namespace, name: str, from_backup: bool) -> None:
     async def story() -> None:
         async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
@@ -49,7 +49,7 @@ def test_what_the_cluster_does_not_use_is_not_its_own(namespace: Namespace, name
     asyncio.run(story())
 
 
-def test_nor_is_one_that_a_pod_could_not_use(namespace: Namespace) -> None:
+def test_claim_of_pod_that_never_ran_is_not_adopted(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
@@ -64,7 +64,7 @@ def test_nor_is_one_that_a_pod_could_not_use(namespace: Namespace) -> None:
     asyncio.run(story())
 
 
-def test_volumes_of_members_go_with_the_cluster_whatever_labels_they_have(namespace: Namespace) -> None:
+def test_reclaim_delete_covers_member_claims_without_labels(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
@@ -78,7 +78,7 @@ def test_volumes_of_members_go_with_the_cluster_whatever_labels_they_have(namesp
     asyncio.run(story())
 
 
-def test_a_new_cluster_has_as_many_pods_as_its_spec_says(namespace: Namespace) -> None:
+def test_claim_with_huge_ordinal_does_not_add_pods(namespace: Namespace) -> None:
     async def story() -> None:
         async with new_harness(namespace) as it:
             await claim(it, "data-orders-20261224")
@@ -89,8 +89,8 @@ def test_a_new_cluster_has_as_many_pods_as_its_spec_says(namespace: Namespace) -
     asyncio.run(story())
 
 
-def test_volumes_are_kept_whoever_has_written_on_their_claims(namespace: Namespace) -> None:
-    """As `kubectl apply --server-side --force-conflicts` of what was read before does."""
+def test_reclaim_retain_works_after_field_manager_change(namespace: Namespace) -> None:
+    """Reapplying a claim with `kubectl apply --server-side --force-conflicts` shares ownership of its fields."""
 
     async def story() -> None:
         async with new_harness(namespace, body=DELETING) as it:

@@ -1,4 +1,4 @@
-"""Who may make BinlogClusters in a namespace, and not read its Secrets."""
+"""Admission policies stop a tenant who may create BinlogClusters from gaining other rights through the operator."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _HIS = ["orders-source", "orders-replicas", "mine"]
 
 @pytest.fixture
 def tenant(plane: ControlPlane, namespace: Namespace) -> Configuration:
-    """May do everything with BinlogClusters, and nothing else. The operator's manifests are installed."""
+    """Install the operator's manifests, and return an account that has rights on BinlogClusters only."""
 
     async def story(api: Api) -> Configuration:
         await operator_account(plane)
@@ -42,13 +42,13 @@ def meta(namespace: Namespace) -> Json:
 
 
 async def grant(api: Api, namespace: Namespace, *rules: Json) -> None:
-    """These are the tenant's rights from now on."""
+    """Replace the tenant's RBAC rules."""
     role: Json = {"apiVersion": f"{_RBAC}/v1", "kind": "Role", "metadata": meta(namespace), "rules": list(rules)}
     await api.apply(role, manager="a-person")
 
 
 async def refusal(api: Api, body: Json) -> str:
-    """What the API server says against it; nothing if it would take it."""
+    """Apply the manifest as a dry run. Return the API server's error message, or "" if it is accepted."""
     where = path(str(body["kind"]), str(dig(body, "metadata", "namespace")), str(dig(body, "metadata", "name")))
     query = {"fieldManager": "tenant", "force": "true", "dryRun": "All"}
     said: str | None = None
@@ -68,7 +68,7 @@ async def refusal(api: Api, body: Json) -> str:
     return said
 
 
-def test_who_may_not_read_a_secret_gets_no_cluster_to_show_it(tenant: Configuration, namespace: Namespace) -> None:
+def test_referencing_secret_requires_permission_to_get_it(tenant: Configuration, namespace: Namespace) -> None:
     mine = with_field(minimal_cluster(), "metadata.namespace", namespace.name)
     theirs = with_field(mine, "metadata.name", "theirs")
     elsewhere = with_field(theirs, "spec.source.endpoints", [{"host": "mine.example", "port": 3306}])
@@ -77,7 +77,7 @@ def test_who_may_not_read_a_secret_gets_no_cluster_to_show_it(tenant: Configurat
         await wait_allowed(api, ("BinlogCluster", namespace.name, "orders"))
         said = ""
 
-        async def told() -> bool:  # an API server goes by a policy a moment after it has got it
+        async def told() -> bool:  # a new policy takes effect after a short delay
             nonlocal said
             said = await refusal(api, mine)
             return "this change requires permission to get Secret orders-source," in said
@@ -171,7 +171,7 @@ def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namesp
         {"serviceAccountAnnotations": {"eks.amazonaws.com/role-arn": "somebodys"}},
     ],
 )
-def test_only_who_may_create_pods_says_what_pods_are_like(
+def test_privileged_pod_settings_require_permission_to_create_pods(
     tenant: Configuration, namespace: Namespace, said: Json
 ) -> None:
     mine = with_field(minimal_cluster(), "metadata.namespace", namespace.name)
@@ -209,7 +209,7 @@ def test_only_who_may_create_pods_says_what_pods_are_like(
     namespace.run(story, tenant)
 
 
-def test_nobody_fills_the_memory_of_the_operator_that_all_share(namespace: Namespace) -> None:
+def test_oversized_spec_is_rejected_and_unknown_nesting_is_pruned(namespace: Namespace) -> None:
     mine = namespace.scoped(minimal_cluster())
     term: Json = {"matchExpressions": [{"key": "zone", "operator": "In", "values": ["a", "b"]}]}
 

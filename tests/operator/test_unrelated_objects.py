@@ -1,4 +1,4 @@
-"""What others have in the same Kubernetes costs the operator nothing."""
+"""Objects of other applications do not increase the operator's memory use."""
 
 from __future__ import annotations
 
@@ -18,8 +18,10 @@ from kingbus_operator.kube.client import Api
 from kingbus_operator.planning.observed import dig
 
 
-def test_services_of_others_take_no_memory(account: Configuration, namespace: Namespace, tmp_path: Path) -> None:
-    """200 big ones weigh as much as ten thousand usual ones, and are made sooner."""
+def test_unrelated_services_do_not_inflate_operator_memory(
+    account: Configuration, namespace: Namespace, tmp_path: Path
+) -> None:
+    """200 large Services are as big as 10,000 typical ones, and faster to create."""
     metadata: Json = {"namespace": namespace.name, "annotations": {"notes": "x" * 240_000}}
     service: Json = {"apiVersion": "v1", "kind": "Service", "spec": {"clusterIP": "None"}}
 
@@ -37,7 +39,7 @@ def test_services_of_others_take_no_memory(account: Configuration, namespace: Na
     assert int(status.partition("VmHWM:")[2].split()[0]) * 1024 < limit / 2
 
 
-def test_long_lists_come_in_pages(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_list_is_paginated_and_filtered_by_prefix(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "_PAGE_SIZE", "2")
 
     async def story(api: Api) -> list[list[object]]:

@@ -1,4 +1,4 @@
-"""docs/kubernetes.md, *Upgrade*, as it stands there: what Helm has installed becomes this release, with its values."""
+"""The commands in docs/kubernetes.md, *Upgrade*, upgrade a Helm release and keep its values."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RELEASED = ROOT / "tests/unit/operator/data/released-crd.yaml"
 
 
 def older_chart(directory: Path) -> Path:
-    """One with the CRD of the release before, which knows none of the values that came since."""
+    """Write a chart that has the previous release's CRD and none of the values added since."""
     (directory / "crds").mkdir(parents=True)
     shutil.copy(RELEASED, directory / "crds")
     (directory / "Chart.yaml").write_text("{apiVersion: v2, name: kingbus, version: 0.0.1}")
@@ -25,8 +25,8 @@ def older_chart(directory: Path) -> Path:
     return directory
 
 
-def test_it_is_typed_as_written(tmp_path: Path) -> None:
-    """On an API server of its own: other tests would meet what the chart brings for all namespaces."""
+def test_documented_upgrade_updates_crd_and_keeps_values(tmp_path: Path) -> None:
+    """Uses its own API server, because the chart's cluster-scoped objects would affect other tests."""
     (tmp_path / "bin").mkdir()
     for name, program in (("helm", helm.ensure()), ("kubectl", kubernetes() / "kubectl")):
         (tmp_path / "bin" / name).symlink_to(program)

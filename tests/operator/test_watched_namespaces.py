@@ -1,4 +1,4 @@
-"""An operator that is told which namespaces to watch looks at nothing else."""
+"""An operator that is given a list of namespaces ignores all others."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from kingbus_node.demo.waiting import wait_until
 _DEADLINE = 120.0
 
 
-def test_clusters_are_made_in_the_watched_namespaces_alone(plane: ControlPlane, tmp_path: Path) -> None:
+def test_only_watched_namespaces_are_reconciled(plane: ControlPlane, tmp_path: Path) -> None:
     watched, other = [Namespace(plane, "watched-1"), Namespace(plane, "watched-2")], Namespace(plane, "unwatched")
     for namespace in (*watched, other):
         asyncio.run(namespace.create())
