@@ -1,4 +1,4 @@
-"""The API server is away for half a minute, and the leader dies meanwhile."""
+"""The leader dies during a 30-second outage of the API server."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kingbus_node.demo.waiting import wait_until
 AWAY = 30.0
 
 
-def test_an_election_without_the_api_server(running: Sandbox, machine: Machine) -> None:
+def test_leader_election_during_api_server_outage(running: Sandbox, machine: Machine) -> None:
     anywhere = running.add_replica("orders-replicas")
     running.assert_converges()
     pod, term = running.get("pod", running.wait_settled(3)), running.term()
@@ -21,7 +21,7 @@ def test_an_election_without_the_api_server(running: Sandbox, machine: Machine) 
         with machine.without_api_server():
             back = time.monotonic() + AWAY
             machine.signal(pod, signal.SIGKILL)
-            # The nodes elect a leader and go on; only the Service's name for it has to wait.
+            # The nodes elect a leader and keep serving; only the update of the leader Service has to wait.
             wait_caught_up(running.source, anywhere, AWAY)
             wait_until(lambda: time.monotonic() >= back, 2 * AWAY, "the end of the outage", interval=0.5)
         late = timed(lambda: running.wait(lambda: running.term() > term, "the Service to name the new leader"))

@@ -65,7 +65,7 @@ def dump(stage: Sandbox) -> str:
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
-def test_the_archive_restores_a_server_and_a_cluster_that_lost_all_volumes(stage: Sandbox, manifest: Json) -> None:
+def test_archive_restores_server_and_cluster_that_lost_all_volumes(stage: Sandbox, manifest: Json) -> None:
     """One test for both, because a cluster takes a minute to start and another to report its archive."""
     stage.set_quota(10)  # the drill asks for as much memory as six nodes
     stage.add_replica()
@@ -94,7 +94,7 @@ def test_the_archive_restores_a_server_and_a_cluster_that_lost_all_volumes(stage
         assert (table_sums(restored), executed(restored)) == before_the_accident
         assert restore_pods.drill_output(stage).endswith("COUNT(*)\n3\n")
 
-    # Only the archive has the past from now on.
+    # From here on, only the archive has the older binlogs.
     stage.source.sql(f"PURGE BINARY LOGS TO '{stage.source.binary_logs()[-1]}'")
     lost = stage.status()["clusterId"]
 

@@ -1,4 +1,4 @@
-"""`kubectl delete blc`: everything goes with it, volumes only when that was asked for."""
+"""`kubectl delete blc` deletes all of the cluster's objects, but its volumes only with `reclaim: Delete`."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ def _gone(stage: Sandbox) -> bool:
 
 
 @pytest.mark.parametrize(("lost", "sizes"), [("data-orders-0", (1, 3)), (None, (3,)), (None, (5,))])
-def test_made_again_over_kept_volumes_it_is_the_same_cluster(
+def test_recreating_over_retained_volumes_resumes_same_cluster(
     running: Sandbox, lost: str | None, sizes: Sequence[int]
 ) -> None:
-    """In whatever size, and without the first volume too, as long as more than half are there."""
+    """This holds for any new size, and without the first volume, as long as a majority of the volumes remains."""
     running.workload.everything()
     running.source.sql("FLUSH BINARY LOGS")
     running.assert_converges()
@@ -32,7 +32,7 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
     assert len(items("pvc", running.namespace)) == 3
     if lost is not None:
         kubectl("delete", "pvc", lost, "-n", running.namespace)
-    # Only the cluster has the past from now on: another one could not give it to a replica that begins with nothing.
+    # From here on, only this cluster has the older binlogs, so a new cluster could not serve an empty replica.
     running.source.sql(f"PURGE BINARY LOGS TO '{running.source.binary_logs()[-1]}'")
     running.set_quota(max(3, *sizes))
     first, *others = sizes
@@ -48,7 +48,7 @@ def test_made_again_over_kept_volumes_it_is_the_same_cluster(
 
 
 @pytest.mark.parametrize("operator", ["with", "without"])
-def test_volumes_are_removed_as_asked(stage: Sandbox, release: Release, operator: str) -> None:
+def test_reclaim_delete_removes_volumes(stage: Sandbox, release: Release, operator: str) -> None:
     stage.apply(with_field(stage.manifest(), "spec.storage.reclaim", "Delete"))
     stage.wait_settled(3)
     assert len(items("pvc", stage.namespace)) == 3

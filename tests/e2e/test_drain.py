@@ -1,4 +1,4 @@
-"""`kubectl drain`: the budget of disruptions keeps a quorum, and the cluster goes on elsewhere."""
+"""`kubectl drain`: the PodDisruptionBudget keeps a quorum while the pods move to other nodes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kingbus_operator.planning.observed import dig
 
 @contextmanager
 def drained(node: str) -> Iterator[None]:
-    """Nothing but what belongs to the node runs on it."""
+    """Drain the node, and uncordon it afterwards."""
     try:
         kubectl("drain", node, "--ignore-daemonsets", "--delete-emptydir-data", "--timeout=170s", timeout=TIMEOUT)
         yield
@@ -21,7 +21,7 @@ def drained(node: str) -> Iterator[None]:
         kubectl("uncordon", node)
 
 
-def test_a_node_is_drained(running: Sandbox, release: Release) -> None:
+def test_drain_evicts_one_pod_at_a_time(running: Sandbox, release: Release) -> None:
     leader = running.wait_settled(3)
     node = running.node_of(leader)
 
@@ -38,7 +38,7 @@ def test_a_node_is_drained(running: Sandbox, release: Release) -> None:
 
 
 def test_an_eviction_that_would_cost_the_quorum_is_refused(running: Sandbox) -> None:
-    """One pod cannot run; so no other may be evicted."""
+    """While one pod cannot be scheduled, no other may be evicted."""
     leader = running.wait_settled(3)
     away, other = [pod for pod in running.pod_names() if pod != leader]
     nodes = [str(name) for name in kubectl("get", "nodes", "-o", "jsonpath={.items[*].metadata.name}").split()]

@@ -1,4 +1,4 @@
-"""The chart and the documented manifest, as a person installs them."""
+"""Install the chart and the documented manifest, as a user would."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from e2e.helpers import Release, Sandbox
 from kingbus_operator.planning.observed import dig
 
 
-def test_the_documented_manifest_makes_a_cluster_that_a_replica_reads_from(
+def test_documented_manifest_creates_cluster_that_serves_replicas(
     stage: Sandbox, release: Release, mirror: str
 ) -> None:
     stage.apply(stage.manifest())
@@ -17,7 +17,7 @@ def test_the_documented_manifest_makes_a_cluster_that_a_replica_reads_from(
 
     assert stage.images() == {mirror}, "the policies of this platform were at work"
     assert stage.condition("Ready")["status"] == "True"
-    # The phase "Running" speaks of pods: the leader may be on its way to the source yet.
+    # The phase "Running" describes the pods; the leader may still be connecting to the source.
     stage.wait(lambda: stage.condition("SourceConnected").get("status") == "True", "the source to be connected")
     assert leader in stage.pod_names()
     stage.add_replica()
@@ -29,8 +29,8 @@ def test_the_documented_manifest_makes_a_cluster_that_a_replica_reads_from(
     assert dig(policies, "spec", "policyTypes") == ["Ingress"]
 
 
-def test_another_release_looks_after_clusters_of_its_own_class(stage: Sandbox, next_image: str) -> None:
-    """What every other test shows is that it leaves theirs alone."""
+def test_second_operator_manages_clusters_of_its_class(stage: Sandbox, next_image: str) -> None:
+    """All other tests show that the second operator ignores clusters of the default class."""
     stage.apply(with_field(stage.manifest(replicas=1), "spec.operatorClass", "other"))
 
     stage.wait_settled(1)

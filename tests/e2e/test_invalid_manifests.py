@@ -1,4 +1,4 @@
-"""Every rule of the CRD, asked by `kubectl apply` as people ask it: refused, with what to do about it."""
+"""Every validation rule of the CRD rejects `kubectl apply` with a message that says what to do."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ def _refusal(stage: Sandbox, body: Json, path: str, value: object) -> str:
     return str(caught.value)
 
 
-def test_what_makes_no_sense_is_refused_with_advice(stage: Sandbox) -> None:
+def test_invalid_manifest_is_rejected_with_advice(stage: Sandbox) -> None:
     for path, value, message in INVALID_CREATES:
         assert message in _refusal(stage, minimal_cluster(), path, value), (path, value)
 
 
-def test_a_change_that_cannot_be_is_refused_and_changes_nothing(stage: Sandbox) -> None:
+def test_invalid_update_is_rejected_and_changes_nothing(stage: Sandbox) -> None:
     chosen = with_field(stage.manifest(), "spec.storage.storageClassName", default_storage_class())
     body = with_field(chosen, "spec.source.flavor", "MySQL")
     stage.apply(body)

@@ -1,4 +1,4 @@
-"""`kubectl kingbus`: what its user types reaches the pods, and what he orders stays."""
+"""`kubectl kingbus` commands reach the pods, and the operator does not revert their changes."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kingbus_operator.planning.observed import dig
 PROGRAM = str(Path(sys.executable).with_name("kubectl-kingbus"))
 
 
-def test_a_cluster_is_asked_and_ordered_about(running: Sandbox) -> None:
+def test_plugin_status_logs_verify_transfer_and_source_switch(running: Sandbox) -> None:
     def plugin(*words: str, code: int = 0) -> str:
         command = [PROGRAM, "-n", running.namespace, *words]
         done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT, check=False)

@@ -1,4 +1,4 @@
-"""The leader's pod is deleted, its process killed, its process paused: replicas get everything from the next one."""
+"""The leader is deleted, killed or paused, and replicas get all transactions from its successor."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from e2e.helpers import Machine, Sandbox, kubectl
 from kingbus_operator.planning.observed import dig, number
 
 
-def test_the_leaders_pod_is_deleted(running: Sandbox) -> None:
+def test_failover_when_leader_pod_is_deleted(running: Sandbox) -> None:
     leader = running.wait_settled(3)
 
     with running.load():
@@ -19,14 +19,14 @@ def test_the_leaders_pod_is_deleted(running: Sandbox) -> None:
     assert leader in running.pod_names(), "the pod is made again"
 
 
-def test_the_leaders_process_is_killed(running: Sandbox, machine: Machine) -> None:
+def test_failover_when_leader_process_is_killed(running: Sandbox, machine: Machine) -> None:
     leader = running.wait_settled(3)
     pod = running.get("pod", leader)
 
     with running.load():
         machine.signal(pod, signal.SIGKILL)
         running.wait(lambda: running.selected_pod() not in (None, leader), "another leader to be served")
-        # The kubelet may notice later than the nodes do, and until then says of the pod that it is ready.
+        # The kubelet may notice later than the nodes do, and reports the pod as ready until then.
         running.wait(lambda: running.restarts().get(str(dig(pod, "metadata", "uid"))) == 1, "another process")
         running.wait_settled(3)
 
@@ -35,7 +35,7 @@ def test_the_leaders_process_is_killed(running: Sandbox, machine: Machine) -> No
     assert number(dig(now, "status", "containerStatuses", 0, "restartCount")) == 1, "its process is another"
 
 
-def test_a_paused_leader_comes_back(running: Sandbox, machine: Machine) -> None:
+def test_paused_leader_rejoins_as_follower(running: Sandbox, machine: Machine) -> None:
     former = running.wait_settled(3)
     pod = running.get("pod", former)
     term = running.term()

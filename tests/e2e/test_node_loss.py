@@ -1,4 +1,4 @@
-"""A machine loses its power, and with it the leader and the operator that works."""
+"""A Kubernetes node loses power while it runs both the leader and the active operator."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from kingbus_operator.planning.observed import dig
 
 
 def _start_operators(stage: Sandbox, release: Release, node: str) -> None:
-    """Two, of which the one that works is there."""
+    """Start two operators, with the active one on `node`."""
     others = [one.name for one in local_cluster().nodes if one.name != node]
     release.scale(0)
     kubectl("cordon", *others)
@@ -25,7 +25,7 @@ def _start_operators(stage: Sandbox, release: Release, node: str) -> None:
 
 
 def _move(stage: Sandbox, pod: str, away_from: str) -> None:
-    """Makes a pod anew on the other node."""
+    """Recreate the pod on the other Kubernetes node."""
     kubectl("cordon", away_from)
     try:
         kubectl("delete", "pod", pod, "-n", stage.namespace)
@@ -35,7 +35,7 @@ def _move(stage: Sandbox, pod: str, away_from: str) -> None:
 
 
 def _lead_from(stage: Sandbox, node: str, other: str) -> str:
-    """A leader on that node, and no other pod of the cluster there; its name."""
+    """Make the leader the cluster's only pod on `node`, and return its name."""
     there, *rest = sorted(stage.pod_names(), key=lambda pod: stage.node_of(pod) != node)
     for pod in rest:
         if stage.node_of(pod) == node:
@@ -50,7 +50,7 @@ def _lead_from(stage: Sandbox, node: str, other: str) -> str:
 
 
 @pytest.mark.skipif(os.environ.get("KINGBUS_E2E") != "local", reason="only a node made here can be switched off")
-def test_leader_and_operator_die_with_their_node(running: Sandbox, release: Release) -> None:
+def test_failover_when_node_with_leader_and_operator_dies(running: Sandbox, release: Release) -> None:
     cluster = local_cluster()
     other, dying = cluster.nodes
     leader = _lead_from(running, dying.name, other.name)

@@ -1,4 +1,4 @@
-"""What does not need the operator goes on without it; what does is finished by the next one."""
+"""Leader failover works without the operator, and a restarted operator finishes interrupted work."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ROUNDS = 3
 
 
 def _renewed() -> str:
-    """When somebody last said that he works."""
+    """Return the time at which the operator's Lease was last renewed."""
     lease = json.loads(kubectl("get", "lease", "kingbus-operator", "-n", SYSTEM_NAMESPACE, "-o", "json"))
     return str(dig(lease, "spec", "renewTime"))
 
@@ -29,7 +29,7 @@ def test_operators_killed_twice_during_a_scale_up(running: Sandbox, release: Rel
         for _ in range(2):
             pods = release.pods()
             assert len(pods) == 2
-            # One of them works again; the other one's container may still be on its way.
+            # One operator is active again, but the other's container may still be restarting.
             running.wait(lambda pods=pods: all(map(machine.is_running, pods)), "both operators to run")  # type: ignore[misc]
             for pod in pods:
                 machine.signal(pod, signal.SIGKILL)
@@ -42,7 +42,7 @@ def test_operators_killed_twice_during_a_scale_up(running: Sandbox, release: Rel
     assert running.members("orders-0") == [f"orders-{ordinal}" for ordinal in range(5)]
 
 
-def test_a_failover_without_an_operator(running: Sandbox, release: Release, machine: Machine) -> None:
+def test_leader_failover_without_operator(running: Sandbox, release: Release, machine: Machine) -> None:
     release.scale(0)
     names: list[float] = []
     waits: list[float] = []
@@ -65,6 +65,6 @@ def test_a_failover_without_an_operator(running: Sandbox, release: Release, mach
     running.assert_converges()
     print("from the election to the leader Service, in seconds:", names, "to the replica's connection:", waits)
     assert max(names) < 1, names
-    # The rest is not ours: kube-proxy lets a second pass between two updates, MySQL one between two attempts.
+    # The rest is outside Kingbus: kube-proxy syncs at most once a second, and MySQL reconnects once a second.
     assert statistics.median(waits) < 2, waits
     assert max(waits) < 3, waits

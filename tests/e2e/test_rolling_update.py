@@ -1,4 +1,4 @@
-"""Another image, another configuration: pods are replaced one by one under load, and replicas lose nothing."""
+"""A new image or configuration replaces the pods one at a time under load, and replicas lose nothing."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def _ids(pods: list[Json]) -> set[str]:
     return {str(dig(pod, "metadata", "uid")) for pod in pods}
 
 
-def test_another_image(running: Sandbox, next_image: str) -> None:
+def test_image_change_restarts_one_pod_at_a_time(running: Sandbox, next_image: str) -> None:
     running.add_replica("orders-replicas")
     before = _ids(running.pods())
 
@@ -25,7 +25,7 @@ def test_another_image(running: Sandbox, next_image: str) -> None:
     assert running.status()["currentImage"] == next_image
 
 
-def test_another_configuration(running: Sandbox) -> None:
+def test_config_change_restarts_one_pod_at_a_time(running: Sandbox) -> None:
     before = _ids(running.pods())
 
     with running.load(), running.count_pods() as pods:

@@ -1,4 +1,4 @@
-"""Credentials that change, that are wrong, that are not there."""
+"""Rotated, wrong and missing credentials."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ACCESS_DENIED = 1045
 
 
 def _may_log_in(stage: Sandbox, user: str, password: str) -> bool:
-    """Whether the leader Service lets somebody in."""
+    """Return whether this account can log in through the leader Service."""
     try:
         pymysql.connect(
             host=f"{stage.name}.{stage.namespace}", user=user, password=password, ssl={"check_hostname": False}
@@ -26,14 +26,14 @@ def _may_log_in(stage: Sandbox, user: str, password: str) -> bool:
     return True
 
 
-def test_the_password_of_replicas_changes(running: Sandbox) -> None:
+def test_replica_password_rotation_needs_no_restart(running: Sandbox) -> None:
     restarts = running.restarts()
     connections = len(connect_times(running.replicas[0]))
 
     with running.load():
         running.secret("orders-replicas", **{READER: "another"})
         running.wait(lambda: _may_log_in(running, READER, "another"), "the new password to be taken")
-        # Each serve process looks at the users once a second, for itself.
+        # Each serve process reloads the users independently, once a second.
         running.wait(lambda: not _may_log_in(running, READER, PASSWORD), "the old password to be refused")
         running.catch_up()
         assert len(connect_times(running.replicas[0])) == connections, "the connection that is fine stays"
@@ -42,7 +42,7 @@ def test_the_password_of_replicas_changes(running: Sandbox) -> None:
     assert running.restarts() == restarts, "no pod was restarted"
 
 
-def test_another_user_of_the_source(running: Sandbox) -> None:
+def test_source_user_change_needs_no_restart(running: Sandbox) -> None:
     restarts = running.restarts()
     running.source.sql(
         "CREATE USER other IDENTIFIED BY 'different'", "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO other"
@@ -50,7 +50,7 @@ def test_another_user_of_the_source(running: Sandbox) -> None:
 
     with running.load():
         running.secret("orders-source", **credentials(running.source, "other", "different"))
-        # The connection that is there stays; the next one is made with what is in the Secret then.
+        # The existing connection stays; the next one uses the Secret's new content.
         assert set(running.dumps().values()) == {REPLICATION_USER}
         running.source.sql(f"ALTER USER {REPLICATION_USER} ACCOUNT LOCK")
         running.kill_dumps()
@@ -60,7 +60,7 @@ def test_another_user_of_the_source(running: Sandbox) -> None:
     running.wait(lambda: running.condition("SourceConnected").get("status") == "True", "the operator to say so")
 
 
-def test_a_wrong_password_of_the_source_is_told_and_put_right(stage: Sandbox) -> None:
+def test_wrong_source_password_is_reported_until_corrected(stage: Sandbox) -> None:
     stage.secret("orders-source", **credentials(stage.source, password="wrong"))
     stage.apply(stage.manifest())
 
@@ -76,7 +76,7 @@ def test_a_wrong_password_of_the_source_is_told_and_put_right(stage: Sandbox) ->
     stage.assert_converges()
 
 
-def test_a_missing_secret_and_a_missing_key_are_named(stage: Sandbox) -> None:
+def test_missing_secret_and_missing_key_are_reported(stage: Sandbox) -> None:
     kubectl("delete", "secret", "orders-source", "-n", stage.namespace)
     stage.apply(stage.manifest())
 
@@ -93,7 +93,7 @@ def test_a_missing_secret_and_a_missing_key_are_named(stage: Sandbox) -> None:
     stage.assert_converges()
 
 
-def test_a_replica_with_a_wrong_password_stays_outside(running: Sandbox) -> None:
+def test_replica_with_wrong_password_is_denied(running: Sandbox) -> None:
     stranger = running.add_replica()
     stranger.sql("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = 'wrong'", "START REPLICA")
 

@@ -1,6 +1,6 @@
-"""The source's pod is lost: an application that writes through the Service `<name>-source` goes on, nothing is lost.
+"""An application that writes through the Service `<name>-source` survives the loss of the source's pod.
 
-The servers have a readiness probe that logs in, which a fenced server fails.
+No commit is lost. The servers have a readiness probe that logs in, which a fenced server fails.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ CLOSE = "SET GLOBAL offline_mode = ON"
 
 
 class Databases:
-    """A StatefulSet of two servers, `mysql-0` and `mysql-1`, in a namespace of its own. Machines have the programs."""
+    """A StatefulSet of `mysql-0` and `mysql-1` in its own namespace, with binaries mounted from the host."""
 
     def __init__(self, where: str, binaries: ServerBinaries) -> None:
         self.where = where
@@ -94,11 +94,11 @@ class Databases:
         return {"apiVersion": "v1", "kind": "List", "items": found}
 
     def host(self, number: int) -> str:
-        """By which pods find it."""
+        """Return the server's DNS name within the cluster."""
         return f"mysql-{number}.mysql.{self.where}.svc"
 
     def sql(self, number: int, *statements: str) -> str:
-        """What a server says, as `mysql -N` prints it. Refused."""
+        """Run statements, and return the output of `mysql -N`. Raises KubectlError."""
         text = "; ".join(statements)
         return self.run(number, str(self._client), "-h127.0.0.1", "-uroot", "-N", "-e", text)
 
@@ -132,7 +132,7 @@ def databases(stage: Sandbox) -> Iterator[Databases]:
         delete_namespace(made.where)
 
 
-def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Sandbox, databases: Databases) -> None:
+def test_application_survives_loss_of_source_pod(stage: Sandbox, databases: Databases) -> None:
     stage.wait(lambda: databases.answers(0) and databases.answers(1), "two servers")
     databases.sql(1, *accounts(ensure("mysql-8.4")), "CREATE DATABASE ledger")
     databases.sql(1, f"CREATE TABLE {TABLE} (list INT, entry BIGINT, PRIMARY KEY (list, entry))")
@@ -157,7 +157,7 @@ def test_an_application_survives_the_loss_of_the_source_s_pod(stage: Sandbox, da
 
     with Ledger(3306, APPLICATION, host=f"{stage.name}-source.{stage.namespace}.svc") as ledger:
         stage.wait(lambda: ledger.progress > 3, "an application to write")
-        kubectl("scale", "statefulset", "mysql", "-n", databases.where, "--replicas=1")  # mysql-1 goes, for good
+        kubectl("scale", "statefulset", "mysql", "-n", databases.where, "--replicas=1")  # removes mysql-1
         gone = "get", "pods", "-n", databases.where, "-o", "name"
         stage.wait(lambda: "mysql-1" not in kubectl(*gone), "the source's pod to be gone")
         before = ledger.progress

@@ -1,4 +1,4 @@
-"""From the release before this one, with data and under load, by what docs/kubernetes.md says and nothing else."""
+"""Upgrade from the previous release, with data and under load, using only the commands in docs/kubernetes.md."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CRD = "binlogclusters.kingbus.io"
 
 @pytest.fixture
 def former(release: Release, neighbour: Release, image: str, next_image: str) -> Iterator[None]:
-    """The earlier release in the place of this one, as if this one had never been there."""
+    """Replace this release with a fresh installation of the previous one."""
     if os.environ["KINGBUS_E2E"] == "given" or (sources := previous_release.sources()) is None:
         pytest.skip("there is no image of the earlier release: git's history and a cluster made here are needed")
     repository = f"image.repository={image.rpartition(':')[0]}"
@@ -40,26 +40,26 @@ def former(release: Release, neighbour: Release, image: str, next_image: str) ->
 
 
 def _type(commands: str) -> None:
-    """As a person does who has helm."""
+    """Run shell commands with helm on the PATH."""
     path = f"{helm.ensure().parent}:{os.environ['PATH']}"
     subprocess.run(["sh", "-exc", commands], cwd=ROOT, env={**os.environ, "PATH": path}, check=True, timeout=180)
 
 
-def test_from_the_release_before(former: None, stage: Sandbox, image: str) -> None:
+def test_upgrade_from_previous_release(former: None, stage: Sandbox, image: str) -> None:
     del former
-    # That release could not bear what is changed on admission, and its pods had no requests.
+    # The previous release cannot handle mutating admission, and its pods have no resource requests.
     kubectl("label", "namespace", stage.namespace, "platform-")
     kubectl("delete", "resourcequota", "team", "-n", stage.namespace)
     kubectl("delete", "secret", "orders-source", "-n", stage.namespace)
-    stage.secret("orders-source", username=REPLICATION_USER, password=REPLICATION_PASSWORD)  # it knew no publicKey
-    access = {"usersSecretRef": {"name": "orders-replicas"}}  # nor any list of users
+    stage.secret("orders-source", username=REPLICATION_USER, password=REPLICATION_PASSWORD)  # it has no publicKey
+    access = {"usersSecretRef": {"name": "orders-replicas"}}  # and no access.users
     stage.apply(with_field(stage.manifest(), "spec.access", access))
     stage.wait_settled(3)
     stage.add_replica()
     stage.workload.everything()
     stage.source.sql("FLUSH BINARY LOGS")
     stage.assert_converges()
-    # Only the cluster has the past from now on.
+    # From here on, only Kingbus has the older binlogs.
     stage.source.sql(f"PURGE BINARY LOGS TO '{stage.source.binary_logs()[-1]}'")
 
     with stage.load():
@@ -74,7 +74,7 @@ def test_from_the_release_before(former: None, stage: Sandbox, image: str) -> No
 
 
 def _give_the_key(stage: Sandbox) -> None:
-    """The source remembers the account until it starts again. What to do before that is told."""
+    """Follow the status's advice to add the source's public key, needed once a restart clears its login cache."""
     stage.wait(lambda: "as publicKey" in str(stage.condition("SourceConnected").get("message")), "the advice")
     pods = set(stage.restarts())
     stage.secret("orders-source", **credentials(stage.source))
