@@ -1,5 +1,5 @@
-"""A transaction of 1 GiB passes through a cluster of three (promise 9): ``make test-big``. It takes 12 GB of disk for
-some minutes, so it is no part of `make test`.
+"""A 1 GiB transaction passes through a three-node cluster in bounded memory: ``make test-big``. It needs 12 GB of disk
+and several minutes, so `make test` leaves it out.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ PATIENCE = 1500.0
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("flavor", list(Flavor), ids=str)
-def test_a_transaction_of_one_gibibyte_passes_in_bounded_memory(pool: Pool, flavor: Flavor) -> None:
+def test_1_gib_transaction_replicates_in_bounded_memory(pool: Pool, flavor: Flavor) -> None:
     ensemble = ClusterChain.start(pool, flavor)
     leader = ensemble.leader
     replica = ensemble.replica(ensemble.follower)

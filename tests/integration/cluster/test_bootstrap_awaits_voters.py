@@ -1,4 +1,4 @@
-"""A cluster that is to have several voters begins its work when it has them; or when its owner wants fewer."""
+"""A new cluster starts leader work only once it has the expected voters, or once that number is lowered."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield made
 
 
-def test_an_order_that_is_given_again_with_fewer_voters_is_obeyed(lab: Lab) -> None:
-    """Three were wanted, and there is room for one: it must not wait for the others for ever."""
+def test_repeated_bootstrap_lowers_expected_voters(lab: Lab) -> None:
+    """Three voters were requested but only one can be scheduled. It must not wait for the others forever."""
     cluster = lab.add(lab.network.add_proxy()).start().cluster
     heard: list[LeaderTerm | None] = []
     cluster.add_term_listener(heard.append)

@@ -1,5 +1,5 @@
-"""Some rounds of `make chaos`, which plays many: faults of a real cluster under load, and the proof that nothing came
-of them. And that its checks find what there would be to find.
+"""A few rounds of `make chaos`: faults injected into a real cluster under load lose and duplicate nothing, and the
+checker would detect it if they did.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ ROUNDS = (
 
 @pytest.fixture
 def stage(pool: Pool, flavor: Flavor) -> Iterator[ChaosTestbed]:
-    """Of each flavour."""
+    """Start a chaos testbed for each flavor."""
     stage = ChaosTestbed(pool, flavor)
     yield stage
     stage.close()
@@ -34,7 +34,7 @@ def stage(pool: Pool, flavor: Flavor) -> Iterator[ChaosTestbed]:
 
 @pytest.mark.timeout(900)
 @pytest.mark.long(but="mariadb")
-def test_whatever_happens_nothing_is_lost_and_nothing_comes_twice(stage: ChaosTestbed) -> None:
+def test_chaos_rounds_lose_and_duplicate_nothing(stage: ChaosTestbed) -> None:
     for number, faults in enumerate(ROUNDS, 1):
         result = run_round(stage, faults, number, random.Random(number))
         assert result.failure == "", faults
@@ -44,7 +44,7 @@ def test_whatever_happens_nothing_is_lost_and_nothing_comes_twice(stage: ChaosTe
 
 
 def _a_replica_that_lies_is_found_out(stage: ChaosTestbed) -> None:
-    """One transaction of the last round is taken away, one is doubled, one changed, and there is one of nobody."""
+    """Check the checker: on the replica, delete one transaction, duplicate one, change one and invent one."""
     record, clients = stage.clients.record, stage.clients.numbers
     one, other, third = (
         {row.number for row in rows_of(stage.replica, clients) if row.client == client}.pop() for client in clients

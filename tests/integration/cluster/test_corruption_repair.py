@@ -1,7 +1,7 @@
-"""Promise 1: no byte is served that was not checked against a sum made when it came, and a node mends itself.
+"""Every served byte is verified against a checksum made on arrival, and a node repairs its own corruption.
 
-A disk that changes a byte is played by changing it in the node's file, where a replica will read: its source may write
-checksums, which let a replica notice and stop for good, or none, and then nobody would ever know.
+The tests change a byte in a segment file that a replica will read. With binlog checksums, the replica would notice and
+stop permanently. Without them, the corruption would go undetected.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ CALM: Settings = {"raft": {"election_timeout": "4s"}}
 def start(
     pool: Pool, checksum: str, *, size: int = 3, flavor: Flavor = Flavor.MYSQL, **storage: object
 ) -> ClusterChain:
-    """A source that has written GOOD, and nodes that hold it."""
+    """Start a source that has written GOOD, and a cluster that has stored it."""
     settings: Settings = {**CALM, "storage": {"min_free_bytes": 0, **storage}}
     ensemble = ClusterChain.start(pool, flavor, size=size, options={"binlog_checksum": checksum}, settings=settings)
     ensemble.source.sql(
@@ -52,9 +52,9 @@ def logs(node: NodeProcess) -> list[Path]:
 
 
 def damage(node: NodeProcess, before: bytes = GOOD, after: bytes = BAD) -> Path:
-    """Changes a byte where the payment lies."""
+    """Overwrite the payment's row in the node's log."""
     for path in logs(node):
-        at = path.read_bytes().rfind(before)  # the row: MariaDB has the statement before it
+        at = path.read_bytes().rfind(before)  # the row event, which MariaDB precedes with the statement
         if at >= 0:
             with path.open("r+b") as file:
                 file.seek(at)
@@ -64,7 +64,7 @@ def damage(node: NodeProcess, before: bytes = GOOD, after: bytes = BAD) -> Path:
 
 
 def payment(replica: Server) -> str:
-    """What the replica has been told; '' for nothing yet."""
+    """Return the payment as the replica has it, or '' if it has not arrived."""
     if not replica.sql("SHOW DATABASES LIKE 'bank'") or not replica.sql("SHOW TABLES IN bank"):
         return ""
     return "".join(text(row[0]) for row in replica.sql("SELECT what FROM bank.orders WHERE id = 1"))
@@ -77,7 +77,7 @@ def corruptions(node: NodeProcess) -> float:
 
 
 def verified(node: NodeProcess) -> list[object]:
-    """The damages that `kingbus verify` tells."""
+    """Return the corruptions that `kingbus verify` reports."""
     command = [sys.executable, "-m", "kingbus_node.cli", "verify", "-o", "json"]
     command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
     done = subprocess.run(command, capture_output=True, timeout=120, check=False)
@@ -88,7 +88,7 @@ def verified(node: NodeProcess) -> list[object]:
 @pytest.mark.parametrize("flavor", list(Flavor), ids=str)
 @pytest.mark.parametrize("checksum", ["NONE", "CRC32"])
 @pytest.mark.long(but="NONE-mysql")
-def test_a_node_that_nobody_can_mend_serves_nothing_false(pool: Pool, checksum: str, flavor: Flavor) -> None:
+def test_single_node_never_serves_corrupt_bytes(pool: Pool, checksum: str, flavor: Flavor) -> None:
     ensemble = start(pool, checksum, size=1, flavor=flavor)
     (node,) = ensemble.cluster.nodes
     damage(node)
@@ -108,7 +108,7 @@ def test_a_node_that_nobody_can_mend_serves_nothing_false(pool: Pool, checksum: 
 
 @pytest.mark.parametrize("checksum", ["NONE", "CRC32"])
 @pytest.mark.long(but="CRC32")
-def test_a_node_mends_itself_and_replicas_notice_nothing(pool: Pool, checksum: str) -> None:
+def test_repair_from_peer_is_transparent_to_replicas(pool: Pool, checksum: str) -> None:
     ensemble = start(pool, checksum)
     leader = ensemble.leader
     nodes = [leader, ensemble.cluster.followers(leader)[0]]
@@ -125,7 +125,7 @@ def test_a_node_mends_itself_and_replicas_notice_nothing(pool: Pool, checksum: s
     ensemble.assert_files_equal()
 
 
-def test_a_leader_goes_on_with_the_source_where_its_own_log_was_damaged(pool: Pool) -> None:
+def test_leader_resumes_ingest_despite_corrupt_file_header(pool: Pool) -> None:
     ensemble = start(pool, "CRC32")
     leader = ensemble.leader
     path = logs(leader)[-1]
@@ -143,7 +143,7 @@ def test_a_leader_goes_on_with_the_source_where_its_own_log_was_damaged(pool: Po
     wait_until(lambda: b"is intact again" in leader.log.read_bytes(), 90, "the mending", found=leader.log_tail)
 
 
-def test_an_export_waits_for_the_mending(pool: Pool) -> None:
+def test_binlog_export_waits_for_repair(pool: Pool) -> None:
     ensemble = start(pool, "NONE")
     node = ensemble.follower
     damage(node)
@@ -154,8 +154,8 @@ def test_an_export_waits_for_the_mending(pool: Pool) -> None:
     assert BAD not in exported
 
 
-def test_a_damaged_list_of_source_files_is_made_again(pool: Pool) -> None:
-    """It is derived from the log, so this needs no other node."""
+def test_corrupt_file_catalogue_is_rebuilt(pool: Pool) -> None:
+    """The catalogue is derived from the log, so no peer is needed."""
     ensemble = start(pool, "CRC32", size=1)
     node = ensemble.leader
     for _ in range(3):
@@ -170,7 +170,7 @@ def test_a_damaged_list_of_source_files_is_made_again(pool: Pool) -> None:
     damage_list(node)
 
     def purged() -> bool:
-        """A replica may have to say first that it needs none of it."""
+        """Retry the purge, because the replica may not have reported its position yet."""
         node.command("POST", "/v1/binlogs/purge", {"to": names[2]})
         with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/v1/binlogs", timeout=60) as answer:
             return [file["name"] for file in json.load(answer)] == names[2:]
@@ -179,12 +179,12 @@ def test_a_damaged_list_of_source_files_is_made_again(pool: Pool) -> None:
 
 
 def damage_list(node: NodeProcess) -> None:
-    """All records of files, not the header."""
+    """Corrupt all file records of the catalogue, but not its header."""
     path = node.data / "log" / CATALOGUE_NAME
     path.write_bytes(path.read_bytes()[:512] + b"!" * (path.stat().st_size - 512))
 
 
-def test_files_of_the_log_that_were_cut_are_whole_again_after_a_start(pool: Pool) -> None:
+def test_truncated_segments_are_repaired_after_restart(pool: Pool) -> None:
     ensemble = start(pool, "NONE", segment_bytes="64KiB")
     ensemble.workload.blobs((100_000, 100_000, 100_000))
     ensemble.workload.random_transactions(seed=1, count=100)
@@ -204,7 +204,7 @@ def test_files_of_the_log_that_were_cut_are_whole_again_after_a_start(pool: Pool
     ensemble.assert_files_equal()
 
 
-def test_the_log_is_read_again_now_and_then_and_mended_before_anybody_reads(pool: Pool) -> None:
+def test_scrub_finds_and_repairs_corruption(pool: Pool) -> None:
     ensemble = start(pool, "NONE", scrub="1s")
     node = ensemble.follower
     path = damage(node)

@@ -1,5 +1,5 @@
-"""Real processes that are killed without a warning, again and again, while they write: what was seen to be committed
-stays, in one order, once, on every disk.
+"""Real processes are killed repeatedly while they write. Every committed entry survives, exactly once and in the same
+order on every node.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 
 ROUNDS = 3
-"""Of each kind. ``KINGBUS_KILL_ROUNDS`` asks for more."""
+"""Rounds per kind of fault. ``KINGBUS_KILL_ROUNDS`` overrides it."""
 
 
 class Member:
-    """One process."""
+    """A cluster member in its own process."""
 
     def __init__(self, directory: Path, number: int, address: str, members: list[str]) -> None:
         self.name = f"node-{number}"
@@ -84,7 +84,7 @@ class Member:
 
 
 class Trio:
-    """Three processes."""
+    """A cluster of three member processes."""
 
     def __init__(self, directory: Path, addresses: list[str]) -> None:
         self.members = [Member(directory, i, address, addresses) for i, address in enumerate(addresses, 1)]
@@ -95,7 +95,7 @@ class Trio:
         return sum(len(member.committed) for member in self.members)
 
     def go_on(self, count: int = 100) -> Member:
-        """Waits for that many commits more; gives who saw the last ones."""
+        """Wait for `count` more commits, and return the member that reported most of them: the leader."""
         before = {member.name: len(member.committed) for member in self.members}
         goal = self.count() + count
         poll_until(lambda: self.count() >= goal, f"{count} more commits")
@@ -111,8 +111,8 @@ def trio(tmp_path: Path) -> Iterator[Trio]:
         member.close()
 
 
-@pytest.mark.timeout(1200)  # every round starts processes, which takes its time on a machine that does much else
-def test_whoever_is_killed_what_was_committed_stays(trio: Trio) -> None:
+@pytest.mark.timeout(1200)  # every round starts processes, which is slow on a busy machine
+def test_committed_entries_survive_kills_and_pauses(trio: Trio) -> None:
     rounds = int(os.environ.get("KINGBUS_KILL_ROUNDS", ROUNDS))
     dice = random.Random(7)
     plan = [kind for kind in ("leader", "follower", "all", "frozen leader") for _ in range(rounds)]
@@ -120,7 +120,7 @@ def test_whoever_is_killed_what_was_committed_stays(trio: Trio) -> None:
     for kind in plan:
         leader = trio.go_on()
         others = [member for member in trio.members if member is not leader]
-        if kind == "frozen leader":  # it comes back and believes to lead still
+        if kind == "frozen leader":  # it resumes believing that it is still the leader
             os.kill(leader.process.pid, signal.SIGSTOP)
             before = sum(len(member.committed) for member in others)
             poll_until(lambda b=before, o=others: sum(len(m.committed) for m in o) > b, "another one leads")  # type: ignore[misc]
@@ -140,7 +140,7 @@ def test_whoever_is_killed_what_was_committed_stays(trio: Trio) -> None:
 
 
 def check(trio: Trio) -> None:
-    """Compares the three disks with one another, and with what was seen to be committed."""
+    """Compare the three logs with each other, and with the reported commits."""
     logs = [Log.open(member.directory) for member in trio.members]
     try:
         shortest = min((contents(log) for log in logs), key=len)

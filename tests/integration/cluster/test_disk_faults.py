@@ -1,4 +1,4 @@
-"""Disks that hang, fail or are full, one of three: the cluster goes on without that node, and the node says why."""
+"""A node's disk hangs, fails or is full: the cluster continues without that node, and the node reports why."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def disks(monkeypatch: pytest.MonkeyPatch) -> FaultyDisks:
     return FaultyDisks(monkeypatch)
 
 
-def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: FaultyDisks) -> None:
+def test_leader_with_hung_disk_transfers_leadership(lab: Lab, disks: FaultyDisks) -> None:
     lab.start_cluster(3, slow_sync=0.5, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     released = disks.hang(leader)
@@ -47,7 +47,7 @@ def test_a_leader_whose_disk_hangs_hands_over(lab: Lab, disks: FaultyDisks) -> N
     assert notes(leader.log) == ["before", "while it hangs", "after"]
 
 
-def test_a_follower_whose_disk_hangs_holds_nobody_up(lab: Lab, disks: FaultyDisks) -> None:
+def test_follower_with_hung_disk_does_not_block_commits(lab: Lab, disks: FaultyDisks) -> None:
     nodes = lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     follower = next(node for node in nodes if node is not leader)
@@ -64,7 +64,7 @@ def test_a_follower_whose_disk_hangs_holds_nobody_up(lab: Lab, disks: FaultyDisk
     lab.check_equal()
 
 
-def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: FaultyDisks) -> None:
+def test_node_with_failed_disk_stops_and_peers_continue(lab: Lab, disks: FaultyDisks) -> None:
     lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     told: list[object] = []
@@ -82,7 +82,7 @@ def test_a_node_whose_disk_fails_stops_and_the_others_go_on(lab: Lab, disks: Fau
     lab.check_equal(*others)
 
 
-def test_a_leader_whose_disk_is_full_hands_over_and_may_lead_again(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_with_full_disk_is_suspended_until_space_is_free(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     reason = "the disk is full: 5 bytes are free"
@@ -99,7 +99,7 @@ def test_a_leader_whose_disk_is_full_hands_over_and_may_lead_again(lab: Lab, mon
     lab.check_equal()
 
 
-def test_one_node_alone_whose_disk_is_full_waits_until_there_is_room(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_node_with_full_disk_waits_for_space(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     (node,) = lab.start_cluster(1)
     lab.write("before")
     journal = node.cluster._journal
@@ -113,15 +113,15 @@ def test_one_node_alone_whose_disk_is_full_waits_until_there_is_room(lab: Lab, m
     assert notes(node.log) == ["before", "after"]
 
 
-def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two of three nodes are up, and the leader can't give the other one what it has written last."""
+def test_corrupt_unreplicated_entry_does_not_stop_cluster(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two of three nodes are up, and the leader cannot send its last entry to the follower."""
     lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     follower, third = [node for node in lab.running_nodes() if node is not leader]
     third.stop()
     journal = follower.cluster._journal
     monkeypatch.setattr(type(journal), "writable", property(lambda self: self is not journal))
-    monkeypatch.setattr(Leadership, "quorum_lacks_space", lambda _: False)  # so that it is sent nothing
+    monkeypatch.setattr(Leadership, "quorum_lacks_space", lambda _: False)  # so that the leader sends it nothing
     leadership = leader.cluster._raft.leadership
     assert leadership is not None
     poll_until(lambda: leadership.progress[follower.address].full, "the other one to take nothing")
@@ -139,8 +139,8 @@ def test_a_damaged_entry_that_nobody_else_has_yet_stops_no_cluster(lab: Lab, mon
     assert [node.cluster.failure for node in (leader, follower)] == [None, None]
 
 
-def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    """All disks are full. What was in the way of a short entry goes, and there is still no room for more."""
+def test_command_entry_is_resent_after_followers_were_full(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    """All disks are full. Then there is enough space for a short entry, but still for no more than that."""
     lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     journal = leader.cluster._journal
@@ -153,7 +153,7 @@ def test_an_order_that_found_no_room_is_given_again(lab: Lab, monkeypatch: pytes
     assert notes(leader.log) == ["before", "an order"]
 
 
-def test_a_damaged_entry_that_is_committed_after_all_keeps_nobody_from_leading(lab: Lab) -> None:
+def test_corrupt_tail_suspension_ends_once_index_is_committed(lab: Lab) -> None:
     lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
     journal = leader.cluster._journal

@@ -1,4 +1,4 @@
-"""Disks that refuse writes for want of room: no node dies, nothing is lost, and all goes on when there is room."""
+"""Writes fail because the disk is full: no node exits, nothing is lost, and work resumes once there is space."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from support.clusters.lab import Lab, Node, note, notes, poll_until
 from kingbus_node.raft.errors import ConsensusError
 
 CALM = 6.0
-"""Election timeout: no leader but for the disks' sake, however busy the machine is."""
+"""Election timeout, long enough that only a full disk changes the leader, even on a busy machine."""
 
 
 @pytest.fixture
@@ -25,7 +25,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 class Room:
-    """Takes the room away from the logs of some nodes, as the file system does: pwritev is short, then refuses."""
+    """A simulated full disk for chosen nodes. As on a real file system, pwritev first writes short and then fails."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self._pwritev, self._fdatasync = os.pwritev, os.fdatasync
@@ -66,14 +66,14 @@ def room(monkeypatch: pytest.MonkeyPatch) -> Room:
     return Room(monkeypatch)
 
 
-def test_a_leader_that_finds_no_room_hands_over_and_comes_back(lab: Lab, room: Room) -> None:
+def test_leader_transfers_leadership_on_enospc_and_recovers(lab: Lab, room: Room) -> None:
     lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     room.take(leader)
     try:
         new = lab.write("while it is full")
         assert new is not leader
-        # It says so now and then: for a second after the disk has refused something.
+        # The reason is reported intermittently, for one second after each failed write.
         poll_until(lambda: "is full" in str(leader.cluster.suspended), "it says why it does not lead")
         assert leader.cluster.failure is None
         assert room.refused > 0
@@ -85,7 +85,7 @@ def test_a_leader_that_finds_no_room_hands_over_and_comes_back(lab: Lab, room: R
     assert notes(leader.log) == ["before", "while it is full", "after"]
 
 
-def test_a_follower_that_finds_no_room_acknowledges_nothing_and_catches_up(lab: Lab, room: Room) -> None:
+def test_follower_acknowledges_nothing_on_enospc_and_catches_up(lab: Lab, room: Room) -> None:
     nodes = lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     follower = next(node for node in nodes if node is not leader)
@@ -103,8 +103,8 @@ def test_a_follower_that_finds_no_room_acknowledges_nothing_and_catches_up(lab: 
     assert notes(follower.log) == ["before", *texts]
 
 
-def test_when_all_are_full_nobody_leads_until_there_is_room(lab: Lab, room: Room) -> None:
-    """Also when the time for a handover is longer than a refusal of the disk is believed."""
+def test_no_leader_while_all_disks_are_full(lab: Lab, room: Room) -> None:
+    """This holds even if a leadership transfer takes longer than a failed write is remembered."""
     nodes = lab.start_cluster(3, election_timeout=CALM)
     leader = lab.write("before")
     for node in nodes:
@@ -124,8 +124,8 @@ def test_when_all_are_full_nobody_leads_until_there_is_room(lab: Lab, room: Room
 
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.long(but="3")
-def test_a_sync_that_finds_no_room_is_made_up_for(lab: Lab, room: Room, count: int) -> None:
-    """The entries were taken, and are on their way: they are durable and shown once there is room."""
+def test_fsync_is_retried_after_quota_error(lab: Lab, room: Room, count: int) -> None:
+    """The entries are already appended. They become durable and visible once there is space."""
     lab.start_cluster(count, election_timeout=CALM)
     leader = lab.write("before")
     room.take(leader, syncs=True)
@@ -143,13 +143,13 @@ def test_a_sync_that_finds_no_room_is_made_up_for(lab: Lab, room: Room, count: i
 
 
 def fill(node: Node) -> None:
-    """Proposes more than there is room for."""
+    """Propose more entries than fit on the disk."""
     for _ in range(200):
         node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose([note("more", 8000)]), 0)
 
 
 def small_disk(directory: Path, size: int) -> bool:
-    """A file system of its own of `size` bytes, if this user may mount one."""
+    """Mount a tmpfs of `size` bytes, and return whether that was possible."""
     directory.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)]
     try:
@@ -158,8 +158,8 @@ def small_disk(directory: Path, size: int) -> bool:
         return False
 
 
-def test_a_node_alone_on_a_disk_that_fills_up_waits_for_room(tmp_path: Path, room: Room) -> None:
-    """On a real small file system where one can be mounted; else the room is taken away by hand at the same size."""
+def test_single_node_resumes_after_its_disk_fills_up(tmp_path: Path, room: Room) -> None:
+    """Uses a small real file system if one can be mounted, and otherwise simulates a full disk at the same size."""
     place = tmp_path / "disk"
     mounted = small_disk(place, 1 << 20)
     try:
@@ -176,7 +176,7 @@ def test_a_node_alone_on_a_disk_that_fills_up_waits_for_room(tmp_path: Path, roo
                 fill(node)
 
             def stopped() -> bool:
-                """A refusal is believed for a second. Then the node leads again, if its first entry finds room."""
+                """A failed write is remembered for one second. Then the node leads again if its first entry fits."""
                 if node.cluster.suspended is None:
                     with contextlib.suppress(ConsensusError):
                         fill(node)

@@ -1,6 +1,7 @@
-"""A node of three has no room left on its disk, a file system of its own: it hands over and says why, the others go on,
-nothing is lost, and it goes on by itself when there is room. Where all are full, replicas are served, and a purge makes
-room. Mounting file systems takes root.
+"""Nodes on a real file system that fills up. Mounting it requires root.
+
+A full node transfers leadership, reports why, loses nothing, and resumes by itself once there is space. If all nodes
+are full, they still serve replicas, and a purge frees space.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ SMALL, ROOMY = 24 << 20, 400 << 20
 PATIENCE = 120.0
 SETTINGS: Settings = {
     "storage": {"segment_bytes": "1MiB", "min_free_bytes": 0},
-    "raft": {"election_timeout": "5s"},  # no other leader than the one that is asked for, on a busy machine
+    "raft": {"election_timeout": "5s"},  # no unrequested leader change on a busy machine
 }
 
 
 @contextmanager
 def on_a_small_disk(node: NodeProcess, copy: Path | None = None, size: int = SMALL) -> Iterator[None]:
-    """The node, started again on a file system of its own with little room; with what is in `copy`, if it is given."""
+    """Restart the node on its own small file system, with the data in `copy` if that is given."""
     assert os.geteuid() == 0, "file systems can be mounted by root only: run as root, or leave out -m 'not namespaces'"
     node.kill()
     aside = node.directory / "aside"
@@ -48,7 +49,7 @@ def on_a_small_disk(node: NodeProcess, copy: Path | None = None, size: int = SMA
         yield
     finally:
         node.kill()
-        # Its serve processes, which have files open there, end a moment after it.
+        # The serve processes have files open there, and exit shortly after the node.
         wait_until(lambda: _unmount(node.data), PATIENCE, f"{node.data} to be unmounted")
 
 
@@ -57,11 +58,11 @@ def _unmount(path: Path) -> bool:
 
 
 def suspended(node: NodeProcess) -> str:
-    """Why it would not lead."""
+    """Return the reason for which the node may not lead, or ''."""
     return str(node.status(local=True)["suspended"] or "")
 
 
-def test_a_leader_without_room_hands_over_and_comes_back_by_itself(pool: Pool) -> None:
+def test_full_leader_transfers_leadership_and_recovers(pool: Pool) -> None:
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     node = ensemble.follower
     replicas = [ensemble.replica(one) for one in ensemble.cluster.nodes]
@@ -83,8 +84,8 @@ def test_a_leader_without_room_hands_over_and_comes_back_by_itself(pool: Pool) -
         ensemble.assert_files_equal()
 
 
-def test_a_follower_without_room_drops_what_the_cluster_has_purged(pool: Pool) -> None:
-    """The order to purge lies behind entries that it has no room for."""
+def test_full_follower_applies_cluster_purge(pool: Pool) -> None:
+    """The purge entry comes after entries that the follower has no space for."""
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     node, source = ensemble.follower, ensemble.source
     with on_a_small_disk(node):
@@ -108,8 +109,8 @@ def test_a_follower_without_room_drops_what_the_cluster_has_purged(pool: Pool) -
         ensemble.settle()
 
 
-def test_where_all_are_full_replicas_are_served_and_a_purge_makes_room(pool: Pool) -> None:
-    """The rule, not the exception: volumes of one size, and the same log on each. As the runbook says it."""
+def test_full_cluster_serves_replicas_and_purge_frees_space(pool: Pool) -> None:
+    """The usual case, since all volumes have the same size and the same log. The steps follow the runbook."""
     storage = {"storage": {"segment_bytes": "1MiB", "min_free_bytes": 8 << 20}}
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings={**SETTINGS, **storage})
     nodes, source = ensemble.cluster.nodes, ensemble.source
@@ -129,7 +130,7 @@ def test_where_all_are_full_replicas_are_served_and_a_purge_makes_room(pool: Poo
         wait_until(lambda: executed(replica) == leader.executed(), PATIENCE, "a new replica to get what there is")
 
         def purged() -> bool:
-            """The leader keeps what it does not know yet that the replica has got."""
+            """Retry the purge, because the leader keeps binlogs until it learns that the replica has them."""
             ensemble.follower.command("POST", "/v1/binlogs/purge", {"to": newest})
             return not suspended(leader)
 
@@ -138,8 +139,8 @@ def test_where_all_are_full_replicas_are_served_and_a_purge_makes_room(pool: Poo
         ensemble.converge(replica)
 
 
-def test_a_log_that_was_set_aside_makes_room_for_that_of_the_cluster(pool: Pool) -> None:
-    """A disk from an earlier time, a kept volume, say. It has room for the log as it is now, but not beside its own."""
+def test_set_aside_log_is_deleted_to_fit_the_current_log(pool: Pool) -> None:
+    """An outdated data directory, such as a retained volume, has space for the current log but not for both."""
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     node = ensemble.follower
     ensemble.workload.blobs((4 << 20,) * 3)

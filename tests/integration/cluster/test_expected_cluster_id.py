@@ -1,5 +1,7 @@
-"""Promise 6 in the hands of an operator: a node that was told to which cluster it belongs takes part in no other one,
-from the moment that its disk is of another, and nobody is told to begin a second one on it.
+"""A node that the operator has assigned to a cluster takes part in no other.
+
+This applies as soon as its data directory belongs to another cluster, and no message suggests bootstrapping a second
+cluster on it.
 """
 
 from __future__ import annotations
@@ -20,8 +22,8 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield lab
 
 
-def test_what_a_person_types_begins_no_second_cluster(lab: Lab) -> None:
-    """Its volume was lost, and the others are away: the cluster is not gone for that."""
+def test_manual_bootstrap_is_refused_on_assigned_node(lab: Lab) -> None:
+    """A lost volume and unreachable peers do not mean that the cluster is gone."""
     node = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
     assert node.cluster.waiting_for == "this data directory is new: waiting for cluster ours to add this node"
 
@@ -32,8 +34,8 @@ def test_what_a_person_types_begins_no_second_cluster(lab: Lab) -> None:
     assert node.cluster.bootstrap(cluster_id="ours", deadline=new_deadline()).cluster_id == "ours"
 
 
-def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) -> None:
-    """Not after its next start, but at once."""
+def test_node_added_to_another_cluster_is_suspended(lab: Lab) -> None:
+    """The suspension is immediate and does not wait for a restart."""
     first = lab.add(lab.network.add_proxy()).start()
     second = lab.add(lab.network.add_proxy(), own_cluster="ours").start()
     first.cluster.bootstrap(cluster_id="theirs", deadline=new_deadline())
@@ -49,11 +51,9 @@ def test_a_disk_that_comes_into_another_cluster_does_not_lead_there(lab: Lab) ->
 
 @pytest.mark.parametrize(("host", "goes_on"), [("127.0.1.1", True), ("127.0.0.1", False)])
 @pytest.mark.long(but="127.0.1.1-True")
-def test_a_copy_in_another_namespace_goes_on_by_itself_while_the_original_is_well(
-    lab: Lab, host: str, goes_on: bool
-) -> None:
-    """A backup of a namespace, restored beside it, reaches the pods that it was made from. Of the same Service it would
-    be one that was removed, and the cluster goes on without it.
+def test_force_new_cluster_beside_original_needs_another_namespace(lab: Lab, host: str, goes_on: bool) -> None:
+    """A backup restored into another namespace can reach the original pods. Behind the same Service, the copy would be
+    a removed member of a cluster that continues without it.
     """
     first, *others = lab.start_cluster(3)
     lab.write("one")

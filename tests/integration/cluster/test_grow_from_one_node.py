@@ -1,5 +1,7 @@
-"""A node alone becomes a cluster of three while rows flow: its replica keeps its connection, nothing of the beginning
-of the log is needed any more, and the copies that the new nodes take are seen, and keep to their pace.
+"""A single node grows into a three-node cluster under load.
+
+Its replica stays connected, the purged start of the log is not needed, and the log transfers to the new nodes are
+reported and rate-limited.
 """
 
 from __future__ import annotations
@@ -17,18 +19,18 @@ from kingbus_node.demo.waiting import wait_until
 
 RATE = 1 << 18
 BLOCK = 1 << 20
-"""So much is sent at once, and then waited for as long as it should take, but for the last time."""
-# No other leader, nobody who is cut off, on a busy machine: its replica would connect again, and rightly so.
+"""Bytes sent at once. The rate limiter pauses after each block except the last."""
+# A long election timeout: a leader change or lost quorum on a busy machine would rightly make the replica reconnect.
 RAFT: dict[str, object] = {"copy_rate": RATE, "election_timeout": "4s"}
 STORAGE: dict[str, object] = {"segment_bytes": "1MiB", "min_free_bytes": 0}
 
 
 @pytest.mark.timeout(600)
-def test_a_node_alone_becomes_three_and_its_replica_notices_nothing(pool: Pool) -> None:
+def test_growing_to_three_nodes_keeps_replica_connected(pool: Pool) -> None:
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, size=1, settings={"raft": RAFT, "storage": STORAGE})
     (first,) = ensemble.cluster.nodes
     first.stop()
-    first.standalone = False  # it lets others connect from now on
+    first.standalone = False  # accept connections from peers
     first.start()
     replica = ensemble.replica(first)
     for _ in range(3):
@@ -48,7 +50,7 @@ def test_a_node_alone_becomes_three_and_its_replica_notices_nothing(pool: Pool) 
 
 
 def join(ensemble: ClusterChain, number: int, joined: ExitStack) -> None:
-    """Adds a node, and looks at its copy of the log until it is complete. It lives as long as `joined` is open."""
+    """Add a node, and watch its log transfer until it completes. The node is killed when `joined` closes."""
     first = ensemble.cluster.nodes[0]
     name = f"node-{number}"
     settings = {"raft": RAFT, "storage": STORAGE}
@@ -56,11 +58,11 @@ def join(ensemble: ClusterChain, number: int, joined: ExitStack) -> None:
     node.standalone = False
     ensemble.cluster.nodes.append(node)
     joined.callback(node.kill)
-    node.start(ready=False)  # before it is a member: so that the copy is seen from the beginning
+    node.start(ready=False)  # before it is a member, so that the transfer is observed from its start
     first.command("POST", "/v1/members", {"name": name, "address": f"127.0.0.1:{node.raft_port}"})
 
     def seen_from() -> tuple[float, dict[str, object]] | None:
-        """With a moment at which no more was copied than it tells."""
+        """Return the progress, with a time at which no more than that had been copied."""
         now = time.monotonic()
         seen = copying(node)
         return None if seen is None else (now, seen)
@@ -74,7 +76,7 @@ def join(ensemble: ClusterChain, number: int, joined: ExitStack) -> None:
 
 
 def copying(node: NodeProcess) -> dict[str, object] | None:
-    """The copy that a node tells of, once it knows how much there is and some is here."""
+    """Return the node's log transfer progress, once the total is known and some bytes have arrived."""
     try:
         now = node.status(local=True)["copying"]
     except OSError:
@@ -90,7 +92,7 @@ def votes(asked: NodeProcess, name: str) -> bool:
 
 
 def purges(ensemble: ClusterChain, node: NodeProcess) -> bool:
-    """Asks until it is done: the node keeps what it does not know yet that the replica has got."""
+    """Request a purge and return whether it worked. The node keeps binlogs until it knows the replica has them."""
     node.command("POST", "/v1/binlogs/purge", {"to": ensemble.source.binary_logs()[2]})
     gtid = node.status(local=True)["gtid"]
     return isinstance(gtid, dict) and bool(gtid["purged"])

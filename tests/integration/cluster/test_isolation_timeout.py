@@ -1,4 +1,4 @@
-"""For how long replicas are served by real nodes that are cut off from the majority (promise 9: late, never wrong)."""
+"""Nodes that are partitioned from the majority stop serving replicas within the isolation timeout."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from kingbus_node.serve.read_lease import ReadLease
 
 ISOLATION = 3.0
 ROUND_TRIP = 0.3
-"""Seconds, between sites that are far from one another. Election timeouts grow with it to ten times as long."""
+"""Seconds between distant sites. The election timeout grows to ten times this value."""
 
 
 @dataclass
 class Lease:
-    """What the processes that serve replicas are told."""
+    """A record of the quorum contact times that are published to the serve processes."""
 
     notes: list[float] = field(default_factory=list)
 
@@ -31,7 +31,7 @@ class Lease:
 
 @contextmanager
 def fenced(node: Node) -> Iterator[tuple[ReadLease, Lease]]:
-    """A node that replicas are served from."""
+    """Run a read lease on the node, and wait until it may serve."""
     lease = Lease()
     fence = ReadLease(node.cluster, lease, ISOLATION)
     fence.start()
@@ -43,7 +43,7 @@ def fenced(node: Node) -> Iterator[tuple[ReadLease, Lease]]:
 
 
 @pytest.mark.parametrize(("size", "away"), [(3, 1), (5, 2)], ids=["a follower", "a leader and its follower"])
-def test_who_is_cut_off_serves_no_longer_than_the_isolation_timeout_however_far_the_others_are(
+def test_long_round_trips_do_not_extend_isolation_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, away: int
 ) -> None:
     measured = Link.add_round_trip

@@ -1,7 +1,7 @@
-"""A cluster of real processes loses its leader, by every way there is, while rows flow and replicas read.
+"""A cluster of real processes loses its leader in every possible way, under load and while replicas read.
 
-After each story every node holds exactly what the source has executed, every replica's tables equal the source's with
-no GTID of its own, and at the end the files of all nodes equal the source's byte for byte.
+After each test, every node holds exactly what the source has executed, and every replica has the source's tables and no
+errant transactions. At the end, the binlogs of all nodes equal the source's byte for byte.
 """
 
 from __future__ import annotations
@@ -17,24 +17,24 @@ from kingbus_node.demo.servers.replication import FilePosition, Upstream, replic
 from kingbus_node.demo.waiting import wait_until
 
 ROUNDS = 3
-# No election but when a leader is lost, and nobody who is cut off, on a busy machine. One that dies is missed at once.
+# Avoids spurious elections and lost quorums on a busy machine. A killed leader is still detected at once.
 SETTINGS = {"raft": {"election_timeout": "4s"}}
 
 
 @pytest.fixture(scope="module", params=list(Flavor), ids=str)
 def shared(request: pytest.FixtureRequest, module_pool: Pool) -> ClusterChain:
-    """A source and three nodes of each flavour for all stories."""
+    """Start a source and three nodes per flavor, shared by all tests."""
     return ClusterChain.start(module_pool, Flavor(request.param), settings=SETTINGS)
 
 
 @pytest.fixture(scope="module")
 def replicas(shared: ClusterChain) -> list[Server]:
-    """One on each node."""
+    """Start one replica on each node."""
     return [shared.replica(node) for node in shared.cluster.nodes]
 
 
 @pytest.mark.long(but="mysql")
-def test_the_leader_is_killed(shared: ClusterChain, replicas: list[Server]) -> None:
+def test_replicas_converge_after_leader_kill(shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(ROUNDS):
             shared.workload.random_transactions(seed=round_, count=20)
@@ -47,7 +47,7 @@ def test_the_leader_is_killed(shared: ClusterChain, replicas: list[Server]) -> N
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_follower_is_killed(shared: ClusterChain, replicas: list[Server]) -> None:
+def test_replicas_converge_after_follower_kill(shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(2):
             follower = shared.follower
@@ -58,7 +58,7 @@ def test_a_follower_is_killed(shared: ClusterChain, replicas: list[Server]) -> N
 
 
 @pytest.mark.long(but="mysql")
-def test_all_nodes_are_killed_at_once(shared: ClusterChain, replicas: list[Server]) -> None:
+def test_replicas_converge_after_all_nodes_are_killed(shared: ClusterChain, replicas: list[Server]) -> None:
     with shared.workload.in_background():
         for round_ in range(2):
             shared.workload.random_transactions(seed=round_, count=20)
@@ -70,7 +70,9 @@ def test_all_nodes_are_killed_at_once(shared: ClusterChain, replicas: list[Serve
 
 @pytest.mark.parametrize("all_processes", [True, False], ids=["all-processes", "core-only"])
 @pytest.mark.long(but="mysql-core-only")
-def test_a_leader_hangs_and_comes_back(all_processes: bool, shared: ClusterChain, replicas: list[Server]) -> None:
+def test_replicas_converge_after_leader_pause(
+    all_processes: bool, shared: ClusterChain, replicas: list[Server]
+) -> None:
     with shared.workload.in_background():
         leader = shared.leader
         if all_processes:
@@ -88,8 +90,8 @@ def test_a_leader_hangs_and_comes_back(all_processes: bool, shared: ClusterChain
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_leader_is_told_to_end(shared: ClusterChain, replicas: list[Server]) -> None:
-    """It hands over and ends with code 0."""
+def test_leader_transfers_leadership_on_shutdown(shared: ClusterChain, replicas: list[Server]) -> None:
+    """It also exits with code 0."""
     with shared.workload.in_background():
         leader = shared.leader
         said_before = leader.log.stat().st_size
@@ -101,11 +103,11 @@ def test_the_leader_is_told_to_end(shared: ClusterChain, replicas: list[Server])
 
 
 @pytest.mark.long(but="mariadb")
-def test_leadership_is_handed_over_and_replicas_notice_nothing(shared: ClusterChain, replicas: list[Server]) -> None:
+def test_leadership_transfer_keeps_replicas_connected(shared: ClusterChain, replicas: list[Server]) -> None:
     shared.converge(*replicas)
 
     def one_each() -> list[list[object]] | None:
-        """A node knows of a connection a moment after it is there, and of its end as well."""
+        """A node learns of connects and disconnects with a short delay."""
         now = [connections(node) for node in shared.cluster.nodes]
         return now if [len(ids) for ids in now] == [1, 1, 1] else None
 
@@ -122,16 +124,14 @@ def test_leadership_is_handed_over_and_replicas_notice_nothing(shared: ClusterCh
 
 
 def connections(node: NodeProcess) -> list[object]:
-    """The ids of the connections on which replicas read from a node."""
+    """Return the connection IDs of the node's replicas."""
     replicas = node.status(local=True)["replicas"]
     assert isinstance(replicas, list)
     return sorted(replica["connection"] for replica in replicas)
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_replica_moves_from_node_to_node_in_the_middle_of_its_work(
-    shared: ClusterChain, replicas: list[Server]
-) -> None:
+def test_replica_moves_between_nodes_under_load(shared: ClusterChain, replicas: list[Server]) -> None:
     replica = replicas[0]
     with shared.workload.in_background():
         for round_ in range(2):
@@ -140,7 +140,7 @@ def test_a_replica_moves_from_node_to_node_in_the_middle_of_its_work(
                 replicate(replica, Upstream(node.port))
     shared.converge(*replicas)
     word = "REPLICA" if replica.flavor is Flavor.MYSQL else "SLAVE"
-    for node in shared.cluster.nodes:  # the same places in the same files
+    for node in shared.cluster.nodes:  # file names and positions are the same on all nodes
         replica.sql(f"STOP {word}")
         reached = status(replica)
         assert reached is not None
@@ -149,6 +149,6 @@ def test_a_replica_moves_from_node_to_node_in_the_middle_of_its_work(
         shared.converge(*replicas)
 
 
-def test_the_files_of_all_nodes_equal_the_source(shared: ClusterChain) -> None:
+def test_binlogs_of_all_nodes_equal_the_source(shared: ClusterChain) -> None:
     shared.settle()
     shared.assert_files_equal()

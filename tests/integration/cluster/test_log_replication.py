@@ -42,7 +42,7 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
             lambda told=node.cluster: told.leader == leader.name and told.has_quorum_contact,
             "it knows the leader by name",
         )  # type: ignore[misc]
-        # The leader may write down a name meanwhile: it commits that by itself.
+        # The leader may append a member's name meanwhile, and commits that entry by itself.
         poll_until(lambda log=node.log: log.visible_index == log.last_index, "all that is there can be read")  # type: ignore[misc]
     follower = next(node for node in lab.running_nodes() if node is not leader)
     with pytest.raises(NotLeaderError) as refused:
@@ -70,7 +70,7 @@ def test_one_node_commits_alone(lab: Lab) -> None:
     assert notes(node.log) == ["alone", "again"]
 
 
-def test_a_leader_that_ends_is_replaced_and_comes_back_as_a_follower(lab: Lab) -> None:
+def test_stopped_leader_is_replaced_and_rejoins_as_follower(lab: Lab) -> None:
     lab.start_cluster(3)
     first = lab.write("before")
     begun = time.monotonic()
@@ -84,7 +84,7 @@ def test_a_leader_that_ends_is_replaced_and_comes_back_as_a_follower(lab: Lab) -
     assert notes(first.log) == ["before", "while it is away", "after"]
 
 
-def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: Lab) -> None:
+def test_leader_without_quorum_commits_nothing_and_steps_down(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     leader = lab.write("together")
     others = [node for node in nodes if node is not leader]
@@ -99,17 +99,17 @@ def test_nothing_is_committed_without_a_majority_and_the_leader_steps_down(lab: 
     index = new.cluster.leader_term().propose([note("the others")])
     assert new.cluster.leader_term().wait_committed(index, new_deadline())
     with pytest.raises(NotLeaderError):
-        leader_term.wait_committed(lost, new_deadline())  # however late it is asked
+        leader_term.wait_committed(lost, new_deadline())  # even long after the step-down
     lab.network.heal()
     lab.write("together again")
     lab.check_equal()
     assert notes(leader.log) == ["together", "the others", "together again"]
     with pytest.raises(NotLeaderError):
-        leader_term.wait_committed(lost, new_deadline())  # another entry is committed there
+        leader_term.wait_committed(lost, new_deadline())  # another entry is committed at that index
     poll_until(lambda: leader.cluster.has_quorum_contact, "contact")
 
 
-def test_a_node_that_comes_back_does_not_disturb_the_leader(lab: Lab) -> None:
+def test_rejoining_node_does_not_disrupt_leader(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     leader = lab.write("before")
     outsider = next(node for node in nodes if node is not leader)
@@ -124,8 +124,8 @@ def test_a_node_that_comes_back_does_not_disturb_the_leader(lab: Lab) -> None:
     assert leader.cluster.term == outsider.cluster.term == term
 
 
-def test_connections_that_break_lose_nothing(lab: Lab) -> None:
-    nodes = lab.start_cluster(3, election_timeout=0.5)  # another leader now and then is welcome
+def test_cut_peer_connections_lose_no_entries(lab: Lab) -> None:
+    nodes = lab.start_cluster(3, election_timeout=0.5)  # short, to provoke leader changes
     lab.write("start")
     over = threading.Event()
     written: list[str] = []
@@ -149,10 +149,10 @@ def test_connections_that_break_lose_nothing(lab: Lab) -> None:
         worker.join()
     lab.check_equal()
     found = notes(nodes[0].log)
-    assert list(dict.fromkeys(found)) == ["start", *written]  # a leader that was deposed may have committed one before
+    assert list(dict.fromkeys(found)) == ["start", *written]  # a write retried after a leader change may appear twice
 
 
-def test_leadership_is_handed_over_at_once(lab: Lab) -> None:
+def test_leadership_transfer(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     old = lab.write("before")
     lab.settle()
@@ -170,7 +170,7 @@ def test_leadership_is_handed_over_at_once(lab: Lab) -> None:
     lab.check_equal()
 
 
-def test_what_comes_late_from_a_reign_is_refused_also_when_its_node_leads_again(lab: Lab) -> None:
+def test_proposal_from_old_term_is_refused_after_reelection(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     lab.write("first")
     leader = lab.leader()
@@ -187,7 +187,7 @@ def test_what_comes_late_from_a_reign_is_refused_also_when_its_node_leads_again(
     assert notes(leader.log) == ["first", "last"]
 
 
-def test_a_suspended_leader_hands_over_and_does_not_lead_until_it_may(lab: Lab) -> None:
+def test_suspended_leader_transfers_leadership_until_resumed(lab: Lab) -> None:
     lab.start_cluster(3)
     old = lab.write("before")
     old.cluster.suspend("its disk is full")
@@ -204,7 +204,7 @@ def test_a_suspended_leader_hands_over_and_does_not_lead_until_it_may(lab: Lab) 
         assert leader.cluster.transfer(old.name, new_deadline()) == old.name
 
 
-def test_priority_draws_leadership_and_a_witness_is_never_preferred(lab: Lab) -> None:
+def test_leadership_follows_priority_and_avoids_witness(lab: Lab) -> None:
     addresses = [lab.network.add_proxy() for _ in range(3)]
     priorities = {addresses[0]: 5, addresses[1]: 0, addresses[2]: -1}
     for address in addresses:
@@ -251,7 +251,7 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     assert notes(joining[1].log)[-2:] == ["together", "without the first"]
 
 
-def test_a_node_that_lost_its_disk_comes_back_as_a_learner_first(lab: Lab) -> None:
+def test_node_with_wiped_data_directory_becomes_voter_again(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     leader = lab.write(*(f"entry {number}" for number in range(20)))
     victim = next(node for node in nodes if node is not leader)
@@ -269,7 +269,7 @@ def test_a_node_that_lost_its_disk_comes_back_as_a_learner_first(lab: Lab) -> No
     lab.check_equal()
 
 
-def test_a_node_that_joins_after_a_purge_begins_with_the_oldest_file(lab: Lab) -> None:
+def test_node_added_after_purge_starts_at_oldest_file(lab: Lab) -> None:
     lab.segment_bytes = 20_000
     (leader,) = lab.start_cluster(1)
     lab.leader()
@@ -299,7 +299,7 @@ def test_a_node_that_joins_after_a_purge_begins_with_the_oldest_file(lab: Lab) -
     lab.settle()
 
 
-def test_a_slow_follower_holds_nobody_up(lab: Lab) -> None:
+def test_slow_follower_does_not_block_commits(lab: Lab) -> None:
     window = 256 << 10
     nodes = lab.start_cluster(3, window_bytes=window, append_bytes=64 << 10)
     leader = lab.write("before")
@@ -319,7 +319,7 @@ def test_a_slow_follower_holds_nobody_up(lab: Lab) -> None:
     lab.check_equal()
 
 
-def test_a_follower_sees_a_commit_at_once(lab: Lab) -> None:
+def test_followers_learn_of_commit_before_next_heartbeat(lab: Lab) -> None:
     lab.start_cluster(1, election_timeout=40.0)  # the next heartbeat is five seconds away
     leader = lab.leader()
     for _ in range(2):
@@ -351,7 +351,7 @@ def test_closing_ends_all_threads(lab: Lab) -> None:
     poll_until(lambda: names() == set(), "a thread that has nothing left to do is gone a moment later")
 
 
-def test_what_a_node_tells_of_itself_reaches_its_peers(lab: Lab) -> None:
+def test_node_info_reaches_peers(lab: Lab) -> None:
     nodes = lab.start_cluster(2, info={"admin": "10.0.0.1:8080"})
     lab.write("start")
     first, second = nodes
@@ -360,7 +360,7 @@ def test_what_a_node_tells_of_itself_reaches_its_peers(lab: Lab) -> None:
     assert first.cluster.info_of("nobody") == {}
 
 
-def test_streams_reach_who_serves_them(lab: Lab) -> None:
+def test_stream_reaches_handler_of_its_kind(lab: Lab) -> None:
     first, second = lab.start_cluster(2)
     _serve_echo(second)
     with first.cluster.open_stream(second.address, "echo", new_deadline(), {"what": "ever"}) as connection:

@@ -23,7 +23,7 @@ from kingbus_node.store.verify import verify
 
 SEGMENT = 32 << 10
 CALM = 6.0
-"""Election timeout: no other leader, however busy the machine is."""
+"""Election timeout, long enough that the leader does not change on a busy machine."""
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ class Story:
         self.source = Source()
         self.nodes = lab.start_cluster(3, copy_behind=10, election_timeout=CALM, **options)
         self.put([self.source.flavor(), self.source.file()])
-        lab.settle()  # one that is late would have no log yet, and copy it
+        lab.settle()  # a node that starts late would have no log yet, and would copy it
         self.files(8)
 
     @property
@@ -48,7 +48,7 @@ class Story:
         return self.lab.leader()
 
     def put(self, entries: list[Entry]) -> None:
-        """The leader does not change in these stories."""
+        """Commit the entries. The leader does not change in these tests."""
         leader = self.leader
         assert leader.cluster.leader_term().wait_committed(
             leader.cluster.leader_term().propose(entries), new_deadline()
@@ -67,11 +67,11 @@ class Story:
         return next(node for node in self.nodes if node is not self.leader)
 
     def same_files(self, node: Node) -> None:
-        """Everything that was copied, and the rest as entries: equal, also as files."""
+        """Assert that the node's log equals the leader's, in its entries and in its segment files."""
         self.lab.check_equal()
         leader = self.leader
-        # The leader may write down a name or a role at any moment. What came as entries has another note of what was
-        # synced, and the same length.
+        # The leader may append a member's name or role at any time. A segment that was replicated as entries records
+        # different sync points, but has the same length.
         poll_until(lambda: offers(node.log) == offers(leader.log), "segments of the same entries and the same lengths")
         poll_until(lambda: node.log.state == leader.log.state, "the same state")
         views = [LogReader(one.directory) for one in (node, leader)]
@@ -124,9 +124,7 @@ def test_a_new_node_joins_after_purges(lab: Lab, caplog: pytest.LogCaptureFixtur
     assert copies(caplog) == 1
 
 
-def test_a_node_that_was_away_for_longer_than_the_retention_copies_the_log(
-    lab: Lab, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_node_offline_beyond_retention_copies_the_log(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     story = Story(lab)
     node = story.follower()
@@ -140,8 +138,8 @@ def test_a_node_that_was_away_for_longer_than_the_retention_copies_the_log(
     assert copies(caplog) == 1
 
 
-def test_an_interrupted_copy_goes_on_where_it_was(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    story = Story(lab, copy_rate=30 << 10)  # it takes ten seconds, and is looked at after two
+def test_interrupted_copy_resumes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+    story = Story(lab, copy_rate=30 << 10)  # the copy takes ten seconds, and is inspected after two
     monkeypatch.setattr(log_transfer, "_BLOCK", 4096)
     node = story.follower()
     wipe(node)
@@ -156,7 +154,7 @@ def test_an_interrupted_copy_goes_on_where_it_was(lab: Lab, monkeypatch: pytest.
     node.start()
     poll_until(under_way, "a part is copied")
     assert seen[0].done_bytes < seen[0].total_bytes
-    assert seen[0].peer in (story.leader.name, story.leader.address)  # until it has said its name
+    assert seen[0].peer in (story.leader.name, story.leader.address)  # the address, until the name is known
     assert node.cluster.suspended or node.log.last_index == 0
     node.stop()
     held = sorted((node.directory / "incoming").glob("*.log"))
@@ -169,7 +167,7 @@ def test_an_interrupted_copy_goes_on_where_it_was(lab: Lab, monkeypatch: pytest.
     assert [(node.directory / path.name).stat().st_mtime_ns for path in held] == stamps
 
 
-def test_without_a_copy_the_log_comes_as_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_copy_falls_back_to_entry_replication(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SegmentServer, "serve", lambda *_: None)
     monkeypatch.setattr(log_transfer, "_ATTEMPTS", 1)
     story = Story(lab)
@@ -184,9 +182,7 @@ def test_without_a_copy_the_log_comes_as_entries(lab: Lab, monkeypatch: pytest.M
     assert node.log.first_index == story.leader.log.retained_index, "it begins with the oldest source file itself"
 
 
-def test_what_a_copy_has_left_does_not_stay_when_the_log_comes_as_entries(
-    lab: Lab, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_partial_copy_is_deleted_after_fallback_to_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     story = Story(lab)
     story.purge(5)
     node = story.follower()
@@ -223,7 +219,7 @@ def test_a_small_log_is_not_copied(lab: Lab, caplog: pytest.LogCaptureFixture) -
 
 
 def spoil(node: Node, first_index: int) -> bytes:
-    """Changes a byte in the middle of a segment; gives what was there before."""
+    """Flip a bit in the middle of a segment, and return the original content."""
     path = log_path(node.directory, first_index)
     good = path.read_bytes()
     with path.open("r+b") as file:
@@ -232,8 +228,8 @@ def spoil(node: Node, first_index: int) -> bytes:
     return good
 
 
-def test_a_damaged_segment_is_mended_with_what_a_peer_holds(lab: Lab) -> None:
-    """What `kingbus verify --repair` does: readers go on, with the right bytes."""
+def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
+    """As in `kingbus verify --repair`. Open readers continue and get the correct bytes."""
     story = Story(lab)
     lab.settle()
     node = story.follower()
@@ -242,7 +238,7 @@ def test_a_damaged_segment_is_mended_with_what_a_peer_holds(lab: Lab) -> None:
     spoil(node, offer.first_index)
     assert [damage.file for damage in verify(node.directory).damages] == [f"{offer.first_index:020}.log"]
     other = next(one for one in story.nodes if one is not node)
-    spoil(other, offer.first_index)  # one that is damaged itself is of no use, and hears of it
+    spoil(other, offer.first_index)  # a peer with a corrupt copy cannot help, and is notified
     poll_until(lambda: all(m.reachable for m in node.cluster.members()), "it can ask both")
     assert node.cluster.repair(offer.first_index) in {one.name for one in story.nodes if one is not node}
     assert verify(node.directory).damages == []
@@ -260,8 +256,8 @@ def test_a_damaged_segment_is_mended_with_what_a_peer_holds(lab: Lab) -> None:
         node.cluster.repair(offer.first_index)
 
 
-def test_a_node_that_sends_damaged_entries_hears_of_it_and_is_mended(lab: Lab) -> None:
-    """Only who receives them notices: what is sent is not read."""
+def test_leader_that_sends_corrupt_entries_is_notified_and_repaired(lab: Lab) -> None:
+    """Only the receiver can detect the corruption, because the sender does not read what it sends."""
     story = Story(lab)
     lab.settle()
     behind = story.follower()
@@ -279,7 +275,7 @@ def test_a_node_that_sends_damaged_entries_hears_of_it_and_is_mended(lab: Lab) -
     poll_until(lambda: verify(leader.directory).damages == [], "the leader is mended, too")
 
 
-def test_a_log_is_copied_from_a_damaged_node_when_that_is_mended(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
+def test_copy_from_corrupt_leader_succeeds_after_repair(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     story = Story(lab)
     lab.settle()

@@ -1,5 +1,6 @@
-"""Three sites, 60 and 150 ms from one another, on lines of 100 Mbit/s that lose a packet in a thousand: real nodes in
-network namespaces. The near site should lead, then the next one; the far one is a witness.
+"""Real nodes in three network namespaces, 60 and 150 ms apart, on 100 Mbit/s links with 0.1 % packet loss.
+
+The near site is the preferred leader, then the next site. The far site is a witness.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ def sites() -> Iterator[Sites]:
 
 @pytest.fixture(scope="module")
 def apart(module_pool: Pool, sites: Sites) -> ClusterChain:
-    """A source that waits for its cluster, and a node in each site."""
+    """Start a semi-sync source and one node in each site."""
     return ensemble(module_pool, sites)
 
 
@@ -37,7 +38,7 @@ def term(node: NodeProcess) -> int:
     return int(str(node.status(local=True)["term"]))
 
 
-def test_the_leader_knows_how_far_the_others_are(apart: ClusterChain) -> None:
+def test_leader_measures_round_trips_and_records_witness(apart: ClusterChain) -> None:
     near = apart.cluster.nodes[0]
 
     def measured() -> bool:
@@ -47,7 +48,7 @@ def test_the_leader_knows_how_far_the_others_are(apart: ClusterChain) -> None:
         )
 
     wait_until(measured, PATIENCE, "round trips to be measured", found=lambda: str(members(near)))
-    # That a member is a witness stands in the configuration, which the leader changes once the member has told it.
+    # The witness role is part of the Raft configuration, which the leader updates after the member has reported it.
     wait_until(
         lambda: members(near)["far"]["role"] == "witness",
         PATIENCE,
@@ -60,7 +61,7 @@ def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: ClusterChain) -> 
     took: list[float] = []
 
     def quick() -> bool:
-        """Others may use the processors and the disk as well, but not all the time."""
+        """Use the fastest commit, because other processes compete for CPU and disk some of the time."""
         took.extend(commit_seconds(apart))
         return min(took) < ROUND_TRIPS["near", "far"]
 
@@ -68,7 +69,7 @@ def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: ClusterChain) -> 
     assert ROUND_TRIPS["near", "next"] <= min(took)
 
 
-def test_the_window_covers_what_the_line_holds_and_no_election_disturbs_it(apart: ClusterChain, sites: Sites) -> None:
+def test_catch_up_fills_the_link_without_an_election(apart: ClusterChain, sites: Sites) -> None:
     near = apart.cluster.nodes[0]
     wait_until(lambda: apart.cluster.leader() is near, PATIENCE, "the preferred site to lead", found=near.log_tail)
     before = term(near)
@@ -80,7 +81,7 @@ def test_the_window_covers_what_the_line_holds_and_no_election_disturbs_it(apart
     assert (now["role"], now["term"]) == ("leader", before), "lost packets are no reason to elect another leader"
 
 
-def test_the_next_best_site_takes_over_and_gives_back_under_load(apart: ClusterChain) -> None:
+def test_next_site_leads_until_preferred_site_returns(apart: ClusterChain) -> None:
     near, following, _ = apart.cluster.nodes
     replicas = [apart.replica(node) for node in apart.cluster.nodes]
     with apart.workload.in_background():

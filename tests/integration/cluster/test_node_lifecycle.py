@@ -1,4 +1,4 @@
-"""The life of a node's process: signals, exit codes, what it says when it cannot run. Its source does not answer."""
+"""The node process: signals, exit codes and startup errors. The source is unreachable in these tests."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from kingbus_node.node import Node
 
 @dataclass(frozen=True)
 class NobodyThere:
-    """A source that does not answer."""
+    """An unreachable source."""
 
     port: int
     public_key: Path | None = None
@@ -36,7 +36,7 @@ Make = Callable[..., NodeProcess]
 
 @pytest.fixture
 def make(tmp_path: Path) -> Iterator[Make]:
-    """Makes nodes, which are ended with the test. Not started; each with the settings that are given."""
+    """Yield a factory for unstarted nodes with given settings, and kill them after the test."""
     nodes: list[NodeProcess] = []
     nowhere = ReservedPort()
 
@@ -56,7 +56,7 @@ def node(make: Make) -> NodeProcess:
 
 
 def refuses_to_start(node: NodeProcess) -> str:
-    """What the node said before it ended with code 1."""
+    """Assert that the node exits with code 1, and return the end of its log."""
     with pytest.raises(NodeFailed, match="exited with code 1"):
         node.start(ready=False)
     return node.log_tail()
@@ -77,7 +77,7 @@ def source_state(node: NodeProcess) -> object:
 
 
 def started(node: NodeProcess) -> int:
-    """Starts it, and waits until it leads and has written that down; its term. It answers a moment before that."""
+    """Start the node, wait until its leadership is persisted, and return its term. The API responds before that."""
     node.start(ready=False)
     wait_until(lambda: source_state(node) == "connecting", 60, "the node to lead", found=node.log_tail)
     return int(str(node.status()["term"]))
@@ -88,7 +88,7 @@ def gone(pids: list[int]) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_ends_it_with_code_0_and_leaves_no_process(node: NodeProcess, number: signal.Signals) -> None:
+def test_signal_exits_with_code_0_and_leaves_no_process(node: NodeProcess, number: signal.Signals) -> None:
     node.start(ready=False)
     processes = [node.pid, *children(node.pid)]
     node.stop(signum=number)
@@ -96,8 +96,8 @@ def test_a_signal_ends_it_with_code_0_and_leaves_no_process(node: NodeProcess, n
     assert "Traceback" not in node.log_tail()
 
 
-def test_a_signal_to_all_of_its_processes_ends_them_in_order(make: Make) -> None:
-    """As systemd does it: a serve process must not go before the leadership has been handed over."""
+def test_sigterm_to_all_processes_shuts_down_in_order(make: Make) -> None:
+    """This is what systemd does. A serve process must not exit before leadership has been transferred."""
     node = make({"serve": {"workers": 1}})
     node.start(ready=False)
     wait_until(lambda: "no serve process is up" not in str(ready(node)[1]["reasons"]), 60, "the serve process")
@@ -109,14 +109,14 @@ def test_a_signal_to_all_of_its_processes_ends_them_in_order(make: Make) -> None
     assert "serve process" not in node.log_tail()
 
 
-def test_its_workers_end_when_it_is_killed(node: NodeProcess) -> None:
+def test_serve_processes_exit_when_node_is_killed(node: NodeProcess) -> None:
     node.start(ready=False)
     workers = wait_until(lambda: children(node.pid), 60, "the serve processes: the node answers a moment before")
     node.kill()
     wait_until(lambda: gone(workers), 60, "the serve processes to end")
 
 
-def test_it_is_not_ready_while_nothing_has_come_from_the_source(node: NodeProcess) -> None:
+def test_node_is_not_ready_before_first_binlog(node: NodeProcess) -> None:
     node.start(ready=False)
     status, body = ready(node)
     assert status == 503
@@ -124,15 +124,15 @@ def test_it_is_not_ready_while_nothing_has_come_from_the_source(node: NodeProces
     wait_until(lambda: source_state(node) == "connecting", 30, "the node to lead, and to look for its source")
 
 
-def test_it_starts_again_on_its_own_log(node: NodeProcess) -> None:
+def test_restart_reuses_log_and_increments_term(node: NodeProcess) -> None:
     term = started(node)
     node.stop()
     assert started(node) == term + 1
 
 
-def test_a_second_signal_ends_it_at_once(node: NodeProcess) -> None:
+def test_second_signal_exits_immediately(node: NodeProcess) -> None:
     node.start(ready=False)
-    os.kill(node.pid, signal.SIGSTOP)  # so that both are there before it can do anything
+    os.kill(node.pid, signal.SIGSTOP)  # so that both signals are pending before either is handled
     os.kill(node.pid, signal.SIGTERM)
     os.kill(node.pid, signal.SIGINT)
     with pytest.raises(NodeFailed, match=r"exited with code 1(30|43)"):
@@ -145,7 +145,7 @@ def test_a_second_node_on_the_same_data_is_refused(node: NodeProcess, make: Make
 
 
 @pytest.mark.parametrize("section", ["serve", "admin"])
-def test_a_taken_port_is_told_in_one_sentence(section: str, make: Make) -> None:
+def test_port_in_use_is_reported_without_traceback(section: str, make: Make) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         said = refuses_to_start(make({section: {"listen": address}}))
@@ -154,7 +154,7 @@ def test_a_taken_port_is_told_in_one_sentence(section: str, make: Make) -> None:
     assert "Traceback" not in said
 
 
-def test_damage_in_the_middle_of_the_log_is_refused_by_file_and_offset(node: NodeProcess) -> None:
+def test_mid_log_corruption_fails_startup_and_names_segment(node: NodeProcess) -> None:
     started(node)
     node.stop()
     segment = next((node.data / "log").glob("*.log"))
@@ -176,13 +176,13 @@ def test_damage_in_the_middle_of_the_log_is_refused_by_file_and_offset(node: Nod
         ({"node": {"data_dir": "/proc/nowhere"}}, "node.data_dir /proc/nowhere cannot be used"),
     ],
 )
-def test_what_can_not_work_is_refused_with_its_key(settings: Settings, words: str, make: Make) -> None:
+def test_invalid_setting_fails_startup_and_names_key(settings: Settings, words: str, make: Make) -> None:
     said = refuses_to_start(make(settings))
     assert words in said
     assert "Traceback" not in said
 
 
-def test_no_secret_is_in_its_log_status_or_arguments(node: NodeProcess) -> None:
+def test_password_is_not_in_log_status_or_arguments(node: NodeProcess) -> None:
     node.start(ready=False)
     arguments = subprocess.run(
         ["ps", "-o", "args=", "-p", str(node.pid)], capture_output=True, text=True, check=True
@@ -191,8 +191,8 @@ def test_no_secret_is_in_its_log_status_or_arguments(node: NodeProcess) -> None:
     assert "replication" not in told.replace("kingbus", "")
 
 
-def test_in_a_pod_of_another_cluster_it_does_not_lead(node: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It would serve that cluster's data, and acknowledge to the source what its own cluster does not have."""
+def test_node_with_data_of_another_cluster_does_not_lead(node: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would serve the other cluster's data, and acknowledge transactions that its own cluster does not have."""
     node.start(ready=False)
     wait_until(lambda: node.status()["role"] == "leader" or None, 60, "it leads, alone")
     node.stop()

@@ -1,8 +1,8 @@
-"""Real nodes run with the configuration, the environment, the certificates and the Secrets that the operator makes.
+"""Real nodes run with the configuration, environment, certificates and Secrets that the operator generates.
 
-No Kubernetes is needed for that: what the kubelet would mount is written into folders, with the addresses of this
-machine in the place of pods' names (the certificates are for `localhost` too). Then the operator's own client asks the
-nodes, Secrets and certificates change under them, and a pod's preStop hands over.
+No Kubernetes is needed: the volumes are written to directories, and local addresses replace the pod names (the
+certificates also cover `localhost`). The tests query the nodes with the operator's client, update Secrets and
+certificates, and run the preStop hook.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def certificates(present: Certificates | None, now: datetime) -> Certificates:
 
 @dataclass(slots=True)
 class Deployed:
-    """Three pods without Kubernetes: a folder, an environment and a process each."""
+    """Three pods without Kubernetes, each with a directory, an environment and a process."""
 
     folder: Path
     certificates: Certificates
@@ -66,10 +66,10 @@ class Deployed:
     made: list[Object]
     processes: dict[str, subprocess.Popen[bytes]]
     typed: subprocess.CompletedProcess[str] | None = None
-    """What came of `kingbus init`, which a person typed in a pod before the operator ordered anything."""
+    """The result of a manual `kingbus init` in a pod, run before the operator's bootstrap."""
 
     def mount(self, volume: str, files: Mapping[str, str]) -> None:
-        """What the kubelet does with a changed Secret: new files in the place of the old ones."""
+        """Replace a volume's files, as the kubelet does when a Secret changes."""
         target = self.folder / volume
         target.mkdir(exist_ok=True)
         for name, text in files.items():
@@ -80,7 +80,7 @@ class Deployed:
             gone.unlink()
 
     def environment(self, pod: str) -> dict[str, str]:
-        """That of the container, then what says where this machine is."""
+        """Return the container's environment, with local paths and addresses."""
         (container,) = containers(pod_spec(find(self.made, "StatefulSet", "orders")))
         fields = {"metadata.name": pod, "metadata.namespace": NAMES.namespace}
         result = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
@@ -97,13 +97,13 @@ class Deployed:
             "KINGBUS_SERVE__LISTEN": f"127.0.0.1:{self.mysql[pod].number}",
             "KINGBUS_ADMIN__LISTEN": f"127.0.0.1:{self.admin[pod].number}",
             "KINGBUS_STORAGE__MIN_FREE_BYTES": "0",
-            # No other leader than the one that is handed over to, on a busy machine.
+            # No leader change except by transfer, even on a busy machine.
             "KINGBUS_RAFT__ELECTION_TIMEOUT": "4s",
             "KINGBUS_ADMIN": f"https://localhost:{self.admin[pod].number}",
         }
 
     def command(self, *command: str, pod: str) -> subprocess.CompletedProcess[str]:
-        """As `kubectl exec` or a hook would run it."""
+        """Run a command as `kubectl exec` or a hook would."""
         return subprocess.run(
             [sys.executable, *command],
             env=self.environment(pod),
@@ -114,7 +114,7 @@ class Deployed:
         )
 
     def ask(self, work: Callable[[HttpNodes, Target], Awaitable[_T]], pod: str, token: str = TOKEN) -> _T:
-        """With the operator's client, which wants the certificate to be the pod's."""
+        """Call the node with the operator's client, which verifies the certificate against the pod's name."""
         ca = self.certificates.tls_secret["ca.crt"]
         target = Target("127.0.0.1", NAMES.host(pod), ca, token, self.admin[pod].number)
 
@@ -128,7 +128,7 @@ class Deployed:
         return self.ask(lambda nodes, target: nodes.poll(target), pod)
 
     def leader(self) -> str | None:
-        """The pod that says that it leads and is ready."""
+        """Return the pod that reports itself as the leader, if any."""
         for pod in PODS:
             try:
                 if self.look(pod).role == "leader":
@@ -141,13 +141,13 @@ class Deployed:
         return wait_until(self.leader, 90, "a leader", interval=0.1, found=self.logs)
 
     def begin(self) -> None:
-        """What the operator orders: a cluster on the first disk, that the others join."""
+        """Bootstrap the cluster on the first pod and add the others, as the operator does."""
         what = "all nodes to have empty disks"
         wait_until(lambda: all(_tells(self, pod, "empty") for pod in PODS), 90, what, interval=0.1, found=self.logs)
         first, *others = PODS
         self.typed = self.command("-m", "kingbus_node.cli", "init", pod=others[0])
         disk = self.look(first).incarnation
-        for _ in range(2):  # an operator that was killed in between orders it again
+        for _ in range(2):  # an operator that restarts in between repeats the request
             self.ask(lambda nodes, target: nodes.init(target, CLUSTER, disk, len(PODS)), first)
         assert self.wait_leader() == first
         for pod in others:
@@ -157,7 +157,7 @@ class Deployed:
         wait_until(lambda: all(_tells(self, pod, "ready") for pod in PODS), 180, what, interval=0.1, found=self.logs)
 
     def log_in(self, pod: str, user: str, password: str) -> Connection[Cursor]:
-        """As a replica would, over TLS, trusting the cluster's CA only."""
+        """Connect as a replica would: over TLS, trusting only the cluster's CA."""
         return pymysql.connect(
             host="localhost", port=self.mysql[pod].number, user=user, password=password,
             ssl_ca=str(self.folder / "tls" / "ca.crt"), ssl_verify_cert=True, ssl_verify_identity=True,
@@ -165,7 +165,7 @@ class Deployed:
         )  # fmt: skip
 
     def certificate(self, port: ReservedPort) -> str:
-        """What the admin API shows now, in PEM."""
+        """Return the admin API's current certificate as PEM."""
         return ssl.get_server_certificate(("127.0.0.1", port.number))
 
     def logs(self) -> str:
@@ -230,7 +230,7 @@ def _strings(value: object) -> list[str]:
 
 
 def _or_none(ask: Callable[[], _T]) -> _T | None:
-    """What a node tells; None while it does not answer."""
+    """Return the node's response, or None if the request fails."""
     try:
         return ask()
     except NodeError:
@@ -238,13 +238,13 @@ def _or_none(ask: Callable[[], _T]) -> _T | None:
 
 
 def _tells(deployed: Deployed, pod: str, what: str) -> bool:
-    """Whether a node answers, and says that it is `ready`, or `empty`."""
+    """Return whether the node responds and reports the flag `what`: `ready` or `empty`."""
     assert deployed.processes[pod].poll() is None, deployed.logs()
     view = _or_none(lambda: deployed.look(pod))
     return view is not None and bool(getattr(view, what))
 
 
-def test_all_nodes_belong_to_the_cluster_that_was_ordered(deployed: Deployed) -> None:
+def test_all_nodes_belong_to_the_bootstrapped_cluster(deployed: Deployed) -> None:
     views = [deployed.look(pod) for pod in PODS]
     assert {view.cluster for view in views} == {CLUSTER}
     assert len({view.incarnation for view in views}) == 3
@@ -255,18 +255,18 @@ def test_all_nodes_belong_to_the_cluster_that_was_ordered(deployed: Deployed) ->
         deployed.ask(lambda nodes, target: nodes.init(target, "another", views[0].incarnation, 3), PODS[0])
 
 
-def test_what_a_person_types_in_a_pod_begins_no_other_cluster(deployed: Deployed) -> None:
+def test_manual_init_in_pod_is_refused(deployed: Deployed) -> None:
     assert deployed.typed is not None
     assert deployed.typed.returncode == 1
     assert "cannot bootstrap: this node gets its cluster from the operator" in deployed.typed.stderr
 
 
-def test_the_operators_client_sees_one_leader_that_reads_from_the_source(deployed: Deployed) -> None:
+def test_operator_client_sees_leader_connected_to_source(deployed: Deployed) -> None:
     leader = deployed.wait_leader()
     wanted = set(PODS), "connected", (f"127.0.0.1:{deployed.source.port}",)
 
     def seen() -> tuple[set[str], str, tuple[str, ...] | None]:
-        """Names are in the log a moment after their nodes have connected, and the source is connected to again."""
+        """Member names are recorded shortly after the nodes connect, and the leader reconnects to the source."""
         view = deployed.look(leader)
         return {member.name for member in view.members}, view.source.state, view.source.configured
 
@@ -275,7 +275,7 @@ def test_the_operators_client_sees_one_leader_that_reads_from_the_source(deploye
         deployed.ask(lambda nodes, target: nodes.poll(target), leader, token="another")
 
 
-def test_a_shell_in_the_pod_needs_no_options(deployed: Deployed) -> None:
+def test_cli_in_pod_needs_no_options(deployed: Deployed) -> None:
     done = deployed.command("-m", "kingbus_node.cli", "status", "-o", "json", pod="orders-1")
     assert done.returncode == 0, done.stderr
     assert json.loads(done.stdout)["node"] == "orders-1"
@@ -292,7 +292,7 @@ def test_a_replica_reads_over_tls_with_a_user_of_the_secret(deployed: Deployed, 
     assert differences(deployed.source, replica) == []
 
 
-def test_a_changed_users_secret_is_followed_and_harms_nobody_who_is_connected(deployed: Deployed) -> None:
+def test_users_secret_is_reloaded_and_keeps_connections(deployed: Deployed) -> None:
     def logs_in(user: str, password: str) -> bool:
         try:
             deployed.log_in("orders-0", user, password).close()
@@ -302,7 +302,7 @@ def test_a_changed_users_secret_is_followed_and_harms_nobody_who_is_connected(de
 
     with closing(deployed.log_in("orders-0", "reader", "reading")) as old:
         deployed.mount("users", {"reader": "changed", "second": "new"})
-        # Each serve process reads the users by itself, and may have done so between two of the files.
+        # Each serve process reloads the users separately, possibly between two file updates.
         for what, changed in {
             "the new password": lambda: logs_in("reader", "changed"),
             "the new user": lambda: logs_in("second", "new"),
@@ -314,8 +314,8 @@ def test_a_changed_users_secret_is_followed_and_harms_nobody_who_is_connected(de
         wait_until(lambda: logs_in("reader", "reading"), 60, "the old password again", interval=0.1)
 
 
-def test_a_renewed_certificate_is_shown_without_a_restart(deployed: Deployed) -> None:
-    """Two thirds of its life later the operator makes another one, of the same CA; trust does not change."""
+def test_renewed_certificate_is_served_without_restart(deployed: Deployed) -> None:
+    """After two thirds of its lifetime, the operator issues a new one from the same CA, so trust is unchanged."""
     before = deployed.certificate(deployed.admin["orders-0"])
     later = certificates(deployed.certificates, datetime.now(UTC) + LEAF_LIFE * 3 / 4 - timedelta(days=1))
     assert later.tls_secret["tls.crt"] != deployed.certificates.tls_secret["tls.crt"]
@@ -330,7 +330,7 @@ def test_a_renewed_certificate_is_shown_without_a_restart(deployed: Deployed) ->
         wait_until(lambda pod=pod: _tells(deployed, pod, "ready"), 60, what, interval=0.1, found=deployed.logs)  # type: ignore[misc]
 
 
-def test_prestop_hands_the_leadership_over(deployed: Deployed) -> None:
+def test_prestop_transfers_leadership(deployed: Deployed) -> None:
     leader = deployed.wait_leader()
     done = deployed.command("-m", "kingbus_node.kube.prestop", pod=leader)
     assert done.returncode == 0
@@ -341,7 +341,7 @@ def test_prestop_hands_the_leadership_over(deployed: Deployed) -> None:
     assert deployed.wait_leader() == successor
 
 
-def test_the_nodes_end_when_told_to(deployed: Deployed) -> None:
+def test_nodes_exit_with_code_0_on_sigterm(deployed: Deployed) -> None:
     for process in deployed.processes.values():
         process.terminate()
     assert [process.wait(60) for process in deployed.processes.values()] == [0, 0, 0]

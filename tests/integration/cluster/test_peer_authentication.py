@@ -1,5 +1,5 @@
-"""Who is not of the cluster gets no further than the door: no bytes of a stranger hurt a node, and no name that a
-certificate does not cover is believed.
+"""Guards of the Raft port: malformed input cannot harm a node, non-members get no data, and a peer's certificate must
+cover the address that it claims.
 """
 
 from __future__ import annotations
@@ -45,14 +45,14 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 def visit(node: Node) -> socket.socket:
-    """A connection straight to a node."""
+    """Connect directly to the node's Raft port."""
     connection = socket.create_connection(("127.0.0.1", node.cluster.listens_at.port))
     connection.settimeout(60)
     return connection
 
 
 def ended(connection: socket.socket) -> bool:
-    """Whether the node closes the connection."""
+    """Read until the node closes the connection, and return True. Raise if that times out."""
     try:
         while connection.recv(65536):
             pass
@@ -62,13 +62,13 @@ def ended(connection: socket.socket) -> bool:
 
 
 def complained(caplog: pytest.LogCaptureFixture, why: str) -> bool:
-    """Whether a node says that it closed a connection, and why."""
+    """Return whether a node has logged that it closed a connection for this reason."""
     told = [record.getMessage() for record in caplog.records]
     return any("closed a connection from 127.0.0.1" in text and why in text for text in told)
 
 
 def greeting(node: Node, **changes: object) -> Hello:
-    """What a peer would say to a node."""
+    """Build the Hello that a peer would send to the node."""
     usual = Hello(Purpose.CONTROL, 1, 2, PEER, node.address, "stranger")
     return replace(usual, **changes)  # type: ignore[arg-type]
 
@@ -79,7 +79,7 @@ def say(node: Node, first: Hello) -> Hello | Refusal:
         return handshake.receive(connection, new_deadline())
 
 
-def test_bytes_of_a_stranger_close_his_connection_and_nothing_else(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
+def test_garbage_bytes_close_only_that_connection(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     (node,) = lab.start_cluster(1)
     lab.write("before")
     dice = random.Random(3)
@@ -91,7 +91,7 @@ def test_bytes_of_a_stranger_close_his_connection_and_nothing_else(lab: Lab, cap
             with visit(node) as connection:
                 connection.sendall(text)
                 assert ended(connection)
-            # It is said after the connection was closed, and only of the first ones in a minute.
+            # The warning is logged after the close, and only for the first few connections per minute.
             poll_until(lambda told=told: complained(caplog, told), f"{told!r} in the log")  # type: ignore[misc]
         for _ in range(60):
             with visit(node) as connection, contextlib.suppress(OSError):  # it may be closed already
@@ -102,9 +102,7 @@ def test_bytes_of_a_stranger_close_his_connection_and_nothing_else(lab: Lab, cap
     assert node.cluster.failure is None
 
 
-def test_a_peer_that_breaks_the_protocol_loses_its_link_and_nothing_else(
-    lab: Lab, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_protocol_violation_closes_only_that_link(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     (node,) = lab.start_cluster(1)
     lab.write("before")
     dice = random.Random(5)
@@ -138,10 +136,10 @@ def test_a_peer_that_breaks_the_protocol_loses_its_link_and_nothing_else(
         ("order", b'["purge", {}, null, 7]\n'),
     ],
 )
-def test_no_question_of_a_peer_ends_a_thread(
+def test_malformed_peer_request_crashes_no_thread(
     lab: Lab, monkeypatch: pytest.MonkeyPatch, kind: str, question: bytes
 ) -> None:
-    crashed: list[str] = []  # a node whose thread ends so ends itself
+    crashed: list[str] = []  # an uncaught exception in a thread would stop a real node
     monkeypatch.setattr(threading, "excepthook", lambda what: crashed.append(repr(what.exc_value)))
     lab.start_cluster(3)
     node, source = lab.leader(), Source()
@@ -164,8 +162,8 @@ def test_no_question_of_a_peer_ends_a_thread(
     assert not crashed
 
 
-def test_who_is_no_member_gets_no_log_and_purges_nothing(lab: Lab) -> None:
-    """He may have been one, and have his certificate still."""
+def test_non_member_cannot_copy_log_or_send_commands(lab: Lab) -> None:
+    """It may be a removed member that still has its certificate."""
     node = lab.start_cluster(3)[0]
     lab.write("known to all")
     keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
@@ -176,7 +174,7 @@ def test_who_is_no_member_gets_no_log_and_purges_nothing(lab: Lab) -> None:
         assert f"{PEER} is not a member" in answer.reason
 
 
-def test_many_strangers_who_say_nothing_do_not_keep_others_out(lab: Lab) -> None:
+def test_idle_connections_do_not_lock_out_peers(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     lab.write("before")
     silent = [visit(nodes[0]) for _ in range(80)]
@@ -187,7 +185,7 @@ def test_many_strangers_who_say_nothing_do_not_keep_others_out(lab: Lab) -> None
     lab.write("while they wait")
     for connection in silent:
         with connection:
-            assert ended(connection)  # none of them may wait for ever
+            assert ended(connection)  # every one of them must time out
     lab.write("after")
     lab.check_equal()
 
@@ -200,7 +198,7 @@ def test_many_strangers_who_say_nothing_do_not_keep_others_out(lab: Lab) -> None
         ({"purpose": Purpose.BULK, "link": 99}, "the control connection of this link is closed"),
     ],
 )
-def test_a_peer_is_told_why_it_is_refused(lab: Lab, changes: dict[str, object], told: str) -> None:
+def test_handshake_refusal_gives_the_reason(lab: Lab, changes: dict[str, object], told: str) -> None:
     (node,) = lab.start_cluster(1)
     answer = say(node, greeting(node, **changes))
     assert isinstance(answer, Refusal)
@@ -217,7 +215,7 @@ def test_a_node_that_claims_this_nodes_own_address_is_refused(lab: Lab) -> None:
 # TLS
 
 
-def test_nodes_speak_tls_and_follow_a_renewed_certificate(lab: Lab, tmp_path: Path) -> None:
+def test_peers_use_tls_and_reload_renewed_certificate(lab: Lab, tmp_path: Path) -> None:
     authority = Authority(tmp_path / "ca")
     addresses = [lab.network.add_proxy() for _ in range(3)]
     for number, address in enumerate(addresses):
@@ -237,8 +235,8 @@ def test_nodes_speak_tls_and_follow_a_renewed_certificate(lab: Lab, tmp_path: Pa
     lab.check_equal()
 
 
-def test_a_cluster_without_tls_gets_it_one_node_after_the_other(lab: Lab, tmp_path: Path) -> None:
-    """As docs/operations.md says: a node waits alone until a majority has it."""
+def test_tls_can_be_enabled_by_rolling_restart(lab: Lab, tmp_path: Path) -> None:
+    """As in docs/operations.md: a node with TLS is isolated until a majority has TLS."""
     authority = Authority(tmp_path / "ca")
     nodes = lab.start_cluster(3)
     lab.write("without")
@@ -250,8 +248,8 @@ def test_a_cluster_without_tls_gets_it_one_node_after_the_other(lab: Lab, tmp_pa
     lab.check_equal()
 
 
-def test_what_many_threads_propose_and_send_over_tls_arrives_whole_and_in_order(lab: Lab, tmp_path: Path) -> None:
-    """Proposers send small entries themselves, the loop sends the others, and both receive answers meanwhile."""
+def test_concurrent_proposals_over_tls_arrive_intact_and_in_order(lab: Lab, tmp_path: Path) -> None:
+    """Proposing threads send small entries directly, the Raft loop sends the rest, and responses arrive meanwhile."""
     authority = Authority(tmp_path / "ca")
     addresses = [lab.network.add_proxy() for _ in range(3)]
     for number, address in enumerate(addresses):
@@ -265,13 +263,14 @@ def test_what_many_threads_propose_and_send_over_tls_arrives_whole_and_in_order(
     with ThreadPoolExecutor(5) as pool:
         list(pool.map(write, range(5)))
     lab.check_equal()
-    found = list(dict.fromkeys(notes(lab.nodes[addresses[0]].log)))  # a leader that was deposed may have committed one
+    # a write retried after a leader change may appear twice
+    found = list(dict.fromkeys(notes(lab.nodes[addresses[0]].log)))
     for who in range(5):
         assert [text for text in found if text.startswith(f"{who}:")] == [f"{who}: {n}" for n in range(40)]
 
 
 def shown(node: Node) -> bytes | None:
-    """The certificate that a node shows."""
+    """Return the certificate that the node presents."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
@@ -294,7 +293,7 @@ def test_a_certificate_that_does_not_cover_the_address_is_refused(
     right = [ours.issue(f"node-{number}", ["127.0.0.1"]) for number in range(2)]
     members = addresses[:2]
     for address, files in zip(members, right, strict=True):
-        lab.add(address, members, tls=files, election_timeout=6.0).start()  # no other leader on a busy machine
+        lab.add(address, members, tls=files, election_timeout=6.0).start()  # no leader change on a busy machine
     leader = lab.write("the two")
     with caplog.at_level(logging.WARNING):
         stranger = lab.add(addresses[2], addresses, tls=wrong).start()
@@ -310,7 +309,7 @@ def test_a_certificate_that_does_not_cover_the_address_is_refused(
     lab.check_equal(*(lab.nodes[address] for address in members))
 
 
-def test_a_renewed_certificate_is_taken_although_it_could_not_be_read_at_once(
+def test_certificate_reload_is_retried_after_read_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     authority = Authority(tmp_path)
@@ -329,7 +328,7 @@ def test_a_renewed_certificate_is_taken_although_it_could_not_be_read_at_once(
     assert tls.server() is not before
 
 
-def test_files_that_cannot_be_used_are_named(tmp_path: Path) -> None:
+def test_tls_error_names_the_unusable_file(tmp_path: Path) -> None:
     files = Authority(tmp_path).issue("node", ["127.0.0.1"])
     PeerTls(files)
     broken = tmp_path / "broken.pem"

@@ -1,4 +1,4 @@
-"""Links come up whoever calls first, and again when an address leads elsewhere."""
+"""Peer links come up whichever side connects first, and again when a name resolves to a new address."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class End:
 
     @property
     def current(self) -> NewLink | None:
-        """The newest link, if nobody has closed it."""
+        """The newest link, if it is still open."""
         with self._lock:
             if not self.links:
                 return None
@@ -47,7 +47,7 @@ class End:
         return newest if _is_open(newest.control) and _is_open(newest.bulk) else None
 
     def drop_dead(self) -> None:
-        """What a loop does with links that are gone."""
+        """Close and release dead links, as the Raft loop does."""
         with self._lock:
             links = list(self.links)
         for link in links:
@@ -89,14 +89,14 @@ def begin() -> Iterator[Callable[..., End]]:
 
 
 def joined(a: End, b: End) -> bool:
-    """Whether both have the same link."""
+    """Return whether both ends have the same open link."""
     a.drop_dead()
     b.drop_dead()
     here, there = a.current, b.current
     return here is not None and there is not None and here.number == there.number
 
 
-def test_two_who_call_at_the_same_moment_end_with_one_link(begin: Callable[..., End]) -> None:
+def test_simultaneous_connects_result_in_one_link(begin: Callable[..., End]) -> None:
     for _ in range(10):
         a, b = begin(incarnation=1), begin(incarnation=2)
         together = threading.Barrier(2)
@@ -116,14 +116,14 @@ def test_two_who_call_at_the_same_moment_end_with_one_link(begin: Callable[..., 
         b.close()
 
 
-def test_one_side_is_enough(begin: Callable[..., End]) -> None:
+def test_link_comes_up_when_only_one_side_connects(begin: Callable[..., End]) -> None:
     a, b = begin(), begin()
     max(a, b, key=lambda end: end.address).transport.connect_to([a.address, b.address])
     poll_until(lambda: joined(a, b), "a link")
 
 
-def test_who_starts_again_gets_a_new_link(begin: Callable[..., End]) -> None:
-    port = ReservedPort()  # nobody else takes it meanwhile
+def test_restarted_peer_gets_a_new_link(begin: Callable[..., End]) -> None:
+    port = ReservedPort()  # keeps the port across the restart
     a, b = begin(), begin(f"127.0.0.1:{port.number}")
     a.transport.connect_to([b.address])
     poll_until(lambda: joined(a, b), "a link")
@@ -135,7 +135,7 @@ def test_who_starts_again_gets_a_new_link(begin: Callable[..., End]) -> None:
     assert a.links[-1].peer.incarnation == 2
 
 
-def test_names_are_looked_up_for_every_connection(begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_name_is_resolved_for_every_connection(begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch) -> None:
     """A pod comes back with another IP address under the same name."""
     name = "node-1.kingbus.test:7401"
     first, second, caller = begin(), begin(incarnation=2), begin()
@@ -162,7 +162,7 @@ def test_names_are_looked_up_for_every_connection(begin: Callable[..., End], mon
     assert len(asked) >= 2
 
 
-def test_a_name_that_leads_to_another_node_is_noticed(begin: Callable[..., End]) -> None:
+def test_address_that_reaches_the_wrong_node_is_refused(begin: Callable[..., End]) -> None:
     a, b = begin(), begin()
     b.transport._address = b.address = "127.0.0.1:1"
     where = str(Address("127.0.0.1", b.port))
@@ -171,12 +171,12 @@ def test_a_name_that_leads_to_another_node_is_noticed(begin: Callable[..., End])
             pass
 
 
-def test_a_name_that_cannot_be_looked_up_is_no_address_and_ends_no_thread(
+def test_malformed_host_name_crashes_no_thread(
     begin: Callable[..., End], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     crashed: list[str] = []
     monkeypatch.setattr(threading, "excepthook", lambda what: crashed.append(str(what.exc_value)))
-    address = "kingbus-0..nodes:7401"  # as it may stand in a log already
+    address = "kingbus-0..nodes:7401"  # an existing log may already contain such an address
     begin().transport.connect_to([address])
     poll_until(lambda: bool(crashed) or f"cannot connect to {address}" in caplog.text, "an attempt")
     assert not crashed
@@ -193,7 +193,7 @@ def assert_echoes(asks: End, asked: End) -> None:
         assert connection.recv(1) == b"!"
 
 
-def test_a_stream_whose_caller_is_gone_before_the_answer_takes_no_place(
+def test_stream_aborted_during_handshake_frees_its_slot(
     begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, asks = begin(incarnation=1), begin(incarnation=2)
@@ -215,7 +215,7 @@ def test_a_stream_whose_caller_is_gone_before_the_answer_takes_no_place(
     assert_echoes(asks, asked)
 
 
-def test_a_connection_for_which_there_is_no_thread_is_closed_and_the_next_one_taken(
+def test_listener_recovers_when_threads_cannot_start(
     begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, asks = begin(incarnation=1), begin(incarnation=2)
@@ -238,10 +238,10 @@ def test_a_connection_for_which_there_is_no_thread_is_closed_and_the_next_one_ta
 
 
 @pytest.mark.parametrize("addresses", [1, 16])
-def test_strangers_who_say_nothing_keep_no_node_out(
+def test_idle_handshakes_do_not_lock_out_peers(
     addresses: int, begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 300.0)  # no place becomes free by itself
+    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 300.0)  # no slot is freed by a timeout
     asked, asks = begin(incarnation=1), begin(incarnation=2)
     serve_echo(asked)
     port = int(asked.address.rpartition(":")[2])
@@ -253,7 +253,7 @@ def test_strangers_who_say_nothing_keep_no_node_out(
             assert_echoes(asks, asked)
 
 
-def test_who_waits_for_name_servers_does_not_hold_up_the_end_once_for_each_member(
+def test_close_does_not_wait_for_each_hung_dns_lookup(
     begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, answered = threading.Semaphore(0), threading.Event()
@@ -277,9 +277,7 @@ def test_who_waits_for_name_servers_does_not_hold_up_the_end_once_for_each_membe
     assert took < 4
 
 
-def test_who_has_greeted_as_the_transport_ends_leaves_no_connection_open(
-    begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_close_during_handshake_leaks_no_connection(begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch) -> None:
     end = begin()
     accepted: list[socket.socket] = []
     greeted = threading.Event()

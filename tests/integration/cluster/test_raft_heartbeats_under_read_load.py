@@ -1,5 +1,5 @@
-"""Many readers, and one that has stopped reading, do not make the leader's heartbeats late: they are served by other
-processes than the core. `make bench-heartbeats` measures it with five hundred.
+"""Many readers, including a stalled one, do not delay the leader's heartbeats, because serve processes handle them and
+not the core. `make bench-heartbeats` measures this with 500 readers.
 """
 
 from __future__ import annotations
@@ -14,21 +14,22 @@ from support.servers.fixtures import Pool
 READERS = 80
 SECONDS = 16.0
 ELECTION_TIMEOUT = 8.0
-"""Half of it is more than a busy machine stands still for. A heartbeat comes eight times as often."""
+"""Half of this exceeds any stall of a busy machine. Eight heartbeats are sent per timeout."""
 
 
 @pytest.fixture
 def stage(pool: Pool, tmp_path: Path) -> Iterator[ObservedLeader]:
-    """A node that leads, with a log of some length, and who hears its heartbeats."""
+    """Start a leader with a sizeable log, and an observer of its heartbeats."""
     stage = ObservedLeader(pool, tmp_path, 24, election_timeout=ELECTION_TIMEOUT)
     yield stage
     stage.close()
 
 
 @pytest.mark.timeout(600)
-def test_readers_cost_the_core_nothing_and_heartbeats_come(stage: ObservedLeader) -> None:
-    """Of the processor time that serving takes next to nothing is the core's, who sends heartbeats. (A bound in
-    milliseconds for these would be about how busy the machine is.)
+def test_readers_do_not_load_core_or_delay_heartbeats(stage: ObservedLeader) -> None:
+    """The core, which sends the heartbeats, uses little of the CPU time that serving takes.
+
+    A tight bound on heartbeat delay would only measure how busy the machine is.
     """
     with readers(stage.node.port, READERS, greedy=True):
         before = stage.processor_seconds()

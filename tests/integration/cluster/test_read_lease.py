@@ -1,6 +1,6 @@
-"""A node that is cut off from its cluster closes its dumps and refuses new ones until it is in touch again (promise 7).
+"""A node without quorum contact closes its dumps, and refuses new ones until contact is restored.
 
-The other nodes are stopped (SIGSTOP), so that they are silent without being known to be gone.
+The other nodes are paused (SIGSTOP), so they stop responding while their connections stay open.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ SERVER_SHUTDOWN = 1053
 
 @pytest.fixture(scope="module", params=list(Flavor), ids=str)
 def shared(request: pytest.FixtureRequest, module_pool: Pool) -> ClusterChain:
-    """A source and three nodes of each flavour."""
+    """Start a source and three nodes per flavor."""
     return ClusterChain.start(module_pool, Flavor(request.param), settings={"raft": {"election_timeout": "500ms"}})
 
 
 @contextmanager
 def paused(*nodes: NodeProcess) -> Iterator[None]:
-    """Nobody hears of them meanwhile."""
+    """Pause the nodes for the duration of the block."""
     try:
         for node in nodes:
             node.pause()
@@ -41,7 +41,7 @@ def paused(*nodes: NodeProcess) -> Iterator[None]:
 
 
 def login_error(node: NodeProcess) -> int:
-    """The error that a client is told, 0 for none."""
+    """Return the error number of a login attempt, or 0 if it succeeds."""
     try:
         connect(node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD).close()
     except pymysql.err.MySQLError as error:
@@ -55,7 +55,7 @@ def receives(replica: Server) -> bool:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_node_alone_is_not_ready_closes_its_dumps_and_serves_again(shared: ClusterChain) -> None:
+def test_isolated_follower_closes_dumps_until_quorum_returns(shared: ClusterChain) -> None:
     node = shared.follower
     replica = shared.replica(node)
     shared.converge(replica)
@@ -72,7 +72,7 @@ def test_a_node_alone_is_not_ready_closes_its_dumps_and_serves_again(shared: Clu
     wait_until(lambda: node.reasons() == "", 60, "the node to be ready", found=node.reasons)
 
 
-def test_a_leader_alone_steps_down_and_acknowledges_nothing(shared: ClusterChain) -> None:
+def test_isolated_leader_steps_down_and_commits_nothing(shared: ClusterChain) -> None:
     shared.settle()
     leader = shared.leader
     others = shared.cluster.followers(leader)
@@ -85,7 +85,7 @@ def test_a_leader_alone_steps_down_and_acknowledges_nothing(shared: ClusterChain
     shared.settle()
 
 
-def test_replicas_of_a_node_whose_core_hangs_are_sent_away_by_its_workers(shared: ClusterChain) -> None:
+def test_serve_processes_disconnect_replicas_when_core_hangs(shared: ClusterChain) -> None:
     node = shared.follower
     replica = shared.replica(node)
     shared.converge(replica)
@@ -99,8 +99,8 @@ def test_replicas_of_a_node_whose_core_hangs_are_sent_away_by_its_workers(shared
 
 
 @pytest.mark.long(but="mysql")
-def test_a_node_that_comes_back_serves_when_it_has_caught_up(shared: ClusterChain) -> None:
-    """Its replica is ahead of it, and has to be kept waiting instead of being told that it is wrong."""
+def test_restarted_node_serves_after_catching_up(shared: ClusterChain) -> None:
+    """The replica is ahead of the node, and must be kept waiting instead of being refused."""
     node = shared.follower
     replica = shared.replica(shared.leader)
     node.kill()

@@ -1,4 +1,4 @@
-"""A node whose data directory is restored from a copy, as people do it with snapshots of machines."""
+"""A node's data directory is restored from an old copy, such as a VM snapshot."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kingbus_node.store.install import IDENTITY_NAME
 
 
 @pytest.mark.timeout(600)
-def test_a_restored_node_begins_anew_by_itself_and_cleans_up(pool: Pool) -> None:
+def test_restored_node_resets_its_log_and_deletes_the_old_one(pool: Pool) -> None:
     ensemble = ClusterChain.start(pool, Flavor.MYSQL)
     ensemble.workload.small()
     ensemble.settle()
@@ -35,7 +35,7 @@ def test_a_restored_node_begins_anew_by_itself_and_cleans_up(pool: Pool) -> None
 
 
 @pytest.mark.timeout(600)
-def test_so_does_one_that_has_lost_its_identity(pool: Pool) -> None:
+def test_node_without_identity_file_resets_its_log(pool: Pool) -> None:
     ensemble = ClusterChain.start(pool, Flavor.MYSQL)
     ensemble.workload.small()
     ensemble.settle()
@@ -47,7 +47,7 @@ def test_so_does_one_that_has_lost_its_identity(pool: Pool) -> None:
 
 
 def begins_anew(ensemble: ClusterChain, node: NodeProcess, disk: str) -> None:
-    """The node, whose disk had that number, gets another one and the log, and keeps up."""
+    """Start the node, and assert that it gets a new incarnation, copies the log and keeps up."""
     node.launch()
 
     def anew() -> bool:

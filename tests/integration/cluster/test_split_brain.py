@@ -1,5 +1,6 @@
-"""Promise 6: whatever disks are lost, go back in time or come back, and in whatever order nodes start, grow and shrink,
-there is never a second cluster beside the one that holds what was acknowledged.
+"""No second cluster ever forms beside the one that holds the acknowledged transactions.
+
+This holds when data directories are lost, restored or brought back, and for any order of starts and membership changes.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from kingbus_node.raft.errors import ChangeRefusedError, OutdatedLogError, RaftE
 from kingbus_node.store.entry import Kind
 
 OLD_DATA = TESTS / "support" / "clusters" / "data" / "release-0.1.0.tar.xz"
-"""Logs that nodes of release 0.1.0 have left: of one, and of three that founded a cluster together."""
+"""Data directories written by release 0.1.0: a single node, and three nodes that were bootstrapped together."""
 
 
 @pytest.fixture
@@ -30,7 +31,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 def grown(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
-    """A cluster as people make it: it begins on one node, which adds the others."""
+    """Create a cluster the usual way: bootstrap one node, then add the others."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=election_timeout).start() for _ in range(3)]
     first, *others = nodes
     first.cluster.bootstrap(deadline=new_deadline())
@@ -44,12 +45,12 @@ def grown(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
 
 
 def voters(node: Node) -> list[int]:
-    """How many voters there were, change by change."""
+    """Return the number of voters in each committed configuration."""
     entries = (node.log.read(index) for index in range(1, node.log.commit_index + 1))
     return [len(Configuration.decode(e.meta.members).voters) for e in entries if e.kind == Kind.CONFIGURATION]
 
 
-def test_the_first_node_loses_its_disk_and_comes_back_to_the_cluster_that_it_began(lab: Lab) -> None:
+def test_wiped_bootstrap_node_rejoins_its_cluster(lab: Lab) -> None:
     first, *others = grown(lab)
     first.stop()
     first.lose_disk()
@@ -64,8 +65,8 @@ def test_the_first_node_loses_its_disk_and_comes_back_to_the_cluster_that_it_beg
     assert notes(first.log) == ["one", "two", "three"]
 
 
-def test_empty_disks_begin_nothing_by_themselves(lab: Lab) -> None:
-    """Two of three voters are there, one with a new disk: what was acknowledged may be on the third alone."""
+def test_voter_with_empty_data_directory_does_not_form_a_quorum(lab: Lab) -> None:
+    """Two of three voters are up, and one is empty. Acknowledged entries may exist only on the stopped voter."""
     first, second, third = grown(lab, election_timeout=0.3)
     first.stop()
     second.stop()
@@ -84,7 +85,7 @@ def test_empty_disks_begin_nothing_by_themselves(lab: Lab) -> None:
     assert notes(second.log) == ["one", "two", "three"]
 
 
-def test_with_most_disks_gone_people_are_told_the_way_out(lab: Lab) -> None:
+def test_lost_majority_suggests_force_new_cluster(lab: Lab) -> None:
     nodes = grown(lab, election_timeout=0.3)
     last, *others = nodes
     for node in nodes:
@@ -96,7 +97,7 @@ def test_with_most_disks_gone_people_are_told_the_way_out(lab: Lab) -> None:
     poll_until(lambda: "init --force-new-cluster" in (last.cluster.waiting_for or ""), "it to say so")
 
 
-def test_a_second_and_a_third_voter_come_together(lab: Lab) -> None:
+def test_second_and_third_voter_are_promoted_together(lab: Lab) -> None:
     first = grown(lab)[0]
     counts = voters(first)
     assert counts[-1] == 3
@@ -118,7 +119,7 @@ def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
     assert 2 not in voters(first)
 
 
-def test_the_work_begins_when_the_awaited_voters_are_there(lab: Lab) -> None:
+def test_leader_work_starts_with_the_expected_voters(lab: Lab) -> None:
     nodes = [lab.add(lab.network.add_proxy()).start() for _ in range(3)]
     first = nodes[0]
     begun: list[int] = []
@@ -139,20 +140,20 @@ def test_the_work_begins_when_the_awaited_voters_are_there(lab: Lab) -> None:
 
 
 def restore(node: Node, copy: Path) -> None:
-    """A node that does not run gets an older state of its disk."""
+    """Replace the data directory of a stopped node with an older copy."""
     node.lose_disk()
     shutil.copytree(copy, node.directory)
 
 
 def begin_anew(node: Node) -> None:
-    """What a node's process does when it hears that its disk has forgotten something."""
+    """Restart with an empty data directory, as the node process does when it learns that its log is outdated."""
     poll_until(lambda: isinstance(node.cluster.failure, OutdatedLogError), "it hears that it was further")
     node.stop()
     node.lose_disk()
     node.start()
 
 
-def test_a_follower_that_was_restored_from_a_copy_is_taken_for_a_new_one(lab: Lab, tmp_path: Path) -> None:
+def test_restored_follower_rejoins_as_a_new_node(lab: Lab, tmp_path: Path) -> None:
     nodes = grown(lab)
     leader = lab.leader()
     victim = next(node for node in nodes if node is not leader)
@@ -169,9 +170,7 @@ def test_a_follower_that_was_restored_from_a_copy_is_taken_for_a_new_one(lab: La
     lab.check_equal()
 
 
-def test_a_disk_from_the_first_days_gives_up_the_history_that_it_began_when_nobody_could_reach_it(
-    lab: Lab, tmp_path: Path
-) -> None:
+def test_restored_single_voter_copy_discards_its_diverged_log(lab: Lab, tmp_path: Path) -> None:
     first = lab.add(lab.network.add_proxy()).start()
     first.cluster.bootstrap(deadline=new_deadline())
     lab.write("one")
@@ -204,7 +203,7 @@ def test_a_disk_from_the_first_days_gives_up_the_history_that_it_began_when_nobo
     assert notes(first.log) == ["one", "two", "three", "four"]
 
 
-def test_a_leader_never_counts_on_a_voter_whose_disk_is_new(lab: Lab) -> None:
+def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
     nodes = grown(lab)
     leader = lab.leader()
     victim, other = (node for node in nodes if node is not leader)
@@ -234,14 +233,14 @@ def test_a_leader_never_counts_on_a_voter_whose_disk_is_new(lab: Lab) -> None:
         leader.cluster.remove_member(other.name, new_deadline())
 
 
-def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
+def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
     first, second, third = grown(lab, election_timeout=0.3)
     with pytest.raises(ChangeRefusedError, match="no new cluster is needed"):
         first.cluster.force_new_cluster(new_deadline())
     old = first.cluster.cluster_id
     for node in (first, second, third):
         node.stop()
-    second.lose_disk()  # for good; and so it seems is the third
+    second.lose_disk()  # the third node seems permanently lost as well
     first.start()
     poll_until(lambda: first.cluster.waiting_for is not None, "it knows that it is alone")
     assert first.cluster.leader is None
@@ -249,7 +248,7 @@ def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
     lab.write("on with what is here")
     second.start()
     first.cluster.add_member(second.name, second.address, deadline=new_deadline())
-    third.start()  # it comes back after all, and belongs to what is no more
+    third.start()  # it returns after all, still with the old cluster ID
     with pytest.raises(ChangeRefusedError, match=f"belongs to cluster {old}"):
         first.cluster.add_member(third.name, third.address, deadline=new_deadline())
     lab.settle(first, second)
@@ -263,7 +262,7 @@ def test_what_is_left_of_a_majority_goes_on_by_order_only(lab: Lab) -> None:
     lab.check_equal()
 
 
-def test_who_cannot_join_is_told_why(lab: Lab) -> None:
+def test_add_member_refusal_gives_the_reason(lab: Lab) -> None:
     first, other = (lab.add(lab.network.add_proxy()).start() for _ in range(2))
     for node in (first, other):
         node.cluster.bootstrap(deadline=new_deadline())
@@ -283,7 +282,7 @@ def test_who_cannot_join_is_told_why(lab: Lab) -> None:
     assert len(first.cluster.members()) == 1
 
 
-def test_of_two_members_with_one_name_neither_is_removed_by_it(lab: Lab) -> None:
+def test_remove_member_refuses_ambiguous_name(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     leader = lab.leader()
     one, other = (node for node in nodes if node is not leader)
@@ -296,7 +295,7 @@ def test_of_two_members_with_one_name_neither_is_removed_by_it(lab: Lab) -> None
     assert len(leader.cluster.members()) == 3
 
 
-def test_a_copy_of_a_members_disk_is_not_let_in(lab: Lab) -> None:
+def test_add_member_refuses_copy_of_a_members_data(lab: Lab) -> None:
     first, second = grown(lab)[:2]
     clone = lab.add(lab.network.add_proxy())
     second.stop()
@@ -307,7 +306,7 @@ def test_a_copy_of_a_members_disk_is_not_let_in(lab: Lab) -> None:
         lab.leader([first, second]).cluster.add_member("clone", clone.address, deadline=new_deadline())
 
 
-def test_an_order_to_begin_can_be_given_again_and_is_for_one_disk(lab: Lab) -> None:
+def test_bootstrap_is_idempotent_and_checks_incarnation(lab: Lab) -> None:
     node = lab.add(lab.network.add_proxy()).start()
     assert "bootstrap with `kingbus init`" in (node.cluster.waiting_for or "")
     with pytest.raises(ChangeRefusedError, match="data directory was replaced"):
@@ -323,7 +322,7 @@ def test_an_order_to_begin_can_be_given_again_and_is_for_one_disk(lab: Lab) -> N
 
 
 @pytest.mark.parametrize("count", [1, 3])
-def test_clusters_of_release_0_1_0_go_on(lab: Lab, tmp_path: Path, count: int) -> None:
+def test_data_of_release_0_1_0_still_works(lab: Lab, tmp_path: Path, count: int) -> None:
     with tarfile.open(OLD_DATA) as archive:
         archive.extractall(tmp_path, filter="data")
     nodes = [lab.add(lab.network.add_proxy(f"127.77.{count}.{number}", 7401)) for number in range(1, count + 1)]
@@ -337,7 +336,7 @@ def test_clusters_of_release_0_1_0_go_on(lab: Lab, tmp_path: Path, count: int) -
     nodes[-1].stop()
     nodes[-1].options = replace(nodes[-1].options, listen=None, address="")
     if count == 1:
-        nodes[0].start()  # a node that is alone needs no port for others
+        nodes[0].start()  # a single node needs no Raft port
         nodes[0].address = nodes[0].cluster.address
         lab.write("alone")
     else:

@@ -1,4 +1,4 @@
-"""Disks that come back when the cluster has gone on without them: they help nobody to lead a second history."""
+"""Outdated data directories that return to a cluster cannot elect a leader with a diverged history."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 def three(lab: Lab) -> list[Node]:
-    """A cluster of three that began with the first one."""
+    """Bootstrap a cluster on the first node, and grow it to three voters."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=1.0).start() for _ in range(3)]
     nodes[0].cluster.bootstrap(deadline=new_deadline())
     for node in nodes[1:]:
@@ -33,7 +33,7 @@ def three(lab: Lab) -> list[Node]:
 
 
 def image(node: Node, directory: Path) -> Path:
-    """A copy of its disk, as it is now."""
+    """Copy the node's current data directory."""
     node.stop()
     shutil.copytree(node.directory, directory / node.name)
     node.start()
@@ -41,14 +41,14 @@ def image(node: Node, directory: Path) -> Path:
 
 
 def restore(node: Node, copy: Path) -> None:
-    """The node does not run, and will have that disk again."""
+    """Stop the node, and replace its data directory with the copy."""
     node.stop()
     node.lose_disk()
     shutil.copytree(copy, node.directory)
 
 
 def go_on(node: Node) -> None:
-    """As `kingbus_node.node` does: with an empty disk, if this one is of no use any more."""
+    """Restart with an empty data directory if the log is outdated, as the node process does."""
     failure = node.cluster.failure
     assert failure is None or isinstance(failure, OutdatedLogError), failure
     if failure is not None:
@@ -58,13 +58,13 @@ def go_on(node: Node) -> None:
 
 
 def remembers(node: Node, peer: Node, index: int) -> bool:
-    """Whether a node knows that the disk of another one was that far."""
+    """Return whether `node` has recorded that `peer` reached `index`."""
     known = node.cluster._raft._peer_progress.get(peer.address, {})
     return any(standing.committed >= index for standing in known.values())
 
 
-def test_removed_machines_that_come_back_from_copies_are_no_majority(lab: Lab, tmp_path: Path) -> None:
-    """Of three, two are removed, and the third was restarted since. By their disks the two are enough for a leader."""
+def test_removed_members_restored_from_copies_form_no_quorum(lab: Lab, tmp_path: Path) -> None:
+    """Two of three nodes are removed, and the other has restarted since. By their old logs, the two are a majority."""
     first, second, third = three(lab)
     copies = [image(node, tmp_path) for node in (second, third)]
     lab.write("more")
@@ -76,7 +76,8 @@ def test_removed_machines_that_come_back_from_copies_are_no_majority(lab: Lab, t
     first.stop()
     first.start()
     poll_until(lambda: first.ready, "it leads again")
-    lab.network.partition([second.address], [third.address])  # until they have met somebody who knows
+    # until each has reached the node that knows of the removal
+    lab.network.partition([second.address], [third.address])
     for node, copy in zip((second, third), copies, strict=True):
         restore(node, copy)
         node.start()
@@ -89,9 +90,9 @@ def test_removed_machines_that_come_back_from_copies_are_no_majority(lab: Lab, t
     assert notes(first.log) == ["old", "more", "ACKNOWLEDGED", "later"]
 
 
-def test_a_restored_node_that_reaches_nobody_is_told_all_the_same(lab: Lab, tmp_path: Path) -> None:
-    """A leader and the restored node have what was acknowledged; the third node does not. The leader reaches the
-    restored one, which cannot connect to it; and it does not reach the third.
+def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Path) -> None:
+    """Only the leader and the restored node had the acknowledged entry. The leader can connect to the restored node,
+    but not the reverse, and it is partitioned from the third node.
     """
     nodes = three(lab)
     restored = next(node for node in nodes if not node.cluster.is_leader)
@@ -121,8 +122,8 @@ def test_a_restored_node_that_reaches_nobody_is_told_all_the_same(lab: Lab, tmp_
     poll_until(whole, "all to hold it")
 
 
-def test_an_only_voter_that_was_restored_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
-    """A second node has the log, and no vote: nobody could lead if the first one gave up what it has."""
+def test_restored_only_voter_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
+    """The second node has the log but no vote, so no node could lead if the first one discarded its log."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     second = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     first.cluster.bootstrap(deadline=new_deadline())
@@ -146,14 +147,14 @@ def test_an_only_voter_that_was_restored_keeps_its_log(lab: Lab, tmp_path: Path)
 
 
 def copied(lab: Lab, first: Node) -> Node:
-    """A machine with a copy of the disk of `first`, which goes on, and with another address."""
+    """Add a node with another address and a copy of the data directory of `first`."""
     copy = lab.add(lab.network.add_proxy(), election_timeout=1.0)
     shutil.copytree(first.directory, copy.directory)
     return copy
 
 
-def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
-    """Somebody makes the second machine of the first one: with another name and another address, and the same data."""
+def test_clone_of_single_node_does_not_lead(lab: Lab) -> None:
+    """The second machine is cloned from the first: it has another name and address, but the same data."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     first.cluster.bootstrap(deadline=new_deadline())
     lab.write("old")
@@ -163,8 +164,8 @@ def test_a_copy_of_the_only_node_does_not_lead_beside_it(lab: Lab) -> None:
     assert not second.cluster.is_voter
 
 
-def test_the_only_node_may_move(lab: Lab) -> None:
-    """As a pod does with its namespace: the name is the same, and the address is not."""
+def test_single_node_can_change_its_address(lab: Lab) -> None:
+    """Like a pod that moves to another namespace, it keeps its name and gets a new address."""
     first = lab.add(lab.network.add_proxy(), election_timeout=1.0).start()
     first.cluster.bootstrap(deadline=new_deadline())
     lab.write("old")
