@@ -1,4 +1,4 @@
-"""How a source is reached: compression, TLS, names that move, and a second address when the first is gone."""
+"""Options of the source connection: compression, TLS and authentication."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def flavor_of(release: str) -> Flavor:
     ],
 )
 @pytest.mark.long(but="mysql-8.4-zstd-required")
-def test_a_compressed_stream_is_stored_as_it_was(
+def test_compressed_stream_is_stored_unchanged(
     release: str, algorithm: str, tls: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:
     """Asynchronous first and then semi-sync, whose acknowledgements are compressed as well."""
@@ -75,7 +75,7 @@ def test_a_compressed_stream_cut_anywhere_leaves_no_gap(algorithm: str, pool: Po
         assert running.status().reconnects >= 5
 
 
-def test_the_best_that_a_mysql_source_offers_is_used(pool: Pool, tmp_path: Path, reads: Reads) -> None:
+def test_first_offered_compression_is_used_with_mysql(pool: Pool, tmp_path: Path, reads: Reads) -> None:
     source = pool.server("mysql-8.4")
     work = Workload(source).create()
     ingest = Ingest(tmp_path / "ingest", source)
@@ -95,7 +95,7 @@ def test_the_best_that_a_mysql_source_offers_is_used(pool: Pool, tmp_path: Path,
     refused = "source.compression allows zstd, zlib, but the source offers uncompressed only"
     with ingest.running(compression=["zstd", "zlib"]) as running:
         assert refused in (running.wait_for(SourceState.REFUSED).error or "")
-    source.sql("SET GLOBAL protocol_compression_algorithms = 'zstd'")  # from now on it lets nobody in without
+    source.sql("SET GLOBAL protocol_compression_algorithms = 'zstd'")  # uncompressed logins are refused from now on
     with ingest.running(compression=["uncompressed"]) as running:
         assert "Set source.compression to one of the server's protocol_" in (
             running.wait_for(SourceState.REFUSED).error or ""
@@ -104,7 +104,7 @@ def test_the_best_that_a_mysql_source_offers_is_used(pool: Pool, tmp_path: Path,
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
-def test_the_best_that_a_mariadb_source_offers_is_used(release: str, pool: Pool, tmp_path: Path, reads: Reads) -> None:
+def test_first_offered_compression_is_used_with_mariadb(release: str, pool: Pool, tmp_path: Path, reads: Reads) -> None:
     source = pool.server(release)
     Workload(source).create().small(5)
     ingest = Ingest(tmp_path / "ingest", source)
@@ -119,7 +119,7 @@ def test_the_best_that_a_mariadb_source_offers_is_used(release: str, pool: Pool,
 
 
 def certificate(directory: Path, hosts: list[str]) -> Options:
-    """Server options for a certificate for these names, of a CA in `directory`."""
+    """Return server options for a certificate for `hosts`, issued by a CA in `directory`."""
     files = Authority(directory / "tls").issue("server", hosts)
     for path in (files.ca, files.cert, files.key):
         path.chmod(0o644)  # a server that is started by root runs as another user
@@ -127,12 +127,12 @@ def certificate(directory: Path, hosts: list[str]) -> Options:
 
 
 def without_tls(release: str) -> Options:
-    """Server options that switch TLS off."""
+    """Return server options that disable TLS."""
     return {"tls-version": ""} if release.startswith("mysql") else {"skip-ssl": None}
 
 
 def outcome(ingest: Ingest, mode: str, **files: Path) -> str:
-    """What comes of a connection with these settings: the version of TLS, "in clear", or why it is refused."""
+    """Connect with these settings, and return the TLS version, "in clear", or the reason for the refusal."""
     with ingest.running(tls={"mode": mode, **files}) as running:
         state = (SourceState.CONNECTED, SourceState.REFUSED)
         running.wait_for(*state)
@@ -145,15 +145,15 @@ def outcome(ingest: Ingest, mode: str, **files: Path) -> str:
 
 
 @pytest.mark.parametrize("release", [*RELEASES, *OTHER_MYSQL])
-def test_each_tls_mode_lets_in_what_it_should(release: str, pool: Pool, tmp_path: Path, reads: Reads) -> None:
-    """As MySQL's --ssl-mode; at a source with a certificate for its address, and one for another name."""
+def test_each_tls_mode_verifies_as_mysql_does(release: str, pool: Pool, tmp_path: Path, reads: Reads) -> None:
+    """The modes match MySQL's --ssl-mode. One source has a certificate for its address, and one for another name."""
     right, other = certificate(tmp_path / "right", ["127.0.0.1"]), certificate(tmp_path / "other", ["db.example"])
     ca, stranger = Path(str(right["ssl-ca"])), Authority(tmp_path / "stranger").ca
     ingest = ingest_of(pool, tmp_path, release, right)
     assert outcome(ingest, "disabled") == "in clear"
     for mode in ("preferred", "required", "verify-ca", "verify-identity"):
         assert outcome(ingest, mode, ca=ca).startswith("TLSv1")
-    for mode in ("preferred", "required"):  # these do not look at it
+    for mode in ("preferred", "required"):  # these modes do not verify the certificate
         assert outcome(ingest, mode, ca=stranger).startswith("TLSv1")
     for mode in ("verify-ca", "verify-identity"):
         assert "certificate verification failed" in (refusal := outcome(ingest, mode, ca=stranger))
@@ -161,7 +161,7 @@ def test_each_tls_mode_lets_in_what_it_should(release: str, pool: Pool, tmp_path
 
     ca = Path(str(other["ssl-ca"]))
     ingest = ingest_of(pool, tmp_path / "other", release, other)
-    for mode in ("required", "verify-ca"):  # the first has it remember the account
+    for mode in ("required", "verify-ca"):  # the first login fills the server's authentication cache
         assert outcome(ingest, mode, ca=ca).startswith("TLSv1")
     assert "use the certificate's host name in source.endpoints" in outcome(ingest, "verify-identity", ca=ca)
     for mode in ("disabled", "preferred", "required", "verify-ca", "verify-identity"):
@@ -169,7 +169,7 @@ def test_each_tls_mode_lets_in_what_it_should(release: str, pool: Pool, tmp_path
 
 
 @pytest.mark.parametrize("release", [*RELEASES, *OTHER_MYSQL])
-def test_a_source_without_tls_is_refused_by_all_modes_that_need_it(
+def test_source_without_tls_is_refused_by_modes_that_need_it(
     release: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:
     ca = Authority(tmp_path / "ca").ca
@@ -182,7 +182,7 @@ def test_a_source_without_tls_is_refused_by_all_modes_that_need_it(
 
 
 @pytest.mark.parametrize("release", [*RELEASES, *OTHER_MYSQL])
-def test_an_account_that_needs_a_certificate_is_let_in_with_one(
+def test_require_x509_account_logs_in_with_client_certificate(
     release: str, pool: Pool, tmp_path: Path, reads: Reads
 ) -> None:
     options = certificate(tmp_path, ["127.0.0.1"])
@@ -202,10 +202,8 @@ def ingest_of(pool: Pool, directory: Path, release: str, options: Options) -> In
 
 
 @pytest.mark.parametrize("demand", ["", "ALTER USER repl@'%' REQUIRE SSL", "SET GLOBAL require_secure_transport = ON"])
-def test_a_source_that_has_forgotten_the_account_is_told_the_password_if_it_is_known(
-    demand: str, pool: Pool, tmp_path: Path
-) -> None:
-    """As a MySQL has after each start: it asks for the password itself then, in clear where there is TLS."""
+def test_full_authentication_sends_password_only_to_trusted_source(demand: str, pool: Pool, tmp_path: Path) -> None:
+    """After each start, MySQL's authentication cache is empty, so it asks for the password: in clear text over TLS."""
     source = pool.server("mysql-8.4")
     Workload(source).create().small(5)
     ingest = Ingest(tmp_path / "ingest", source)
@@ -222,22 +220,22 @@ def test_a_source_that_has_forgotten_the_account_is_told_the_password_if_it_is_k
         if demand:
             administrator.execute(demand)
         for mode, settings in ways:
-            administrator.execute("FLUSH PRIVILEGES")  # by which it forgets, too
+            administrator.execute("FLUSH PRIVILEGES")  # this also empties the authentication cache
             with ingest.running(tls={"mode": "verify-ca", "ca": source.data / "ca.pem"}) as running:
                 told = running.wait_for(SourceState.REFUSED).error or ""
-                assert "asks for the password over TLS" in told  # and nobody has logged in without: it still asks
+                assert "asks for the password over TLS" in told  # the cache stays empty, because no login has succeeded
             with ingest.running(**unknown) as running:
                 assert "asks for the password itself" in (running.wait_for(SourceState.REFUSED).error or "")
             with ingest.running(tls={"mode": mode, "ca": source.data / "ca.pem"}, **settings) as running:
                 running.wait_for(SourceState.CONNECTED)
                 assert (running.status().tls is None) == (mode == "disabled")
                 assert not running.status().warnings
-        with ingest.running(**unknown) as running:  # by now it remembers
+        with ingest.running(**unknown) as running:  # the account is cached now
             running.wait_for(SourceState.CONNECTED)
             assert "After its next restart the login will fail" in running.status().warnings[0]
 
 
-def test_a_wrong_password_is_told_as_such_by_a_source_that_is_known(pool: Pool, tmp_path: Path) -> None:
+def test_wrong_password_is_reported_as_access_denied(pool: Pool, tmp_path: Path) -> None:
     source = pool.server("mysql-8.4")
     ingest = Ingest(tmp_path / "ingest", source)
     (ingest.directory / "password").write_text("wrong")

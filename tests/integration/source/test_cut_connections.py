@@ -1,4 +1,4 @@
-"""The connection to the source, or of a replica to the node, cut after a random byte, many times."""
+"""The source connection, or a replica's connection to the node, is cut repeatedly at random bytes."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from kingbus_node.demo.waiting import wait_until
 SOURCE_CUTS = 60
 REPLICA_CUTS = 8
 HANDSHAKE = 800
-"""A server says at least this much before the first event, so that most cuts come after it."""
+"""A server sends at least this many bytes before the first event, so most cuts fall after the handshake."""
 
 
 def random_cuts(seed: int, count: int, most: int) -> Iterator[int]:
-    """Numbers of bytes, evenly spread over the orders of magnitude from a handshake to `most`."""
+    """Return byte counts that are log-uniformly distributed between the handshake size and `most`."""
     random = Random(seed)
     return (HANDSHAKE + int(math.exp(random.uniform(math.log(100), math.log(most)))) for _ in range(count))
 
 
 @pytest.mark.long(but="mysql")
-def test_a_source_connection_cut_anywhere_loses_and_repeats_nothing(pool: Pool, flavor: Flavor) -> None:
+def test_cut_source_connection_loses_and_duplicates_nothing(pool: Pool, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor])
     proxy = pool.proxy(source.port)
     workload = Workload(source).create()
@@ -41,7 +41,7 @@ def test_a_source_connection_cut_anywhere_loses_and_repeats_nothing(pool: Pool, 
     )
     chain = Chain(pool, workload, node)
     replica = chain.replica()
-    proxy.cut_after(random_cuts(seed=1, count=SOURCE_CUTS + 1, most=3_000_000))  # a poll may take one
+    proxy.cut_after(random_cuts(seed=1, count=SOURCE_CUTS + 1, most=3_000_000))  # a poll may use up one cut
     proxy.cut_now()
     with workload.in_background():
         for seed in itertools.count():
@@ -57,8 +57,8 @@ def test_a_source_connection_cut_anywhere_loses_and_repeats_nothing(pool: Pool, 
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_source_connection_cut_inside_one_huge_transaction_passes_in_the_end(pool: Pool, flavor: Flavor) -> None:
-    """Fragments of the transaction are in the node's log already when the connection ends, again and again."""
+def test_huge_transaction_survives_repeated_source_cuts(pool: Pool, flavor: Flavor) -> None:
+    """Each time the connection is cut, fragments of the transaction are already in the node's log."""
     source = pool.server(SOURCE[flavor])
     proxy = pool.proxy(source.port)
     workload = Workload(source).create()
@@ -76,7 +76,7 @@ def test_a_source_connection_cut_inside_one_huge_transaction_passes_in_the_end(p
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_replica_connection_cut_anywhere_loses_and_repeats_nothing(chain: Chain) -> None:
+def test_cut_replica_connection_loses_and_duplicates_nothing(chain: Chain) -> None:
     proxy = chain.pool.proxy(chain.node.port)
     replica = chain.pool.server(SOURCE[chain.source.flavor])
     proxy.cut_after(random_cuts(seed=2, count=REPLICA_CUTS, most=1_000_000))

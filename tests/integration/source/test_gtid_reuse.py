@@ -1,4 +1,4 @@
-"""A source that went back in time gives the numbers of lost transactions to others. Each GTID is in the log once."""
+"""A source restored from a backup reuses the GTIDs of the transactions that it lost. The log holds each GTID once."""
 
 from __future__ import annotations
 
@@ -16,15 +16,13 @@ from kingbus_node.demo.servers.replication import executed, wait_caught_up
 RESTORED = "aaaaaaaa-0000-0000-0000-000000000001"
 
 
-def test_a_restored_source_goes_on_behind_what_the_cluster_holds_before_it_is_read_again(
-    pool: Pool, flavor: Flavor
-) -> None:
-    """Nobody wants what it has lost. Force alone is not enough: the word that it needs is in the refusal."""
+def test_restored_source_must_skip_lost_gtids_before_switch(pool: Pool, flavor: Flavor) -> None:
+    """The lost transactions are not wanted back. --force is not enough: the refusal gives the statement to run."""
     strict = flavor is Flavor.MARIADB
     chain = Chain.start(pool, flavor, options={"gtid-strict-mode": 1} if strict else None)
     source, replica, endpoint = chain.source, chain.replica(), f"127.0.0.1:{chain.source.port}"
     source.sql("CREATE TABLE w.events (id INT AUTO_INCREMENT PRIMARY KEY, what TEXT)")
-    if strict:  # then it wants to hear of each domain that it has
+    if strict:  # strict mode needs a position for each of the server's domains
         source.sql("SET SESSION gtid_domain_id = 7", "CREATE TABLE w.seven (id INT PRIMARY KEY)")
     before = snapshot(source)
     chain.workload.small(4)
@@ -56,8 +54,8 @@ def written(server: Server) -> list[str]:
     return [text(what) for (what,) in server.sql("SELECT what FROM w.events ORDER BY id")]
 
 
-def test_numbers_that_a_restored_mysql_gives_again_are_not_passed_over_in_silence(pool: Pool) -> None:
-    """They come by way of a replica that was made of it again, and was taken by force."""
+def test_gtids_reused_after_forced_switch_are_refused(pool: Pool) -> None:
+    """The source replicates them from a restored upstream server, after a forced switch."""
     chain = Chain.start(pool, Flavor.MYSQL)
     second = chain.source
     second.sql("CREATE TABLE w.events (id INT AUTO_INCREMENT PRIMARY KEY, what TEXT)")
@@ -74,7 +72,7 @@ def test_numbers_that_a_restored_mysql_gives_again_are_not_passed_over_in_silenc
 
 
 def replicated(server: Server, number: int, what: str) -> None:
-    """A transaction that another server wrote."""
+    """Write a transaction with another server's GTID."""
     server.sql(
         f"SET SESSION gtid_next = '{RESTORED}:{number}'",
         f"INSERT INTO w.events (what) VALUES ('{what}')",
@@ -82,9 +80,9 @@ def replicated(server: Server, number: int, what: str) -> None:
     )
 
 
-def test_a_restored_source_that_was_written_to_means_others_by_the_same_numbers(pool: Pool, flavor: Flavor) -> None:
-    """By its GTIDs it has all that the log holds. What it lost is still here, and what it has instead would reach
-    nobody.
+def test_restored_source_that_reused_gtids_is_refused(pool: Pool, flavor: Flavor) -> None:
+    """Its GTID set covers the whole log. But the log still has the lost transactions, and no replica would receive the
+    new ones.
     """
     chain = Chain.start(pool, flavor)
     source, replica, endpoint = chain.source, chain.replica(), f"127.0.0.1:{chain.source.port}"
@@ -102,7 +100,7 @@ def test_a_restored_source_that_was_written_to_means_others_by_the_same_numbers(
     assert second < until_the_next(source)
     chain.node.resume()
     wait_source_status(chain.node, state="refused")
-    for _ in range(2):  # by files and positions it is another server; by GTIDs it must not become the right one
+    for _ in range(2):  # file positions show that it differs, and a retry by GTIDs must not accept it
         refused = run_source_command(chain.node, "switch", endpoint)
         assert refused.returncode == 1, refused.stdout
         assert "for a different transaction" in refused.stderr
@@ -110,8 +108,8 @@ def test_a_restored_source_that_was_written_to_means_others_by_the_same_numbers(
     assert written(replica) == ["old", "old", "old"]
 
 
-def test_to_a_restored_source_that_was_written_to_nothing_is_given_back(pool: Pool) -> None:
-    """Afterwards it would have all GTIDs of the log, and other rows behind some of them."""
+def test_replay_is_not_suggested_once_source_has_reused_gtids(pool: Pool) -> None:
+    """After a replay, the source would have all GTIDs of the log, but different rows for some of them."""
     chain = Chain.start(pool, Flavor.MYSQL)
     source, endpoint = chain.source, f"127.0.0.1:{chain.source.port}"
     source.sql("CREATE TABLE w.events (id INT AUTO_INCREMENT PRIMARY KEY, what TEXT)")
@@ -133,7 +131,7 @@ def test_to_a_restored_source_that_was_written_to_nothing_is_given_back(pool: Po
 
 
 def until_the_next(server: Server) -> int:
-    """MariaDB writes down when something was committed by the second: wait for another one than before."""
+    """Return the current second and wait for the next: MariaDB records commit times in whole seconds."""
     second = int(text(server.sql("SELECT UNIX_TIMESTAMP()")[0][0]))
     server.sql("SELECT SLEEP(1.1)")
     return second

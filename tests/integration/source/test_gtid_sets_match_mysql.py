@@ -1,4 +1,4 @@
-"""GTID sets: what we compute is what a real MySQL answers."""
+"""GTID set operations and parsing give the same results as a real MySQL server."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def random_set(rng: random.Random, size: int) -> GtidSet:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_subsets_and_differences(mysql: Cursor, seed: int) -> None:
+def test_set_operations_match_mysql(mysql: Cursor, seed: int) -> None:
     rng = random.Random(seed)
     size = rng.choice((2, 10, 300))
     first, second = random_set(rng, size), random_set(rng, size)
@@ -79,7 +79,7 @@ def test_subsets_and_differences(mysql: Cursor, seed: int) -> None:
     arguments = str(first), str(second)
     assert answer(mysql, "select gtid_subset(%s, %s)", *arguments) == (first <= second)
     assert answer(mysql, "select gtid_subtract(%s, %s)", *arguments) == (first - second).format(",\n")
-    # MySQL has no function for these; both can be had from subtraction.
+    # MySQL has no function for intersection or union, so both are derived from subtraction.
     assert answer(mysql, "select gtid_subtract(%s, gtid_subtract(%s, %s))", str(first), *arguments) == (
         (first & second).format(",\n")
     )
@@ -87,7 +87,7 @@ def test_subsets_and_differences(mysql: Cursor, seed: int) -> None:
 
 
 def read_by(mysql: Cursor, text: str) -> str | int | None:
-    """The set as MySQL prints it; None if it refuses the text."""
+    """Return the set as MySQL prints it, or None if MySQL rejects the text."""
     try:
         return answer(mysql, "select gtid_subtract(%s, '')", text)
     except MySQLError as error:
@@ -104,7 +104,7 @@ def read_by_us(text: str) -> str | None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_text_is_read_or_refused_alike(mysql: Cursor, seed: int) -> None:
+def test_parser_accepts_and_rejects_the_same_text_as_mysql(mysql: Cursor, seed: int) -> None:
     rng = random.Random(seed)
     for _ in range(100):
         text = rng.choice(UUIDS) + ":" if rng.randrange(4) else ""

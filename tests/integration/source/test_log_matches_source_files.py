@@ -1,7 +1,7 @@
-"""What a node stores is what the source has in its binlog files, byte for byte: promise 1, at the side of the source.
+"""A node's log equals the source's binlog files byte for byte, whatever happens to source, connection or reader.
 
-Here a reader and a log run in the test's own process, and the log is compared with the files on the source's disk (but
-for the flag that says that a file is in use). Whatever happens to source, connection and reader meanwhile.
+The source reader and the log run in the test process. The log is compared with the files on the source's disk, ignoring
+the binlog-in-use flag.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
 
 
 def purge_to_last(source: Server) -> None:
-    """Purge all files but the last. MariaDB keeps files for a while that its recovery would need."""
+    """Purge all files but the last. Retry, because MariaDB briefly keeps files that crash recovery would need."""
     last = source.binary_logs()[-1]
 
     def purged() -> bool:
@@ -53,9 +53,7 @@ def executed(source: Server) -> str:
 
 
 @pytest.mark.parametrize("semi_sync", [False, True], ids=["asynchronous", "semi-sync"])
-def test_all_kinds_of_events_are_stored_as_they_are(
-    source: Server, ingest: Ingest, semi_sync: bool, reads: Reads
-) -> None:
+def test_all_event_types_are_stored_unchanged(source: Server, ingest: Ingest, semi_sync: bool, reads: Reads) -> None:
     work = Workload(source).create()
     work.everything()
     with ingest.running(semi_sync=semi_sync) as running:
@@ -75,7 +73,7 @@ def test_all_kinds_of_events_are_stored_as_they_are(
 
 @pytest.mark.long(but="mariadb-10.11")
 def test_every_event_is_found_at_its_position(source: Server, ingest: Ingest) -> None:
-    """Also those of a newer MariaDB, which leaves log_pos at 0 within transactions; an entry holds many of these."""
+    """Newer MariaDB releases leave log_pos at 0 inside transactions, and one entry holds many such events."""
     work = Workload(source).create()
     work.everything()
     with ingest.running() as running:
@@ -92,7 +90,7 @@ def test_every_event_is_found_at_its_position(source: Server, ingest: Ingest) ->
 
 @pytest.mark.parametrize("semi_sync", [False, True], ids=["asynchronous", "semi-sync"])
 @pytest.mark.long(but="mysql-8.4-asynchronous")
-def test_events_around_the_packet_limit_are_stored_as_they_are(source: Server, ingest: Ingest, semi_sync: bool) -> None:
+def test_events_around_packet_limit_are_stored_unchanged(source: Server, ingest: Ingest, semi_sync: bool) -> None:
     work = Workload(source).create()
     with ingest.running(semi_sync=semi_sync, tls={"mode": "disabled"}) as running:
         running.wait_for(SourceState.CONNECTED)
@@ -135,7 +133,7 @@ def test_a_source_killed_under_load_leaves_no_gap(source: Server, ingest: Ingest
 
 
 @pytest.mark.long(but="mariadb-10.11")
-def test_cuts_anywhere_leave_no_gap(source: Server, pool: Pool, tmp_path: Path) -> None:
+def test_connection_cuts_leave_no_gap(source: Server, pool: Pool, tmp_path: Path) -> None:
     work = Workload(source).create()
     work.everything()
     proxy = pool.proxy(source.port)
@@ -156,7 +154,7 @@ def test_cuts_anywhere_leave_no_gap(source: Server, pool: Pool, tmp_path: Path) 
 
 
 @pytest.mark.long(but="mariadb-10.11")
-def test_a_reader_that_comes_back_later_leaves_no_gap(source: Server, ingest: Ingest) -> None:
+def test_reader_restarts_leave_no_gap(source: Server, ingest: Ingest) -> None:
     work = Workload(source).create()
     for round_ in range(3):
         with ingest.running() as running:
@@ -169,7 +167,7 @@ def test_a_reader_that_comes_back_later_leaves_no_gap(source: Server, ingest: In
         source.sql("FLUSH BINARY LOGS", "FLUSH BINARY LOGS")
 
 
-def test_a_source_without_checksums_is_stored_as_it_is(source: Server, ingest: Ingest, reads: Reads) -> None:
+def test_binlogs_without_checksums_are_stored_unchanged(source: Server, ingest: Ingest, reads: Reads) -> None:
     work = Workload(source).create()
     with ingest.running() as running:
         work.small(5)
@@ -188,7 +186,7 @@ def test_a_source_without_checksums_is_stored_as_it_is(source: Server, ingest: I
     reads(source, "binlog_checksum=NONE, and changed while it is read")
 
 
-def test_purged_files_are_left_out_and_count_as_purged(source: Server, ingest: Ingest) -> None:
+def test_files_purged_before_first_start_count_as_purged(source: Server, ingest: Ingest) -> None:
     work = Workload(source).create()
     work.small(10)
     source.sql("FLUSH BINARY LOGS")
@@ -202,9 +200,7 @@ def test_purged_files_are_left_out_and_count_as_purged(source: Server, ingest: I
         assert str(running.log.state.executed) == executed(source)
 
 
-def test_a_file_purged_at_the_source_while_nobody_read_is_no_loss_if_it_was_here(
-    source: Server, ingest: Ingest
-) -> None:
+def test_source_purge_of_stored_file_does_not_block_resume(source: Server, ingest: Ingest) -> None:
     work = Workload(source).create()
     with ingest.running() as running:
         work.small(10)
@@ -218,7 +214,7 @@ def test_a_file_purged_at_the_source_while_nobody_read_is_no_loss_if_it_was_here
         assert str(running.log.state.executed) == executed(source)
 
 
-def test_transactions_purged_at_the_source_are_a_refusal_that_names_them(source: Server, ingest: Ingest) -> None:
+def test_source_that_purged_needed_transactions_is_refused(source: Server, ingest: Ingest) -> None:
     work = Workload(source).create()
     with ingest.running() as running:
         running.wait_all()
@@ -245,13 +241,13 @@ def test_a_reset_source_is_refused(source: Server, ingest: Ingest) -> None:
     source.sql(reset)
     with ingest.running() as running:
         assert ", which the log holds" in (running.wait_for(SourceState.REFUSED).error or "")
-        work.small(40)  # as many transactions as before, and more, with the same numbers
+        work.small(40)  # more transactions than before, which reuse the same GTIDs
         wait_until(lambda: ", which the log holds" not in (running.status().error or ""), 60, "another refusal")
         assert running.status().state is SourceState.REFUSED
         assert running.files() == held
 
 
-def test_current_and_a_gtid_set_as_start_begin_in_the_middle(source: Server, tmp_path: Path, reads: Reads) -> None:
+def test_start_at_current_or_gtid_set_begins_mid_file(source: Server, tmp_path: Path, reads: Reads) -> None:
     work = Workload(source).create()
     work.small(10)
     start = executed(source)
@@ -274,7 +270,7 @@ def test_current_and_a_gtid_set_as_start_begin_in_the_middle(source: Server, tmp
     reads(source, "start: current, and a GTID set, in the middle of a file")
 
 
-def test_a_mysql_source_with_tls_is_verified_as_asked(pool: Pool, tmp_path: Path) -> None:
+def test_mysql_generated_certificate_is_verified_per_tls_mode(pool: Pool, tmp_path: Path) -> None:
     source = pool.server("mysql-8.4")
     Workload(source).create().small(5)
     ingest = Ingest(tmp_path / "ingest", source)
@@ -287,7 +283,7 @@ def test_a_mysql_source_with_tls_is_verified_as_asked(pool: Pool, tmp_path: Path
     with ingest.running(tls={"mode": "disabled"}) as running:
         running.wait_for(SourceState.CONNECTED)
         assert running.status().tls is None
-    # The certificate that MySQL makes for itself names no host.
+    # MySQL's auto-generated certificate has no host name.
     with ingest.running(tls={"mode": "verify-identity", "ca": authority}) as running:
         assert "certificate" in (running.wait_for(SourceState.REFUSED).error or "")
     another = source.data / "server-cert.pem"
@@ -295,7 +291,7 @@ def test_a_mysql_source_with_tls_is_verified_as_asked(pool: Pool, tmp_path: Path
         assert "certificate" in (running.wait_for(SourceState.REFUSED).error or "")
 
 
-def test_an_account_without_the_privilege_is_refused_by_name(source: Server, ingest: Ingest) -> None:
+def test_refusal_names_missing_replication_privilege(source: Server, ingest: Ingest) -> None:
     source.sql(f"CREATE USER nobody@'%' IDENTIFIED BY '{REPLICATION_PASSWORD}'")
     with ingest.running(user="nobody") as running:
         assert "REPLICATION SLAVE" in (running.wait_for(SourceState.REFUSED).error or "").upper()
@@ -308,9 +304,7 @@ def test_a_mysql_source_with_gtid_mode_off_is_refused(pool: Pool, tmp_path: Path
 
 
 @pytest.mark.parametrize("release", RELEASES[1:])
-def test_an_encrypted_mariadb_binlog_is_stored_in_clear_at_the_same_positions(
-    pool: Pool, tmp_path: Path, release: str
-) -> None:
+def test_encrypted_mariadb_binlog_keeps_its_file_sizes(pool: Pool, tmp_path: Path, release: str) -> None:
     keys = tmp_path / "keys.txt"
     keys.write_text("1;0123456789abcdef0123456789abcdef\n")
     source = pool.server(
@@ -327,7 +321,7 @@ def test_an_encrypted_mariadb_binlog_is_stored_in_clear_at_the_same_positions(
         with ingest.running() as running:
             work.everything()
             running.wait_all()
-            # The server adds a BINLOG_CHECKPOINT whenever it likes, maybe between the two looks.
+            # The server may append a BINLOG_CHECKPOINT at any time, even between the two measurements.
             what = "the files to be as long as the source's"
             wait_until(lambda: sizes_in(running) == sizes_at(source), 60, what)
 
@@ -363,5 +357,5 @@ def test_a_transaction_of_a_gigabyte_passes_in_bounded_memory(pool: Pool, tmp_pa
 
 
 def _resident() -> int:
-    """Bytes of memory that this process holds now."""
+    """Return this process's resident memory in bytes."""
     return int(Path("/proc/self/statm").read_text().split()[1]) * 4096

@@ -79,7 +79,7 @@ def test_the_failover_admin_account_logs_in(server, tmp_path, plugin):
 
 @pytest.mark.parametrize("plugin", PLUGINS)
 @pytest.mark.long(but="ed25519")
-def test_a_node_reads_with_such_an_account(server, pool, plugin, reads):
+def test_node_replicates_with_ed25519_or_parsec_account(server, pool, plugin, reads):
     server.sql(f"ALTER USER repl@'%' IDENTIFIED VIA {plugin} USING PASSWORD('{REPLICATION_PASSWORD}')")
     Chain(pool, Workload(server).create(), pool.node(server)).wait_node()
     reads(server, f"account: {plugin}")

@@ -80,7 +80,7 @@ def test_a_5_7_replica_without_log_slave_updates_is_refused_as_source(pool):
 
 
 @pytest.mark.long
-def test_failover_is_refused_on_5_7_and_reading_goes_on(pool):
+def test_failover_is_refused_on_5_7_and_replication_continues(pool):
     source, candidate = pool.server(RELEASE, SEMI_SYNC), pool.server(RELEASE)
     for server in (source, candidate):
         server.sql("SET sql_log_bin = 0", "GRANT ALL ON *.* TO repl@'%'")

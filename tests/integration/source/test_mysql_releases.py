@@ -22,8 +22,8 @@ TLS = ", SOURCE_SSL = 1, GET_SOURCE_PUBLIC_KEY = 0, SOURCE_COMPRESSION_ALGORITHM
 
 
 @pytest.mark.parametrize("release", ["mysql-8.0", pytest.param("mysql-8.4", marks=pytest.mark.long), "mysql-9.7"])
-def test_it_is_a_source_and_a_replica(release: str, pool: Pool) -> None:
-    """TLS, zstd and semi-sync on both sides; one replica comes by file and position, and asks for the public key."""
+def test_release_works_as_source_and_replica(release: str, pool: Pool) -> None:
+    """Uses TLS, zstd and semi-sync on both sides. One replica uses file and position, and requests the public key."""
     source = pool.server(release, OPTIONS[Flavor.MYSQL])
     node = pool.node(source, {"source": {"tls": {"mode": "required"}, "compression": ["zstd"], "semi_sync": True}})
     chain = Chain(pool, Workload(source).create(), node)
@@ -44,10 +44,8 @@ def test_it_is_a_source_and_a_replica(release: str, pool: Pool) -> None:
 
 
 @pytest.mark.timeout(900)
-def test_a_source_is_upgraded_where_it_is_and_then_replaced_by_a_newer_replica(
-    pool: Pool, tmp_path: Path, reads: Reads
-) -> None:
-    """All replicas but one are newer before, as the manual says. That one gets on until there are tags in GTIDs."""
+def test_in_place_upgrade_then_switch_to_newer_release(pool: Pool, tmp_path: Path, reads: Reads) -> None:
+    """As the manual prescribes, replicas are upgraded first. One is not, and works until tagged GTIDs appear."""
     source, newer = pool.server("mysql-8.0"), pool.server("mysql-9.7")
     replicate(newer, Upstream(source.port))
     keys = tmp_path / "keys.pem"
@@ -58,7 +56,7 @@ def test_a_source_is_upgraded_where_it_is_and_then_replaced_by_a_newer_replica(
     chain.workload.everything()
     source.stop()
     source.binaries = ensure("mysql-8.4")
-    source.start(timeout=300)  # it changes its own tables first
+    source.start(timeout=300)  # it upgrades its system tables first
     chain.workload.small()
     chain.converge(old)
     old.stop()

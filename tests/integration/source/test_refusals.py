@@ -1,4 +1,4 @@
-"""What a node can not read, and what it can not serve, is refused clearly, and goes on once it has been put right."""
+"""Unusable sources and unservable requests get a clear refusal, and replication resumes once the cause is fixed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 def source_of(node: NodeProcess) -> tuple[str, str]:
-    """State and error of the source, from the node's status."""
+    """Return the source's state and error from the node's status."""
     source = node.status()["source"]
     assert isinstance(source, dict)
     return str(source["state"]), str(source["error"])
@@ -84,7 +84,7 @@ def test_a_source_of_another_flavor_than_configured_is_refused(pool: Pool, flavo
 
 
 @pytest.mark.long(but="mysql")
-def test_statement_format_is_warned_about_and_followed(pool: Pool, flavor: Flavor) -> None:
+def test_mixed_binlog_format_warns_and_replicates(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(pool, flavor, options={"binlog-format": "MIXED"})
     assert "binlog_format = MIXED, expected ROW" in chain.node.log.read_text()
     chain.workload.small()
@@ -101,7 +101,7 @@ def test_a_source_that_purged_what_the_node_needs_is_refused(chain: Chain) -> No
     last = chain.source.binary_logs()[-1]
 
     def purged() -> bool:
-        """A file stays that MariaDB's recovery would need, or that a dump reads whose end the source has yet to see."""
+        """The source keeps files that MariaDB's recovery needs, or that a dump it still considers alive is reading."""
         chain.source.sql(f"PURGE BINARY LOGS TO '{last}'")
         return chain.source.binary_logs() == [last]
 
@@ -113,7 +113,7 @@ def test_a_source_that_purged_what_the_node_needs_is_refused(chain: Chain) -> No
 @pytest.mark.parametrize("rounds", [1, 3], ids=["has less", "has more"])
 @pytest.mark.long(but="mysql-has less")
 def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
-    """It has other transactions under the same numbers: none of them may reach a replica."""
+    """It has different transactions under the same GTIDs, and none of them may reach a replica."""
     chain.workload.everything()
     chain.source.sql("DROP DATABASE w")
     chain.wait_node()
@@ -129,7 +129,7 @@ def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_replica_that_needs_what_the_node_never_had_gets_error_1236(pool: Pool, flavor: Flavor) -> None:
+def test_replica_that_needs_gtids_before_start_gets_error_1236(pool: Pool, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
     workload.everything()
@@ -155,9 +155,7 @@ def test_a_replica_that_needs_what_the_node_never_had_gets_error_1236(pool: Pool
         (FilePosition("binlog.000001", 300), "1236"),
     ],
 )
-def test_a_replica_that_asks_for_a_place_that_is_not_gets_error_1236(
-    start: FilePosition, expected: str, chain: Chain
-) -> None:
+def test_invalid_file_or_position_gets_error_1236(start: FilePosition, expected: str, chain: Chain) -> None:
     replica = chain.pool.server(SOURCE[chain.source.flavor])
     replicate(replica, chain.upstream, start)
     wait_until(lambda: io_error(replica) or None, 30, "an error")

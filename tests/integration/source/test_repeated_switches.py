@@ -12,7 +12,7 @@ SEED = 4
 
 
 @pytest.mark.long(but="mariadb")
-def test_no_replica_notices_that_the_source_changes_again_and_again(pool: Pool, flavor: Flavor) -> None:
+def test_repeated_source_switches_are_transparent_to_replicas(pool: Pool, flavor: Flavor) -> None:
     done: list[str] = []
     try:
         Switches(pool, flavor, SEED, done.append).run(3)

@@ -1,4 +1,4 @@
-"""Clusters may read from one another in a chain. Whoever would close a circle is refused: it has no source."""
+"""Clusters can replicate from each other in a chain. A switch that creates a cycle is refused: it has no source."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ def endpoint(of: NodeProcess | Server) -> str:
 
 
 def behind(chain: Chain, node: NodeProcess, server_id: int) -> NodeProcess:
-    """Another cluster, which reads from `node`."""
+    """Start another cluster that replicates from `node`."""
     settings = {"source": {"endpoints": [endpoint(node)], "server_id": server_id}}
     return chain.pool.node(chain.source, settings)
 
 
 def switch(node: NodeProcess, to: NodeProcess | Server) -> str:
-    """Why it is refused; '' when it is done."""
+    """Switch the source, and return the refusal, or '' on success."""
     try:
         node.command("POST", "/v1/source/switch", {"endpoints": [endpoint(to)]})
     except urllib.error.HTTPError as error:
@@ -46,7 +46,7 @@ def wait_has_all(node: NodeProcess, source: Server) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_a_chain_of_clusters_works_and_a_circle_is_refused(chain: Chain) -> None:
+def test_cluster_chain_works_and_cycle_is_refused(chain: Chain) -> None:
     first = chain.node
     second = behind(chain, first, 4321)
     third = behind(chain, second, 4322)
@@ -65,7 +65,7 @@ def test_a_chain_of_clusters_works_and_a_circle_is_refused(chain: Chain) -> None
 
 
 @pytest.mark.long(but="mariadb")
-def test_two_that_close_a_circle_at_once_find_out(chain: Chain) -> None:
+def test_cycle_from_concurrent_switches_is_detected(chain: Chain) -> None:
     first, second = chain.node, chain.pool.node(chain.source, {"source": {"server_id": 4321}})
     chain.workload.small(3)
     for node in (first, second):
@@ -82,7 +82,7 @@ def test_two_that_close_a_circle_at_once_find_out(chain: Chain) -> None:
         thread.join()
 
     refused = {node for node, answer in answers.items() if answer}
-    if not refused:  # neither knew yet where the other one's data would come from
+    if not refused:  # neither knew of the other's new source yet
         refused = {wait_until(lambda: found_out(first, second), 60, "one to find out", found=lambda: str(told(first)))}
     assert all("replicates from this cluster" in answer for answer in answers.values() if answer), answers
     for node in refused:

@@ -1,7 +1,7 @@
-"""Restarts and crashes of source and node while rows flow: nothing is lost, nothing comes twice, bytes stay the same.
+"""Restarts and crashes of source and node under load lose, duplicate and alter nothing.
 
-The node's executed set has to become exactly the source's, every file of the node has to equal the source's, and the
-replica, which refuses a transaction that it has already or that does not fit its rows, has to converge.
+The node's executed set and binlog files must equal the source's. The replica, which rejects a duplicate transaction or
+one that does not match its rows, must converge.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ ROUNDS = 3
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_source_restarts(chain: Chain) -> None:
+def test_replication_survives_source_restart(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
         for round_ in range(ROUNDS):
@@ -26,8 +26,8 @@ def test_the_source_restarts(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_the_source_is_killed(chain: Chain) -> None:
-    """Its current file then ends anywhere, without a ROTATE or STOP event."""
+def test_replication_survives_source_kill(chain: Chain) -> None:
+    """The source's current file then ends at an arbitrary point, without a ROTATE or STOP event."""
     replica = chain.replica()
     with chain.workload.in_background():
         for round_ in range(ROUNDS):
@@ -39,7 +39,7 @@ def test_the_source_is_killed(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_the_node_restarts(chain: Chain) -> None:
+def test_replication_survives_node_restart(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
         for round_ in range(ROUNDS):
@@ -52,7 +52,7 @@ def test_the_node_restarts(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_the_node_is_killed(chain: Chain) -> None:
+def test_replication_survives_node_kill(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
         for round_ in range(ROUNDS):
@@ -66,7 +66,7 @@ def test_the_node_is_killed(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_node_is_killed_in_the_middle_of_a_huge_transaction(chain: Chain) -> None:
+def test_replication_survives_node_kill_during_huge_transaction(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.blobs((64 * 2**20,))
     chain.node.kill()
@@ -79,7 +79,7 @@ def test_the_node_is_killed_in_the_middle_of_a_huge_transaction(chain: Chain) ->
 
 
 @pytest.mark.long(but="mariadb")
-def test_both_are_killed_at_once(chain: Chain) -> None:
+def test_replication_survives_kill_of_source_and_node(chain: Chain) -> None:
     replica = chain.replica()
     with chain.workload.in_background():
         for round_ in range(ROUNDS):
@@ -93,7 +93,7 @@ def test_both_are_killed_at_once(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_source_is_away_for_a_while_and_replicas_go_on_with_what_there_is(chain: Chain) -> None:
+def test_node_restarts_and_accepts_replica_while_source_is_down(chain: Chain) -> None:
     chain.workload.everything()
     chain.wait_node()
     gtids = chain.node.executed()

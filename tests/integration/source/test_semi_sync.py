@@ -25,7 +25,7 @@ ROUNDS = 5
 
 @pytest.fixture
 def synchronous(pool: Pool, flavor: Flavor) -> Chain:
-    """A chain whose source waits for its node, once the node is there, for ever."""
+    """Start a chain whose source, once the node has connected, waits for acknowledgements without a timeout."""
     chain = Chain.start(pool, flavor, options=OPTIONS[flavor], settings={"source": {"semi_sync": True}})
     wait_for_node(chain.source)
     return chain
@@ -42,8 +42,8 @@ def test_every_commit_is_acknowledged(synchronous: Chain, reads: Reads) -> None:
     reads(synchronous.source, "semi-sync without a timeout")
 
 
-def test_what_a_client_saw_committed_survives_the_loss_of_source_and_node(synchronous: Chain) -> None:
-    """Each round the node is killed the moment after a commit has returned, and started without the source."""
+def test_acknowledged_commits_survive_kill_of_source_and_node(synchronous: Chain) -> None:
+    """Each round kills the node right after a commit has returned, and restarts it while the source is down."""
     for _ in range(ROUNDS):
         synchronous.workload.small(count=3)
         synchronous.node.kill()
@@ -57,7 +57,7 @@ def test_what_a_client_saw_committed_survives_the_loss_of_source_and_node(synchr
 
 @pytest.mark.long(but="mariadb")
 def test_commits_wait_until_the_node_has_them(synchronous: Chain) -> None:
-    """Several: while a second one waits, MariaDB does not answer SHOW BINARY LOGS and the like."""
+    """Uses several commits, because MariaDB blocks SHOW BINARY LOGS and similar statements while a second one waits."""
     source = synchronous.source
     wait_without_replicas(source)
     synchronous.node.kill()
@@ -79,8 +79,8 @@ def test_commits_wait_until_the_node_has_them(synchronous: Chain) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_leader_that_hangs_holds_up_no_source(pool: Pool, flavor: Flavor) -> None:
-    """Its connection stays, while the next leader comes. Clients log in and commit."""
+def test_hung_leader_does_not_block_source_commits(pool: Pool, flavor: Flavor) -> None:
+    """Its connection stays open while the next leader connects. Clients can still log in and commit."""
     settings: Settings = {"source": {"semi_sync": True}}
     ensemble = ClusterChain.start(pool, flavor, options=OPTIONS[flavor], settings=settings)
     wait_for_node(ensemble.source)
@@ -98,8 +98,8 @@ def test_a_leader_that_hangs_holds_up_no_source(pool: Pool, flavor: Flavor) -> N
 
 
 @pytest.mark.long(but="mysql")
-def test_a_source_that_waits_for_nobody_any_more_is_told(synchronous: Chain) -> None:
-    """It has given up, or wants more replicas than there are: what it commits may be on its own disk only."""
+def test_status_reports_source_that_stopped_using_semi_sync(synchronous: Chain) -> None:
+    """The source has timed out or wants more replicas than it has, so its commits may exist only on its own disk."""
     source, word = synchronous.source, "source" if synchronous.source.flavor is Flavor.MYSQL else "master"
 
     def told() -> str:
@@ -126,7 +126,7 @@ def test_semi_sync_can_be_enabled_while_the_node_is_connected(pool, release):
     assert node.status()["source"]["semi_sync"] is True
 
 
-def test_waiting_commits_with_two_gtid_sources_are_acknowledged_after_a_restart(pool):
+def test_waiting_commits_with_several_uuids_are_acked_after_restart(pool):
     """gtid_owned then lists both without a separator."""
     chain = Chain.start(pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL])
     source = chain.source

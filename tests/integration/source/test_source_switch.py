@@ -1,6 +1,6 @@
-"""Another server becomes the source: by command, as the next endpoint, or behind a name that points elsewhere now.
+"""Another server becomes the source: by command, as the next endpoint, or through a DNS change.
 
-It is read from only if it has all that the cluster has, and replicas notice nothing.
+The cluster replicates from it only if it has every transaction in the log. Replicas are not affected.
 """
 
 from __future__ import annotations
@@ -47,12 +47,12 @@ def assert_rising(names: list[str]) -> None:
 
 
 def last_of(gtids: str) -> int:
-    """The last number of a set with one UUID, or of a position in one domain."""
+    """Return the last sequence number of a GTID set with one UUID, or of a position in one domain."""
     return int(gtids.replace(":", "-").split("-")[-1])
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_source_is_switched_to_a_promoted_replica_and_replicas_notice_nothing(chain: Chain, reads: Reads) -> None:
+def test_switch_to_promoted_replica_keeps_replicas_connected(chain: Chain, reads: Reads) -> None:
     replica = chain.replica()
     chain.workload.small()
     chain.workload.flush_logs()
@@ -60,7 +60,7 @@ def test_the_source_is_switched_to_a_promoted_replica_and_replicas_notice_nothin
     chain.converge(replica)
     before = served_names(chain.node)
     second = caught_up_replica(chain.source, chain.pool)
-    # The workers tell the core of their replicas a moment after these have begun.
+    # Serve processes report their replicas to the core with a short delay.
     connections = wait_until(lambda: replica_connections(chain.node), 60, "the replica to be told of")
 
     promote(second)
@@ -85,7 +85,7 @@ def test_the_source_is_switched_to_a_promoted_replica_and_replicas_notice_nothin
     reads(second, "a switch to a promoted replica, under load")
 
 
-def test_a_replica_that_was_promoted_is_not_away(chain: Chain) -> None:
+def test_promoted_replica_is_not_listed_as_disconnected(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.small(3)
     chain.converge(replica)
@@ -102,8 +102,8 @@ def test_a_replica_that_was_promoted_is_not_away(chain: Chain) -> None:
     assert known() == "[]"
 
 
-def test_what_only_a_former_source_has_is_told_when_it_comes_back(pool: Pool) -> None:
-    """As a native source, the cluster takes it for a replica: nothing is missing there. But its rows are other ones."""
+def test_errant_transactions_of_former_source_are_reported(pool: Pool) -> None:
+    """Like a native source, the cluster accepts it as a replica because it lacks nothing. But its rows differ."""
     former = pool.server("mysql-8.4")
     work = Workload(former).create()
     node = pool.node(former)
@@ -126,12 +126,12 @@ def test_what_only_a_former_source_has_is_told_when_it_comes_back(pool: Pool) ->
     wait_until(lambda: seen() == [lost], 60, "its own to be told", found=lambda: str(seen()))
 
 
-def test_no_switch_passes_over_transactions_without_a_gtid(pool: Pool) -> None:
-    """The source was restarted with gtid_mode = OFF, say, as it had been switched on by SET GLOBAL only."""
+def test_switch_over_anonymous_transactions_needs_force(pool: Pool) -> None:
+    """For example, the source restarted with gtid_mode = OFF because the mode was only set with SET GLOBAL."""
     chain = Chain.start(pool, Flavor.MYSQL)
     chain.workload.small(3)
     chain.wait_node()
-    chain.node.command("POST", "/v1/source/stop")  # a dump that goes on has them, too
+    chain.node.command("POST", "/v1/source/stop")  # a running dump would receive them
     for mode in ("ON_PERMISSIVE", "OFF_PERMISSIVE"):
         chain.source.sql(f"SET GLOBAL gtid_mode = {mode}")
     chain.workload.small(2)
@@ -155,7 +155,7 @@ def test_no_switch_passes_over_transactions_without_a_gtid(pool: Pool) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_endpoints_that_say_nothing_do_not_keep_a_switch_from_the_next_one(chain: Chain) -> None:
+def test_switch_skips_unresponsive_endpoints(chain: Chain) -> None:
     chain.workload.small(3)
     chain.wait_node()
     second = caught_up_replica(chain.source, chain.pool)
@@ -177,9 +177,7 @@ def replica_connections(node: NodeProcess) -> list[object]:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_unless_forced(
-    chain: Chain, reads: Reads
-) -> None:
+def test_switch_to_server_that_lacks_transactions_needs_force(chain: Chain, reads: Reads) -> None:
     chain.workload.small(3)
     second = caught_up_replica(chain.source, chain.pool)
     promote(second)
@@ -210,8 +208,8 @@ def test_a_switch_to_a_server_that_lacks_something_is_refused_with_exactly_that_
 
 
 @pytest.mark.long(but="mysql")
-def test_a_switch_to_a_server_that_has_purged_what_comes_next_is_refused_even_by_force(chain: Chain) -> None:
-    """Replicas would miss it silently. With the word for that they are told."""
+def test_switch_over_purged_binlogs_needs_accept_purged(chain: Chain) -> None:
+    """With --force alone, replicas would silently miss the transactions. With --accept-purged they get an error."""
     replica = chain.replica()
     chain.workload.small(3)
     chain.converge(replica)
@@ -235,8 +233,8 @@ def test_a_switch_to_a_server_that_has_purged_what_comes_next_is_refused_even_by
     wait_until(lambda: chain.holds(executed(second)), 60, "what the new source has written", found=chain.node.executed)
 
 
-def test_a_gap_that_a_mariadb_server_has_forgotten_is_seen(pool: Pool) -> None:
-    """A replica that has everything has begun its binlogs anew. Who is behind would get what follows the gap."""
+def test_switch_detects_gap_after_mariadb_reset_master(pool: Pool) -> None:
+    """An up-to-date replica has reset its binlogs. A reader that is behind would get only what follows the gap."""
     chain = Chain.start(pool, Flavor.MARIADB)
     chain.workload.small(3)
     chain.wait_node()
@@ -255,7 +253,7 @@ def test_a_gap_that_a_mariadb_server_has_forgotten_is_seen(pool: Pool) -> None:
 
 
 def wait_refused(replica: Server, missing: str) -> None:
-    """Until it is told what it lacks, as far as its flavour tells that."""
+    """Wait until the replica is refused, with the missing transactions named if its flavor reports them."""
     mysql = replica.flavor is Flavor.MYSQL
     wanted = f"the missing transactions are '{missing}'" if mysql else "Could not find GTID state requested by slave"
 
@@ -267,10 +265,8 @@ def wait_refused(replica: Server, missing: str) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_old_transactions_of_a_new_source_that_nobody_can_read_are_taken_with_a_word(
-    chain: Chain, reads: Reads
-) -> None:
-    """Somebody has written to it when it was a replica, long ago."""
+def test_purged_errant_transactions_need_accept_purged(chain: Chain, reads: Reads) -> None:
+    """The new source was written to long ago, while it was a replica."""
     replica = chain.replica()
     second = caught_up_replica(chain.source, chain.pool)
     mysql = chain.source.flavor is Flavor.MYSQL
@@ -304,7 +300,7 @@ def test_old_transactions_of_a_new_source_that_nobody_can_read_are_taken_with_a_
 
 
 def missing(chain: Chain, first: int, last: int) -> str:
-    """Those transactions of the source, as a refusal names them."""
+    """Format a range of the source's transactions as a refusal does."""
     if chain.source.flavor is Flavor.MYSQL:
         return f"{text(chain.source.value('SELECT @@server_uuid'))}:{first}-{last}"
     gtid = f"0-{chain.source.server_id}"
@@ -312,10 +308,8 @@ def missing(chain: Chain, first: int, last: int) -> str:
 
 
 @pytest.mark.long(but="mariadb")
-def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_them(
-    pool: Pool, flavor: Flavor, reads: Reads
-) -> None:
-    """State, status, metric, log; and it goes on by itself."""
+def test_purged_gtids_are_reported_until_an_endpoint_has_them(pool: Pool, flavor: Flavor, reads: Reads) -> None:
+    """They appear in the status, the metrics and the log, and replication resumes automatically."""
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
     second = caught_up_replica(source, pool)
@@ -358,7 +352,7 @@ def test_purged_transactions_are_named_everywhere_until_another_endpoint_has_the
 
 
 @pytest.mark.long(but="mysql")
-def test_the_next_endpoint_is_read_from_once_it_has_everything(pool: Pool, flavor: Flavor, reads: Reads) -> None:
+def test_next_endpoint_is_used_once_it_has_caught_up(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
     second = caught_up_replica(source, pool)
@@ -394,8 +388,8 @@ def has_received(replica: Server, source: Server) -> bool:
 
 
 @pytest.mark.long(but="mysql")
-def test_other_settings_of_the_link_take_effect_while_the_cluster_runs(chain: Chain, reads: Reads) -> None:
-    """As the operator tells them: the connection is made anew, nothing is lost and nobody restarts."""
+def test_compression_setting_changes_at_runtime(chain: Chain, reads: Reads) -> None:
+    """The operator changes it this way. The node reconnects without a restart, and loses nothing."""
 
     def compression() -> object:
         shown = run_source_command(chain.node, "show", "-o", "json")
@@ -415,7 +409,7 @@ def test_other_settings_of_the_link_take_effect_while_the_cluster_runs(chain: Ch
 
 @pytest.fixture
 def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
-    """Names, each of a port of loopback: what a name server would answer in this process, and a moment later."""
+    """Return a mutable map from host names to loopback ports, which replaces DNS for those names in this process."""
     known: dict[str, int] = {}
     look_up = socket.getaddrinfo
 
@@ -426,7 +420,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> dict[str, int]:
     return known
 
 
-def test_a_name_that_moves_is_followed_to_a_server_that_has_everything(
+def test_dns_change_is_followed_only_to_a_caught_up_server(
     names: dict[str, int], pool: Pool, flavor: Flavor, tmp_path: Path, reads: Reads
 ) -> None:
     source = pool.server(SOURCE[flavor])
@@ -441,7 +435,7 @@ def test_a_name_that_moves_is_followed_to_a_server_that_has_everything(
         wait_caught_up(source, second)
         promote(second)
 
-        names["db.example"] = stranger.port  # a mistake of somebody's
+        names["db.example"] = stranger.port  # a wrong DNS record
         source.stop()
         refused = running.wait_for(SourceState.REFUSED)
         assert refused.missing == held
@@ -460,8 +454,8 @@ def test_a_name_that_moves_is_followed_to_a_server_that_has_everything(
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_source_without_checksums_is_read_on_and_switched_to(pool: Pool, flavor: Flavor) -> None:
-    """It changes the head of a file on the way to a reader that begins behind it, and leaves the old checksum there."""
+def test_resume_and_switch_work_without_binlog_checksums(pool: Pool, flavor: Flavor) -> None:
+    """For a dump that starts mid-file, the source alters the format description event but keeps its old checksum."""
     chain = Chain.start(pool, flavor, options={"binlog-checksum": "NONE"})
     replica = chain.replica()
     chain.workload.small()

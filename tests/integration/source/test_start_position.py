@@ -1,4 +1,4 @@
-"""`source.start`: from the oldest file that the source still has, from now on, or behind a GTID set."""
+"""`source.start`: at the source's oldest file, at its current position, or after a GTID set."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ from kingbus_node.demo.waiting import wait_until
 
 @pytest.mark.parametrize("start", ["earliest", "current", "a GTID set"])
 @pytest.mark.long(but="mysql-earliest")
-def test_a_replica_that_has_what_came_before_converges(start: str, pool: Pool, flavor: Flavor, reads: Reads) -> None:
-    """The source has purged its first files; the replica had followed the source itself until the node began."""
+def test_up_to_date_replica_converges_for_each_start_position(
+    start: str, pool: Pool, flavor: Flavor, reads: Reads
+) -> None:
+    """The source has purged its first files, and the replica followed the source directly until the node started."""
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
     replica = pool.server(SOURCE[flavor])
@@ -52,7 +54,7 @@ def test_a_replica_that_has_what_came_before_converges(start: str, pool: Pool, f
     reads(source, f"start: {start}, the first files purged")
 
 
-def test_a_node_that_starts_with_an_empty_source_has_purged_nothing(chain: Chain) -> None:
+def test_start_on_empty_source_leaves_gtid_purged_empty(chain: Chain) -> None:
     chain.workload.small()
     chain.wait_node()
     gtid = chain.node.status()["gtid"]

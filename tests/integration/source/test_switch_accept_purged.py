@@ -1,4 +1,4 @@
-"""A new source may have purged what the cluster never had (--accept-purged). Nobody gets over that gap unnoticed."""
+"""With --accept-purged, a new source may have purged what the log never had. No reader silently crosses that gap."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ EOF = b"\xfe"
 
 
 @pytest.mark.long(but="mysql")
-def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -> None:
-    """Replicas, copies by mysqlbinlog and other clusters count bytes: none of them would miss anything."""
+def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
+    """Replicas, mysqlbinlog and other clusters that read by file and position could not detect the gap themselves."""
     second = start_candidate(chain)
     live, resting = chain.replica(FilePosition()), chain.replica(FilePosition(), chain.releases[-1])
     endpoint = f"127.0.0.1:{chain.node.port}"
@@ -35,7 +35,7 @@ def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
     missing = lost(chain, held)
-    # The next file of the old source has the name that the first one of the new source has.
+    # Make the new source's first file have the same name as the old source's next file.
     announced = next(names.following(chain.source.binary_logs()[-1], 1))
     while second.binary_logs()[-1] < announced:
         second.sql("FLUSH BINARY LOGS")
@@ -72,13 +72,13 @@ def test_nobody_crosses_by_position_what_a_new_source_had_purged(chain: Chain) -
 
 
 def purged(chain: Chain, to: str) -> bool:
-    """Whether that is the oldest file; who still reads older ones keeps them."""
+    """Purge to a file, and return whether it is now the oldest. Readers of older files can prevent that."""
     chain.node.command("POST", "/v1/binlogs/purge", {"to": to})
-    return to.encode() in dumped(chain, "").events[0].payload  # the ROTATE that names the first one
+    return to.encode() in dumped(chain, "").events[0].payload  # the ROTATE event that names the first file
 
 
 def lost(chain: Chain, held: str) -> str:
-    """What the source has written since, as a refusal names it."""
+    """Return the source's transactions beyond `held`, formatted as in a refusal."""
     now = executed(chain.source)
     if chain.source.flavor is Flavor.MARIADB:
         return f"up to {now}"
@@ -86,7 +86,7 @@ def lost(chain: Chain, held: str) -> str:
 
 
 def wait_refused(replica: Server, missing: str) -> str:
-    """Until it has stopped for good, with what it lacks."""
+    """Wait until the replica has stopped with error 1236 that names `missing`, and return the error."""
 
     def refused() -> str:
         now = status(replica)

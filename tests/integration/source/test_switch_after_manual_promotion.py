@@ -1,6 +1,6 @@
-"""Servers take the source's place as people promote them: without ``log_slave_updates``, with RESET MASTER, by force,
-or not promoted yet. A switch says what is wrong, and what it names ends the trouble; no replica gets a row twice, or
-lacks one without a word.
+"""Switches to manually promoted servers: without ``log_slave_updates``, after RESET MASTER, by force, or too early.
+
+A refusal says what is wrong, and following its advice fixes it. No replica gets a row twice or silently misses one.
 """
 
 from __future__ import annotations
@@ -51,20 +51,20 @@ def refused(chain: Chain, to: Server, *words: str) -> str:
 
 
 def obey(server: Server, refusal: str) -> None:
-    """Types the statement that it names."""
+    """Run the statement that the refusal suggests."""
     statement = re.search(r"SET GLOBAL [a-z_]+ = '[^']+'", refusal)
     assert statement is not None, refusal
     server.sql(statement[0])
 
 
 def restart(*replicas: Server) -> None:
-    """What it has then decides what it gets."""
+    """Restart replication, so that each replica asks again from its current position."""
     for replica in replicas:
         replica.sql(f"STOP {replica_keyword(replica)}", f"START {replica_keyword(replica)}")
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_replica_that_does_not_log_what_it_replicates_is_no_source_yet(pool: Pool, flavor: Flavor) -> None:
+def test_server_without_log_replica_updates_is_refused(pool: Pool, flavor: Flavor) -> None:
     chain = start(pool, flavor)
     second = pool.server(SOURCE[flavor], {LOGS[flavor]: "OFF"})
     replicate(second, Upstream(chain.source.port))
@@ -82,7 +82,7 @@ def test_a_replica_that_does_not_log_what_it_replicates_is_no_source_yet(pool: P
 
 
 @pytest.mark.long(but="mysql")
-def test_a_replica_of_the_cluster_is_no_source_for_it(pool: Pool, flavor: Flavor) -> None:
+def test_replica_of_the_cluster_is_refused_until_promoted(pool: Pool, flavor: Flavor) -> None:
     chain = start(pool, flavor)
     own, other = chain.replica(), chain.replica()
     chain.converge(own, other)
@@ -96,21 +96,21 @@ def test_a_replica_of_the_cluster_is_no_source_for_it(pool: Pool, flavor: Flavor
 
 
 @pytest.mark.long(but="mariadb")
-def test_who_reads_under_the_server_id_of_the_next_source_forbids_no_failover(pool: Pool, flavor: Flavor) -> None:
-    """Every reader may say any: the events name those that are in use."""
+def test_reader_with_candidates_server_id_does_not_block_switch(pool: Pool, flavor: Flavor) -> None:
+    """A reader can claim any server ID, and the events reveal which IDs are in use."""
     chain = start(pool, flavor)
     second = start_candidate(chain)
     wait_caught_up(chain.source, second)
     reader = chain.replica(options={"server-id": second.server_id})
     chain.converge(reader)
-    if flavor is Flavor.MARIADB:  # a MySQL says whose replica it is
+    if flavor is Flavor.MARIADB:  # MySQL reports its own source, so no ID check is needed
         assert f"kingbus replicas kill server-{second.server_id}" in refused(chain, second)
     chain.source.kill()
     promote(second)
     taken(chain, second)
 
 
-def test_what_a_dump_brought_into_the_source_is_no_gap_after_a_switch(pool: Pool) -> None:
+def test_gtids_loaded_from_a_dump_are_no_gap_after_switch(pool: Pool) -> None:
     chain = start(pool, Flavor.MYSQL)
     by_gtid, by_file, second = chain.replica(), chain.replica(FilePosition()), start_candidate(chain)
     chain.converge(by_gtid, by_file)
@@ -127,7 +127,7 @@ def test_what_a_dump_brought_into_the_source_is_no_gap_after_a_switch(pool: Pool
         wait_caught_up(second, replica)
 
 
-def test_replicas_in_strict_mode_go_on_after_a_forced_switch(pool: Pool) -> None:
+def test_strict_mode_replicas_continue_after_forced_switch(pool: Pool) -> None:
     strict: Options = {"gtid-strict-mode": 1}
     chain = start(pool, Flavor.MARIADB, strict)
     second = pool.server(SOURCE[Flavor.MARIADB], strict)
@@ -147,8 +147,8 @@ def test_replicas_in_strict_mode_go_on_after_a_forced_switch(pool: Pool) -> None
 
 @pytest.mark.parametrize("when", ["before", "after"])
 @pytest.mark.long(but="after")
-def test_a_server_that_counts_from_one_again_brings_no_old_rows_back(pool: Pool, when: str) -> None:
-    """RESET MASTER is a part of many a promotion. What it writes then has the names of what is in the log already."""
+def test_switch_after_reset_master_replays_no_old_rows(pool: Pool, when: str) -> None:
+    """Many promotion procedures include RESET MASTER. Later writes then reuse GTIDs that are already in the log."""
     chain = start(pool, Flavor.MARIADB)
     first, second, replicas = chain.source, start_candidate(chain), [chain.replica(), chain.replica(FilePosition())]
     write(first, "one", "two")
@@ -161,7 +161,7 @@ def test_a_server_that_counts_from_one_again_brings_no_old_rows_back(pool: Pool,
     wait_caught_up(second, first)
     chain.converge(*replicas)
     promote(first)
-    first.sql("SELECT SLEEP(1.1)", "RESET MASTER")  # when something was committed MariaDB notes by the second
+    first.sql("SELECT SLEEP(1.1)", "RESET MASTER")  # MariaDB records commit times in whole seconds
     if when == "after":
         write(first, "four")
         assert "for a different transaction" in refused(chain, first)
@@ -181,8 +181,8 @@ def test_a_server_that_counts_from_one_again_brings_no_old_rows_back(pool: Pool,
 
 @pytest.mark.parametrize("early", [False, True])
 @pytest.mark.long(but="mysql-True")
-def test_what_is_given_back_comes_to_nobody_twice(pool: Pool, flavor: Flavor, early: bool) -> None:
-    """A source that lacks the newest is given them back: after it was taken without them, or written to before."""
+def test_replayed_transactions_reach_no_replica_twice(pool: Pool, flavor: Flavor, early: bool) -> None:
+    """The newest transactions are replayed into a server that lacks them, after a forced switch or an early write."""
     chain = start(pool, flavor)
     first, second, replica = chain.source, start_candidate(chain), chain.replica()
     wait_caught_up(first, second)

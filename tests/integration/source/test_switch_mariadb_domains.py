@@ -1,4 +1,4 @@
-"""A MariaDB that takes the source's place knows nothing of some domain: has it lost that, or need nobody know it?"""
+"""A new MariaDB source lacks a GTID domain: either it has missed transactions, or the domain was deleted."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def chain(pool: Pool) -> Chain:
     return Chain.start(pool, Flavor.MARIADB)
 
 
-def test_a_domain_that_a_promoted_replica_never_had_is_given_up_by_force_only(chain: Chain) -> None:
+def test_switch_to_server_without_a_domain_needs_force(chain: Chain) -> None:
     chain.workload.small(2)
     chain.wait_node()
     second = caught_up_replica(chain.source, chain.pool)
@@ -36,7 +36,7 @@ def test_a_domain_that_a_promoted_replica_never_had_is_given_up_by_force_only(ch
     assert done.returncode == 0, done.stderr
 
 
-def test_a_domain_that_the_source_has_deleted_need_not_be_known_to_the_next(chain: Chain) -> None:
+def test_new_source_need_not_know_a_deleted_domain(chain: Chain) -> None:
     source = chain.source
     write_in_domain(source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     chain.workload.small(2)
@@ -48,6 +48,6 @@ def test_a_domain_that_the_source_has_deleted_need_not_be_known_to_the_next(chai
     host = from_backup(backup(source), Flavor.MARIADB, chain.pool)
     assert "7-" not in text(host.value("SELECT @@gtid_slave_pos"))
     chain.node.stop()
-    chain.node.start()  # it is read on from the source that has deleted it
+    chain.node.start()  # it resumes from the source that has deleted the domain
     done = run_source_command(chain.node, "switch", f"127.0.0.1:{host.port}")
     assert done.returncode == 0, done.stderr

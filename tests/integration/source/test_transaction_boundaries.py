@@ -1,4 +1,4 @@
-"""Promise 4: the transactions that we find in a server's binlogs are those that the server says it has executed."""
+"""The transactions parsed from a server's binlogs are exactly those that the server reports as executed."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ set binlog_format=row; set global log_bin_compress=0
 
 @pytest.fixture(scope="module", params=RELEASES)
 def server(request: pytest.FixtureRequest, module_pool: Pool) -> Server:
-    """A server that has written transactions of every shape."""
+    """Start a server, and write transactions of every shape."""
     server = module_pool.server(request.param)
     server.sql("create database shapes", "create table shapes.t (id int primary key, v varchar(99))")
     extra = MYSQL_ONLY if server.flavor == "mysql" else MARIADB_ONLY
@@ -86,7 +86,7 @@ def test_executed_transactions_are_those_of_the_server(server: Server) -> None:
         transactions += len(found)
         gtid_events += len(found.groups)
         if found.checksummed.all():
-            data[EVENT_AT + 17] &= ~EventFlag.BINLOG_IN_USE & 0xFF  # set in a file that is open, without a new checksum
+            data[EVENT_AT + 17] &= ~EventFlag.BINLOG_IN_USE & 0xFF  # set in an open file without updating the checksum
             assert BlockVerifier().verify(data, packets) is None
     assert transactions == gtid_events > 100
     assert executed == said_by(server)

@@ -1,4 +1,4 @@
-"""A cluster was told to read from a wrong server, by force. There is a way back, by one command."""
+"""A forced switch to the wrong server can be undone with one command, which resets the log."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def switch(chain: Chain, to: Server, **words: bool) -> None:
 
 
 def is_refused(replica: Server) -> Callable[[], str]:
-    """Whether it has stopped for good: why."""
+    """Return a function that gives the replica's fatal error 1236, or '' if it has none."""
 
     def error() -> str:
         now = status(replica)
@@ -38,7 +38,7 @@ def restart(replica: Server) -> None:
 
 
 def accept(replica: Server, gtids: str) -> None:
-    """It need not have these."""
+    """Make the replica treat these GTIDs as applied."""
     if replica.flavor is Flavor.MYSQL:
         replica.sql("STOP REPLICA", f"SET GLOBAL gtid_purged = '+{gtids}'", "START REPLICA")
     else:
@@ -46,7 +46,7 @@ def accept(replica: Server, gtids: str) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_a_switch_to_a_wrong_server_is_taken_back(chain: Chain) -> None:
+def test_log_reset_undoes_switch_to_wrong_server(chain: Chain) -> None:
     right, wrong = chain.source, chain.pool.server(SOURCE[chain.source.flavor])
     careful, careless, counting = chain.replica(), chain.replica(), chain.replica(FilePosition())
     chain.workload.small(3)

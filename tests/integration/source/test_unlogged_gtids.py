@@ -1,4 +1,4 @@
-"""What a source knows without a word of it in its binlogs decides what a replica is told, by a node too."""
+"""GTID state changes that appear in no binlog affect what a source sends to replicas. A node behaves the same way."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ def ask_mysql(port: int, held: str) -> Dump:
 
 
 def ended(port: int) -> bytes:
-    """What an empty MySQL replica is told in the end."""
+    """Return the final packet of a dump for an empty MySQL replica."""
     end = ask_mysql(port, "").end
     return b"" if end is None else end.payload
 
 
-def test_transactions_that_the_source_counts_as_executed_but_never_logged_are_demanded(pool: Pool) -> None:
-    """As after loading a dump into it: a new replica would lack the data, and nobody would say so."""
+def test_replica_must_have_unlogged_gtid_purged_transactions(pool: Pool) -> None:
+    """This happens after loading a dump into the source. Otherwise a new replica would silently lack that data."""
     chain = Chain.start(pool, Flavor.MYSQL)
     chain.workload.small(3)
     chain.wait_node()
@@ -47,7 +47,7 @@ def test_transactions_that_the_source_counts_as_executed_but_never_logged_are_de
 
 
 def gtids_from(port: int, position: str) -> list[str]:
-    """What a MariaDB replica gets that begins there. BinlogError: it is refused."""
+    """Return the GTIDs that a MariaDB replica at `position` receives. Raise BinlogError if it is refused."""
     state = f"SET @slave_connect_state = '{position}'"
     capable = ["SET @master_binlog_checksum = 'CRC32'", "SET @mariadb_slave_capability = 4"]
     answer = dump(port, file_command("", 4), [*capable, state])
@@ -61,8 +61,8 @@ def gtids_from(port: int, position: str) -> list[str]:
     return out
 
 
-def test_a_domain_that_the_source_has_forgotten_does_not_come_again(pool: Pool) -> None:
-    """A position from there does not name it. The old rows would come back, over what has changed since."""
+def test_deleted_domain_is_not_sent_again(pool: Pool) -> None:
+    """The source's positions omit the deleted domain. Resending its old rows would overwrite later changes."""
     chain = Chain.start(pool, Flavor.MARIADB)
     source, node = chain.source, chain.node
     write_in_domain(source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
@@ -75,8 +75,8 @@ def test_a_domain_that_the_source_has_forgotten_does_not_come_again(pool: Pool) 
     assert_answers_alike(chain)
 
 
-def test_a_new_source_that_was_built_from_a_backup_does_not_bring_old_rows_back(pool: Pool) -> None:
-    """Its binlog begins later than the last word in some domain: no position that it gives names that one."""
+def test_domain_unknown_to_source_from_backup_is_not_sent_again(pool: Pool) -> None:
+    """The new source's binlog starts after the domain's last transaction, so its positions omit that domain."""
     chain = Chain.start(pool, Flavor.MARIADB)
     write_in_domain(chain.source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     second = pool.server(SOURCE[Flavor.MARIADB])
@@ -94,8 +94,8 @@ def test_a_new_source_that_was_built_from_a_backup_does_not_bring_old_rows_back(
     assert_answers_alike(Chain(pool, chain.workload.at(second), chain.node))
 
 
-def test_a_domain_that_was_given_up_for_one_source_comes_from_the_next_that_has_it(pool: Pool) -> None:
-    """Who followed the one without it has none of its rows."""
+def test_dropped_domain_is_sent_once_a_later_source_has_it(pool: Pool) -> None:
+    """A replica that followed the source without the domain has none of its rows."""
     chain = Chain.start(pool, Flavor.MARIADB)
     first, second, node = chain.source, start_candidate(chain), chain.node
     chain.workload.small(1)
@@ -118,7 +118,7 @@ def test_a_domain_that_was_given_up_for_one_source_comes_from_the_next_that_has_
 
 
 def assert_answers_alike(chain: Chain) -> None:
-    """Who was made from a dump of the source a moment ago gets the same from the node as from the source."""
+    """Assert that a replica built from a fresh dump of the source gets the same GTIDs from node and source."""
     chain.workload.small(1)
     place = executed(chain.source)
     assert "7-" not in place

@@ -25,7 +25,7 @@ ENCRYPTED = "binlog encrypted at rest"
 
 
 def check(chain: Chain, reads: Reads, mode: str) -> None:
-    """Write everything; a replica converges and all files are equal."""
+    """Run the full workload, and assert that a replica converges and all files are equal."""
     replica = chain.replica()
     chain.workload.everything()
     chain.converge(replica)
@@ -34,7 +34,7 @@ def check(chain: Chain, reads: Reads, mode: str) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_a_source_whose_files_are_elsewhere_and_have_another_name(pool: Pool, flavor: Flavor, reads: Reads) -> None:
+def test_source_with_custom_log_bin_path_and_name(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     options: Options = {"log-bin": "../db-1_binary-log-with-quite-a-long-name"}
     check(Chain.start(pool, flavor, options=options), reads, "log_bin elsewhere, under another name")
 
@@ -59,7 +59,7 @@ def test_a_source_that_is_itself_a_replica(pool: Pool, flavor: Flavor, reads: Re
 
 @pytest.mark.long(but="mariadb")
 def test_a_node_is_the_source_of_another_node(chain: Chain) -> None:
-    """The files of the second are those of the first, and so of the source."""
+    """The second node's files equal the first node's, and therefore the source's."""
     endpoint = f"127.0.0.1:{chain.node.port}"
     ids: Settings = {"source": {"endpoints": [endpoint], "server_id": 900_200}, "serve": {"server_id": 900_201}}
     second = Chain(chain.pool, chain.workload, chain.pool.node(chain.source, ids))
@@ -74,8 +74,8 @@ def test_a_node_is_the_source_of_another_node(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_a_replica_that_wants_semi_sync_gets_it(pool: Pool, flavor: Flavor) -> None:
-    """It may acknowledge what it has; nothing waits for it, for what it gets is committed already."""
+def test_semi_sync_replica_converges(pool: Pool, flavor: Flavor) -> None:
+    """The replica may send acknowledgements. Nothing waits for them, because it only receives committed events."""
     options: dict[Flavor, Options] = {
         Flavor.MYSQL: {"plugin-load-add": "semisync_replica.so", "loose-rpl-semi-sync-replica-enabled": "ON"},
         Flavor.MARIADB: {"rpl-semi-sync-slave-enabled": "ON"},
@@ -87,7 +87,7 @@ def test_a_replica_that_wants_semi_sync_gets_it(pool: Pool, flavor: Flavor) -> N
 
 
 @pytest.mark.long(but="mysql")
-def test_an_xa_transaction_that_was_prepared_before_a_crash_is_committed_after_it(chain: Chain, reads: Reads) -> None:
+def test_prepared_xa_transactions_complete_after_crash(chain: Chain, reads: Reads) -> None:
     replica = chain.replica()
     chain.source.sql("CREATE TABLE w.branches (name VARCHAR(20) PRIMARY KEY)")
     for name in ("'committed'", "'rolled back'"):
@@ -108,8 +108,8 @@ def test_an_xa_transaction_that_was_prepared_before_a_crash_is_committed_after_i
 
 @pytest.mark.parametrize("size", [4096, 1 << 20])
 @pytest.mark.long(but="mariadb-1048576")
-def test_a_source_whose_files_are_small(size: int, pool: Pool, flavor: Flavor, reads: Reads) -> None:
-    """Most transactions then end a file; a large one ends its file long after the limit."""
+def test_source_with_small_max_binlog_size(size: int, pool: Pool, flavor: Flavor, reads: Reads) -> None:
+    """Most transactions then cause a rotation, and a large one overshoots the limit by far."""
     check(Chain.start(pool, flavor, options={"max-binlog-size": size}), reads, "small files, many rotations")
 
 
@@ -124,7 +124,7 @@ def test_a_mariadb_source_that_compresses_all_events(pool: Pool, reads: Reads) -
 
 
 def test_a_mysql_source_whose_binlog_is_encrypted_at_rest(pool: Pool, tmp_path: Path, reads: Reads) -> None:
-    """The server needs a component of its own for the keys, so it runs from a folder that says so."""
+    """The server needs a keyring component, so it runs from a directory with a manifest that loads one."""
     source = pool.add(with_keyring(tmp_path / "programs", tmp_path / "source"))
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     check(chain, reads, ENCRYPTED)
@@ -134,7 +134,7 @@ def test_a_mysql_source_whose_binlog_is_encrypted_at_rest(pool: Pool, tmp_path: 
 
 
 def with_keyring(programs: Path, directory: Path) -> Server:
-    """A MySQL server with component_keyring_file and binlog_encryption."""
+    """Create a MySQL server with component_keyring_file and binlog_encryption."""
     binaries = ensure("mysql-9.7")  # Debian's build, whose loader lets us choose where it looks for its manifest
     script = binaries.server.read_text()
     (plugins,) = re.findall(r"--plugin-dir=(\S+)", script)
@@ -147,7 +147,7 @@ def with_keyring(programs: Path, directory: Path) -> Server:
         (ours / "component_keyring_file.cnf", {"path": str(directory / "data" / "keyring"), "read_only": False}),
     ):
         path.write_text(json.dumps(content))
-    # The server looks for mysqld.my beside the program that it believes to be.
+    # The server looks for mysqld.my in the directory of its argv[0].
     server.write_text(script.replace(f"--argv0 {name}", f"--argv0 {server}").replace(plugins, str(ours)))
     server.chmod(0o755)
     return Server(replace(binaries, server=server), directory, server_id=71, options={"binlog-encryption": "ON"})
@@ -179,8 +179,8 @@ def test_a_mariadb_source_whose_binlog_is_encrypted_at_rest(
     reads(source, ENCRYPTED)
 
 
-def test_a_mysql_source_whose_sets_hold_hundreds_of_servers(pool: Pool, reads: Reads) -> None:
-    """As after many failovers: some of them in the past and purged, some with gaps, and some still to come."""
+def test_mysql_source_with_hundreds_of_server_uuids(pool: Pool, reads: Reads) -> None:
+    """As after many failovers: some UUIDs are old and purged, some have gaps, and some first appear later."""
     before = ",\n".join(f"{uuid(n)}:1-{n * 3}:{n * 3 + 2}-{n * 3 + 9}" for n in range(1, 301))
     start = ("RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged = '{before}'")
     source, replica = pool.server(SOURCE[Flavor.MYSQL]), pool.server(SOURCE[Flavor.MYSQL])
@@ -212,7 +212,7 @@ def uuid(n: int) -> str:
     return f"{n:08x}-aab4-11df-86ab-c80aa9429562"
 
 
-def test_a_mariadb_source_whose_state_holds_many_servers_and_domains(pool: Pool, reads: Reads) -> None:
+def test_mariadb_source_with_many_domains_and_server_ids(pool: Pool, reads: Reads) -> None:
     chain = Chain.start(pool, Flavor.MARIADB)
     replica = chain.replica()
     chain.source.sql("CREATE TABLE w.t (id INT PRIMARY KEY)")
