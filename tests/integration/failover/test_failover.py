@@ -56,7 +56,7 @@ FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-of
         pytest.param("mysql-9.7", FAULTS, id="mysql-9.7", marks=pytest.mark.long),
     ],
 )
-def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_seen(begin, release, faults):
+def test_failover_loses_no_acknowledged_commit(begin, release, faults):
     stage, dice = begin(release, servers=3), random.Random(17)
     with Ledger(
         stage.app_proxy.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02
@@ -66,7 +66,7 @@ def test_whatever_happens_to_a_source_no_commit_is_missing_that_a_client_has_see
     assert ledger.missing(stage.wait_source()) == []
 
 
-def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., FailoverEnv], mysql: str) -> None:
+def test_killed_source_triggers_automatic_failover(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     stage = begin(mysql, mode="automatic")
     source, other = stage.servers
     with Ledger(stage.app_proxy.port, APPLICATION) as ledger:
@@ -76,9 +76,7 @@ def test_a_source_that_is_gone_is_replaced_by_itself(begin: Callable[..., Failov
     assert ledger.missing(other) == []
 
 
-def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(
-    begin: Callable[..., FailoverEnv], mysql: str
-) -> None:
+def test_no_automatic_failover_while_candidate_reaches_source(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     """The nodes are partitioned from the source but the candidate is not, so the fault is in the network."""
     stage = begin(mysql, mode="automatic")
     source = stage.servers[0]
@@ -92,9 +90,7 @@ def test_a_source_that_another_server_reaches_is_not_replaced_by_itself(
     assert stage.source() is source
 
 
-def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(
-    begin: Callable[..., FailoverEnv], mysql: str
-) -> None:
+def test_no_automatic_failover_when_source_refuses_login(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     """An administrator has changed a password."""
     stage = begin(mysql, mode="automatic")
     source = stage.servers[0]
@@ -110,9 +106,7 @@ def test_a_source_that_refuses_the_cluster_is_not_replaced_by_itself(
 
 
 @pytest.mark.long(but=MYSQL)
-def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_one(
-    begin: Callable[..., FailoverEnv], release: str
-) -> None:
+def test_next_leader_acknowledges_waiting_commit(begin: Callable[..., FailoverEnv], release: str) -> None:
     """There is no further traffic that could prompt the next leader to acknowledge it."""
     stage = begin(release)
     source = stage.servers[0]
@@ -134,7 +128,7 @@ def test_a_commit_that_waits_when_the_leader_dies_is_acknowledged_by_the_next_on
     assert told == ["committed"]
 
 
-def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accepts_a_loss(
+def test_failover_from_unprotected_source_needs_accept_loss(
     begin: Callable[..., FailoverEnv],
     mysql: str,
 ) -> None:
@@ -151,9 +145,7 @@ def test_a_source_that_was_not_protected_is_replaced_only_by_somebody_who_accept
     assert stage.promote(accept_loss=True)["to"] == stage.name(other)
 
 
-def test_what_was_protected_before_failover_was_off_for_a_while_is_not_any_more(
-    begin: Callable[..., FailoverEnv], mysql: str
-) -> None:
+def test_disabling_failover_invalidates_earlier_protection(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     stage = begin(mysql)
     source, managed = stage.servers[0], dict(stage.settings)
     stage.restart_with(public_key_file=managed["public_key_file"])
@@ -176,7 +168,7 @@ def refusal(stage, server=None):
 
 
 @pytest.mark.long(but=MYSQL)
-def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
+def test_errant_transaction_blocks_rejoin_and_keeps_server_fenced(
     begin: Callable[..., FailoverEnv], release: str
 ) -> None:
     stage = begin(release)
@@ -199,7 +191,7 @@ def test_what_only_the_former_source_has_is_listed_and_it_stays_closed(
         connect(source.port, user=APPLICATION, password="").cursor().execute("SELECT 1")
 
 
-def test_a_leader_that_wakes_up_late_opens_nothing(
+def test_stale_leader_cannot_make_server_writable(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The leader is paused just before it makes a server writable, and resumes when that is a replica again."""
@@ -207,7 +199,7 @@ def test_a_leader_that_wakes_up_late_opens_nothing(
 
 
 @pytest.mark.long
-def test_without_an_end_to_its_statement_it_would(
+def test_stale_leader_makes_server_writable_without_deadline(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("FAILOVER_UNGUARDED", "lease")
@@ -275,7 +267,7 @@ def order_until(condition: Callable[[], bool], stage: FailoverEnv, node: object,
 
 
 def watch(server: Server, opened: threading.Event) -> None:
-    """Watch a server for a few seconds, and return whether it was ever writable."""
+    """Poll a server for a few seconds, and set `opened` if it is ever writable."""
     ends = time.monotonic() + 4
     with closing(server.connect()) as connection, connection.cursor() as cursor:
         while time.monotonic() < ends:
@@ -335,7 +327,7 @@ def wait_writing(ledger: Ledger) -> None:
     wait_until(lambda: ledger.progress > progress + 2, 60, "clients to write")
 
 
-def test_haproxy_leads_applications_to_the_source_as_the_document_says(
+def test_documented_haproxy_config_routes_to_the_source(
     begin: Callable[..., FailoverEnv], mysql: str, tmp_path: Path
 ) -> None:
     stage = begin(mysql)
@@ -358,7 +350,7 @@ def test_haproxy_leads_applications_to_the_source_as_the_document_says(
     assert ledger.missing(stage.wait_source()) == []
 
 
-def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., FailoverEnv], pool: Pool) -> None:
+def test_unrelated_server_is_left_unchanged(begin: Callable[..., FailoverEnv], pool: Pool) -> None:
     """The server is listed by mistake, and has the same admin account."""
     stage, stranger = begin(MARIADB), pool.server("mariadb-10.11")
     stranger.sql(*accounts(stranger.binaries))
@@ -371,7 +363,7 @@ def test_a_server_that_is_no_part_of_this_stays_as_it_is(begin: Callable[..., Fa
     assert stranger.sql("SELECT @@read_only, @@init_connect, @@rpl_semi_sync_master_enabled") == [(0, "", 0)]
 
 
-def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enables_them(
+def test_events_are_enabled_despite_leader_loss_during_promotion(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     pause = pausing(monkeypatch, tmp_path, "ALTER DEFINER")
@@ -393,12 +385,12 @@ def test_events_run_where_the_source_is_though_the_leader_is_lost_before_it_enab
 
 
 @pytest.mark.parametrize(("flavor", "number"), [(Flavor.MYSQL, 0), (Flavor.MARIADB, 2)])
-def test_the_document_grants_what_is_needed(flavor: Flavor, number: int) -> None:
+def test_documented_grants_match_required_privileges(flavor: Flavor, number: int) -> None:
     text = " ".join(blocks("docs/failover.md", "## Set it up", "sql")[number].split())
     assert f"GRANT {', '.join(SERVER_CLASSES[flavor].privileges)} ON *.* TO {ADMIN_USER}@'%'" in text
 
 
-def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[..., FailoverEnv], mysql: str) -> None:
+def test_lagging_candidate_applies_whole_log_before_promotion(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     """The candidate need not be up to date."""
     stage = begin(mysql)
     source, other = stage.servers
@@ -412,7 +404,7 @@ def test_a_replica_that_lags_applies_all_before_it_is_opened(begin: Callable[...
     wait_caught_up(other, source)
 
 
-def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
+def test_mariadb_startup_fence_is_recorded_before_it_is_writable(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPATH", str(UNGUARDED))
@@ -422,7 +414,7 @@ def test_that_a_mariadb_begins_closed_is_noted_before_it_is_opened(
 
 
 @pytest.mark.long(but=MARIADB)
-def test_an_event_that_was_disabled_stays_so(begin: Callable[..., FailoverEnv], release: str) -> None:
+def test_disabled_event_stays_disabled_after_promotion(begin: Callable[..., FailoverEnv], release: str) -> None:
     """A replica gives it the same status as the enabled events."""
     stage = begin(release)
     source, other = stage.servers
@@ -432,7 +424,7 @@ def test_an_event_that_was_disabled_stays_so(begin: Callable[..., FailoverEnv], 
     assert other.sql("SELECT EVENT_NAME FROM information_schema.EVENTS WHERE STATUS = 'ENABLED'") == [("runs",)]
 
 
-def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missing(
+def test_failover_after_force_new_cluster_warns_of_loss(
     begin: Callable[..., FailoverEnv],
 ) -> None:
     """The source is lost together with the majority that has acknowledged its last commit."""
@@ -454,14 +446,14 @@ def test_a_cluster_that_goes_on_from_one_log_does_not_say_that_nothing_is_missin
     assert "may be lost permanently" in refusal(stage)
 
 
-def test_a_source_that_would_come_back_without_rows_is_not_protected(begin: Callable[..., FailoverEnv]) -> None:
+def test_source_without_durable_commits_is_not_protected(begin: Callable[..., FailoverEnv]) -> None:
     """Its binlog would still have their GTIDs after a crash, so it would be made writable again."""
     stage = begin(MARIADB)
     stage.servers[0].sql("SET GLOBAL innodb_flush_log_at_trx_commit = 2")
     wait_unprotected_reason(stage, "may lose rows in a crash")
 
 
-def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
+def test_interrupted_promotion_ends_with_a_source_despite_new_request(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The leader is lost while the new source is still a replica, and a later request names the old source."""
@@ -481,9 +473,7 @@ def test_a_server_that_the_log_names_is_opened_though_a_later_order_is_refused(
     assert stage.wait_source() in (source, other)
 
 
-def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(
-    begin: Callable[..., FailoverEnv], mysql: str
-) -> None:
+def test_restarted_source_does_not_wait_for_blocked_candidate(begin: Callable[..., FailoverEnv], mysql: str) -> None:
     stage = begin(mysql)
     source, other = stage.servers
     wait_caught_up(source, other)
@@ -498,7 +488,7 @@ def test_a_source_that_is_back_does_not_wait_for_a_server_that_is_held_up(
         wait_until(lambda: source.value("SELECT @@offline_mode") == 0, 60, "the source to be opened")
 
 
-def test_a_server_is_not_made_a_replica_of_whom_another_one_replicates_from(begin: Callable[..., FailoverEnv]) -> None:
+def test_rejoin_never_copies_a_foreign_replication_source(begin: Callable[..., FailoverEnv]) -> None:
     """It would send that other source the password of this cluster's account."""
     stage = begin(MARIADB, servers=3)
     source, second, third = stage.servers
@@ -525,7 +515,7 @@ def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., 
         stage.promote()
 
 
-def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable[..., FailoverEnv]) -> None:
+def test_concurrent_promotions_leave_all_servers_replicating(begin: Callable[..., FailoverEnv]) -> None:
     stage = begin(MARIADB, servers=3)
     leader = stage.cluster.wait_leader()
     with ThreadPoolExecutor() as people:
@@ -536,9 +526,7 @@ def test_two_orders_at_once_are_answered_and_leave_no_server_out(begin: Callable
 
 
 @pytest.mark.long(but=MARIADB)
-def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
-    begin: Callable[..., FailoverEnv], release: str
-) -> None:
+def test_switchover_to_and_from_server_with_disabled_scheduler(begin: Callable[..., FailoverEnv], release: str) -> None:
     """The scheduler cannot be turned on or off there, and MariaDB refuses to list its events."""
     stage = begin(release)
     source, other = stage.servers
@@ -553,7 +541,7 @@ def test_a_server_whose_scheduler_is_disabled_becomes_the_source_and_ends_to_be(
         assert stage.wait_source() is server
 
 
-def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., FailoverEnv]) -> None:
+def test_source_is_polled_while_event_table_is_locked(begin: Callable[..., FailoverEnv]) -> None:
     """This happens when mariadb-dump locks the event table while an event is due."""
     stage = begin(MARIADB)
     source = stage.servers[0]
@@ -563,7 +551,7 @@ def test_a_source_whose_events_are_locked_is_looked_at(begin: Callable[..., Fail
         wait_unprotected_reason(stage, "may lose rows in a crash")
 
 
-def test_a_server_that_is_lost_before_it_is_opened_is_replaced_by_itself(
+def test_server_lost_during_promotion_triggers_automatic_failover(
     begin: Callable[..., FailoverEnv], mysql: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The metadata already names it as the source, so its promotion cannot be undone."""

@@ -74,7 +74,7 @@ def test_a_retry_joins_the_promotion_that_is_running(stage):
     assert stage.source() is candidate
 
 
-def test_a_candidate_under_a_backup_lock_is_not_able_and_the_session_is_named(stage):
+def test_backup_lock_blocks_promotion_and_session_is_named(stage):
     source, candidate = roles(stage)
     with closing(candidate.connect()) as backup:
         backup.query("LOCK INSTANCE FOR BACKUP")
@@ -107,7 +107,7 @@ def test_a_blocked_switchover_names_the_session_and_keeps_the_route(stage, block
     assert source.value("SELECT @@read_only") == 0
 
 
-def test_source_switch_is_refused_before_it_interrupts_the_stream(stage):
+def test_source_switch_is_refused_without_interrupting_the_dump(stage):
     source, candidate = roles(stage)
     node = stage.cluster.running[0]
 
@@ -121,7 +121,7 @@ def test_source_switch_is_refused_before_it_interrupts_the_stream(stage):
     send_command(node, "POST", "/v1/source/switch", {"endpoints": [stage.name(source)]})
 
 
-def test_readmit_restores_lost_replication_settings_and_keeps_the_readers(stage):
+def test_rejoin_restores_replication_and_keeps_readers_connected(stage):
     source, candidate = roles(stage)
     candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
     source.sql(f"INSERT INTO {TABLE} VALUES (3, UNIX_TIMESTAMP())")
@@ -133,13 +133,13 @@ def test_readmit_restores_lost_replication_settings_and_keeps_the_readers(stage)
         reader.query("SELECT 1")
 
 
-def test_a_dry_run_gives_no_time_for_steps_that_it_has_not_measured(stage):
+def test_dry_run_reports_no_time_for_unmeasured_steps(stage):
     steps = stage.promote(roles(stage)[1], dry_run=True)["steps"]
     assert [step["text"] for step in steps if step["statements"] and step["seconds"] is not None] == []
     assert [step["seconds"] >= 0 for step in steps if "apply the whole log" in step["text"]] == [True]
 
 
-def test_a_source_that_is_not_read_is_not_protected(stage):
+def test_source_is_not_protected_while_replication_is_stopped(stage):
     node = stage.cluster.running[0]
     send_command(node, "POST", "/v1/source/stop")
     try:
@@ -148,7 +148,7 @@ def test_a_source_that_is_not_read_is_not_protected(stage):
         send_command(node, "POST", "/v1/source/start")
 
 
-def test_a_refused_readmit_leaves_a_replica_online(begin):
+def test_refused_rejoin_leaves_replica_online(begin):
     stage = begin(MYSQL, nodes=1)
     candidate = stage.servers[1]
     (stage.cluster.nodes[0].directory / "users.yaml").write_text("- {user: someone_else, password: other}\n")

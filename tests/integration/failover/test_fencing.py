@@ -18,7 +18,7 @@ from kingbus_node.demo.workload.ledger import TABLE
 
 
 @pytest.mark.long(but=MYSQL)
-def test_an_old_source_that_wakes_from_a_hang_becomes_read_only_and_stops_its_events(begin, release):
+def test_old_source_becomes_read_only_and_stops_events_after_hang(begin, release):
     stage = begin(release, nodes=1)
     source, candidate = stage.servers
     source.sql("SET GLOBAL event_scheduler = ON")
@@ -38,7 +38,7 @@ def test_an_old_source_that_wakes_from_a_hang_becomes_read_only_and_stops_its_ev
             administrator.query("CREATE DATABASE rebuilt")
 
 
-def test_a_failover_soon_after_a_switchover_is_not_taken_for_a_retry(begin):
+def test_failover_after_switchover_is_not_mistaken_for_retry(begin):
     stage = begin(MARIADB, nodes=1)
     source, candidate = stage.servers
     promote_with_retry(stage, candidate)
@@ -61,7 +61,7 @@ def test_the_old_semi_sync_plugin_protects_a_source(begin):
     wait_caught_up(candidate, source)
 
 
-def test_a_server_that_ignores_its_persisted_settings_is_not_protected(begin, mysql, monkeypatch):
+def test_server_that_ignores_persisted_settings_is_not_protected(begin, mysql, monkeypatch):
     stage = begin(mysql, nodes=1)
     source = stage.servers[0]
     assert stage.view()["warnings"] == []
@@ -78,7 +78,7 @@ def test_a_server_that_ignores_its_persisted_settings_is_not_protected(begin, my
 
 
 @pytest.mark.long(but=MYSQL)
-def test_the_source_takes_writes_without_a_quorum_as_the_manual_says(begin, release):
+def test_documented_steps_allow_writes_without_quorum(begin, release):
     stage = begin(release)
     source = stage.servers[0]
     survivor = stage.cluster.followers(stage.cluster.wait_leader())[0]

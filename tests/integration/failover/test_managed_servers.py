@@ -36,7 +36,7 @@ def managed(server: Server, directory: Path) -> ManagedServer:
 @pytest.mark.parametrize(
     ("flavor", "default"), [(Flavor.MYSQL, "autocommit = 0"), (Flavor.MARIADB, "sql_mode = 'ORACLE'")]
 )
-def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
+def test_fence_and_make_writable_ignore_session_defaults(
     pool: Pool, tmp_path: Path, flavor: Flavor, default: str
 ) -> None:
     server = pool.server(SOURCE[flavor])
@@ -51,7 +51,7 @@ def test_a_server_is_closed_and_opened_whatever_its_sessions_begin_with(
         assert ours.poll().access_mode is AccessMode.READ_WRITE
 
 
-def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: Pool, tmp_path: Path) -> None:
+def test_access_mode_changes_despite_corrupt_mariadb_event_table(pool: Pool, tmp_path: Path) -> None:
     """Its scheduler is off, and cannot be set to any value."""
     server = pool.server(SOURCE[Flavor.MARIADB])
     server.sql(*accounts(server.binaries), "ALTER TABLE mysql.event DROP COLUMN body_utf8")
@@ -65,7 +65,7 @@ def test_a_mariadb_whose_table_of_events_is_damaged_is_closed_and_opened(pool: P
 
 
 @pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])
-def test_super_lets_the_reader_into_a_fenced_mariadb_only_before_11(pool, tmp_path, release, admitted):
+def test_super_admits_reader_to_fenced_mariadb_only_before_11(pool, tmp_path, release, admitted):
     server = pool.server(release)
     server.sql(*accounts(server.binaries), "CREATE USER reader@'%'", "GRANT SUPER ON *.* TO reader@'%'")
     endpoint = Address("127.0.0.1", server.port)
@@ -84,7 +84,7 @@ def test_super_lets_the_reader_into_a_fenced_mariadb_only_before_11(pool, tmp_pa
 
 
 @pytest.mark.parametrize("release", [MYSQL, MARIADB, pytest.param(MYSQL_8_0, marks=pytest.mark.long)])
-def test_enabling_an_event_keeps_its_character_set_collation_and_sql_mode(pool, tmp_path, release):
+def test_enabling_event_keeps_charset_collation_and_sql_mode(pool, tmp_path, release):
     server = pool.server(release)
     server.sql(*accounts(server.binaries), "CREATE DATABASE shop")
     disabled = "DISABLE ON REPLICA" if release == MYSQL else "DISABLE ON SLAVE"
@@ -104,9 +104,7 @@ def test_enabling_an_event_keeps_its_character_set_collation_and_sql_mode(pool, 
 
 @pytest.mark.parametrize(("source_release", "replica_release"), [(MYSQL_8_0, MYSQL), (MYSQL, MYSQL_8_0)])
 @pytest.mark.long(but=f"{MYSQL_8_0}-{MYSQL}")
-def test_the_documented_grants_suffice_and_stop_no_replica_of_another_version(
-    pool, tmp_path, source_release, replica_release
-):
+def test_documented_grants_suffice_and_replicate_across_versions(pool, tmp_path, source_release, replica_release):
     durable = {"innodb-flush-log-at-trx-commit": 1}
     source, replica = pool.server(source_release, durable), pool.server(replica_release, durable)
     replicate(replica, Upstream(source.port))
