@@ -1,4 +1,4 @@
-"""Retention in a cluster: the leader decides, all nodes purge the same, and replicas of every node are spared."""
+"""Retention in a cluster: the leader decides, all nodes purge alike, and what any node's replicas need is kept."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 
 class Keepers:
-    """A keeper on each node, and the places of the replicas of each."""
+    """Three nodes, each with a retention controller and the log indexes that its replicas need."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
-        self.nodes = lab.start_cluster(3, election_timeout=6.0)  # no other leader, however busy the machine is
+        self.nodes = lab.start_cluster(3, election_timeout=6.0)  # no leader change on a busy machine
         self.replicas: dict[str, list[int]] = {node.name: [] for node in self.nodes}
         leader, source = lab.leader(), Source()
         entries = [source.flavor(), source.file()]
@@ -48,7 +48,7 @@ class Keepers:
             leader.cluster.leader_term().propose(entries), new_deadline()
         )
         self.keepers = {node.name: self._keeper(node) for node in self.nodes}
-        # A majority is enough for all that: here the third one is in touch as well, and all know whom to ask.
+        # The steps above need only a majority. Wait until the third node has caught up and all know the leader.
         lab.settle()
         poll_until(lambda: all(node.cluster.leader == leader.name for node in self.nodes), "all follow the leader")
 
@@ -59,7 +59,7 @@ class Keepers:
         )
 
     def orders(self, node: Node) -> AdminCommands:
-        """With no source, and none needed."""
+        """Build the node's admin commands without a source, which purging does not need."""
         nobody: Any = None
         config: Any = SimpleNamespace(admin=AdminSettings())
         return AdminCommands(config, node.log, node.cluster, nobody, self.keepers[node.name], nobody, nobody)
@@ -88,7 +88,7 @@ def test_all_nodes_purge_the_same_and_only_the_leader_decides(lab: Lab) -> None:
     lab.check_equal()
 
 
-def test_a_purge_on_a_follower_is_done_by_the_leader_and_seen_where_it_was_asked_for(lab: Lab) -> None:
+def test_purge_on_follower_is_forwarded_and_visible_locally(lab: Lab) -> None:
     story = Keepers(lab)
     leader = lab.leader()
     orders = {node.name: story.orders(node) for node in story.nodes}
@@ -110,7 +110,7 @@ def test_a_purge_on_a_follower_is_done_by_the_leader_and_seen_where_it_was_asked
     assert len(set(story.oldest_files())) == 1
 
 
-def test_a_purge_is_seen_where_it_was_asked_for_although_other_entries_were_lost_there(lab: Lab) -> None:
+def test_purge_works_on_deposed_leader_with_truncated_entries(lab: Lab) -> None:
     story = Keepers(lab)
     deposed = lab.leader()
     others = [node for node in story.nodes if node is not deposed]
@@ -125,7 +125,7 @@ def test_a_purge_is_seen_where_it_was_asked_for_although_other_entries_were_lost
     assert orders[deposed.name].purge_for_client("binlog.000003", None) == PurgeOutcome("binlog.000003", 2, 0)
 
 
-def test_what_a_replica_of_any_node_needs_stays(lab: Lab) -> None:
+def test_binlogs_needed_by_replicas_of_any_node_are_kept(lab: Lab) -> None:
     story = Keepers(lab)
     leader = lab.leader()
     follower = next(node for node in story.nodes if node is not leader)
@@ -136,14 +136,14 @@ def test_what_a_replica_of_any_node_needs_stays(lab: Lab) -> None:
     found = story.oldest_files()
     assert len(set(found)) == 1
     assert "binlog.000001" < found[0][0] <= "binlog.000004"
-    follower.stop()  # and with it its replicas
+    follower.stop()  # its replicas disconnect too
     poll_until(
         lambda: sum(member.reachable for member in leader.cluster.members()) == 2, "the leader knows that it is gone"
     )
     assert story.keepers[leader.name].run_once().held == story.start_of(7)
 
 
-def test_a_node_that_does_not_answer_counts_as_needing_everything(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_node_blocks_retention(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
     monkeypatch.setattr(connected_replicas, "_TIMEOUT", 1.0)
     story = Keepers(lab)

@@ -1,4 +1,4 @@
-"""Purged binlogs: the same files and GTIDs are gone as at a real server, and replicas are told in its words."""
+"""A purge removes the same files and GTIDs as on a real server, and replicas get the same errors."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 def ask(node: NodeProcess, statement: str) -> list[list[str]]:
-    """What the node answers, as text."""
+    """Run a statement on the node, and return the rows as text."""
     connection = pymysql.connect(host="127.0.0.1", port=node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
     with connection, connection.cursor() as cursor:
         cursor.execute(statement)
@@ -43,7 +43,7 @@ def io_error(replica: Server) -> str:
 
 
 def refusal(replica: Server) -> str:
-    """What the replica was told when it was refused."""
+    """Wait until the replica is refused with error 1236, and return the message."""
     wait_until(lambda: "1236" in io_error(replica), 60, "error 1236", found=lambda: io_error(replica))
     return io_error(replica)
 
@@ -85,7 +85,7 @@ def test_a_purge_at_the_node_is_the_same_as_at_the_source(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_who_is_away_is_remembered_and_named_before_a_purge_cuts_him_off(chain: Chain) -> None:
+def test_purge_names_disconnected_replica_that_it_cuts_off(chain: Chain) -> None:
     replica = chain.replica()
     chain.converge(replica)
     word = "REPLICA" if chain.source.flavor is Flavor.MYSQL else "SLAVE"
@@ -113,7 +113,7 @@ def test_who_is_away_is_remembered_and_named_before_a_purge_cuts_him_off(chain: 
     assert str(error) in refusal(replica)
 
 
-def test_a_purge_before_now_leaves_the_file_that_is_written(chain: Chain) -> None:
+def test_purge_before_date_keeps_the_current_file(chain: Chain) -> None:
     files = three_files(chain)
     ask(chain.node, "PURGE BINARY LOGS BEFORE '2001-01-01'")
     assert logs(chain.node) == files
@@ -127,8 +127,8 @@ def test_a_purge_before_now_leaves_the_file_that_is_written(chain: Chain) -> Non
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_oldest_binlogs_go_by_themselves_and_connected_replicas_go_on(pool: Pool, flavor: Flavor) -> None:
-    """Much is written, little is kept; the replica, which keeps up, never misses anything."""
+def test_size_retention_purges_without_breaking_connected_replica(pool: Pool, flavor: Flavor) -> None:
+    """Far more is written than retained, but a replica that keeps up misses nothing."""
     keep = {"max_bytes": 1 << 20, "max_age": None}
     settings = {"storage": {"min_free_bytes": 0, "segment_bytes": 128 << 10, "retention": keep}}
     chain = Chain.start(pool, flavor, settings=settings)
@@ -151,7 +151,7 @@ def test_the_oldest_binlogs_go_by_themselves_and_connected_replicas_go_on(pool: 
     assert "1236" in refusal(chain.replica())
 
 
-def test_a_replica_that_is_away_keeps_its_binlogs_and_status_says_for_how_long(pool: Pool) -> None:
+def test_disconnected_replica_keeps_binlogs_and_status_shows_expiry(pool: Pool) -> None:
     retention = {"max_bytes": "200KB", "keep_for_replicas_for": "6h"}
     chain = Chain.start(pool, Flavor.MYSQL, settings={"storage": {"segment_bytes": "64KiB", "retention": retention}})
     replica = chain.replica()
