@@ -1,4 +1,4 @@
-"""The alerts of deploy/monitoring: promtool finds them valid, they fire when they should and are silent otherwise."""
+"""The alerts in deploy/monitoring pass promtool's checks, and fire only when they should."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ def alerts() -> list[dict[str, object]]:
     return [rule for document in documents for group in document["groups"] for rule in group["rules"]]
 
 
-def test_every_alert_fires_when_it_should_and_only_then() -> None:
+def test_alert_rules_pass_promtool_tests_and_lint() -> None:
     assert "SUCCESS" in promtool("test", "rules", "rules_test.yaml", cwd=MONITORING)
     assert "SUCCESS" in promtool("check", "rules", "--lint=all", "--lint-fatal", *FILES, cwd=MONITORING)
 
 
-def test_every_alert_is_seen_firing_by_a_test() -> None:
+def test_every_alert_has_a_firing_test() -> None:
     expected = (MONITORING / "rules_test.yaml").read_text()
     assert [name for rule in alerts() if f'alertname="{(name := rule["alert"])}"' not in expected] == []
 
 
-def test_a_test_notices_an_alert_that_never_fires(tmp_path: Path) -> None:
+def test_rule_tests_fail_if_an_alert_never_fires(tmp_path: Path) -> None:
     for name in (*FILES, "rules_test.yaml"):
         (tmp_path / name).write_text((MONITORING / name).read_text().replace("quorum{job=~", "quorums{job=~"))
     with pytest.raises(AssertionError, match="KingbusNoQuorum"):
         promtool("test", "rules", "rules_test.yaml", cwd=tmp_path)
 
 
-def test_every_alert_says_what_it_means_and_where_the_manual_tells_what_to_do() -> None:
+def test_every_alert_has_description_severity_and_runbook() -> None:
     headings = {
         line[4:].strip().lower()
         for line in (ROOT / "docs/operations.md").read_text().splitlines()
@@ -57,7 +57,7 @@ def test_every_alert_says_what_it_means_and_where_the_manual_tells_what_to_do() 
 
 
 def test_every_selector_can_be_narrowed_to_one_cluster() -> None:
-    """The operator puts a cluster's own labels in the place of job=~".*": a selector without it would see them all."""
+    """The operator replaces job=~".*" with a cluster's labels. A selector without it would match all clusters."""
     for rule in alerts():
         selectors = re.findall(r"(?:kingbus_\w+|\bup)(\{[^}]*\})?", str(rule["expr"]))
         assert selectors

@@ -1,4 +1,4 @@
-"""What only the leader can do: any node takes the order, and whoever leads carries it out, once."""
+"""Any node accepts a leader-only command and forwards it. The leader runs it at most once."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ STREAM = "kitchen"
 
 @dataclass(frozen=True)
 class Baked:
-    """An answer."""
+    """The response to a command."""
 
     by: str
     what: list[str]
@@ -36,7 +36,7 @@ class Baked:
 
 @dataclass
 class Kitchen:
-    """What one node can do."""
+    """One node's example commands and their forwarder."""
 
     node: Node
     told: list[str] = field(default_factory=list)
@@ -64,14 +64,14 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 
 @pytest.fixture
 def kitchens(lab: Lab) -> list[Kitchen]:
-    """The leader's first."""
-    nodes = lab.start_cluster(3, election_timeout=6.0)  # no other leader, however busy the machine is
+    """Return the commands of three nodes, the leader's first."""
+    nodes = lab.start_cluster(3, election_timeout=6.0)  # no spurious election on a busy machine
     leader = lab.write("known to all")
     poll_until(lambda: {node.cluster.leader for node in nodes} == {leader.name}, "all to know the leader")
     return [Kitchen(node) for node in sorted(nodes, key=lambda node: node is not leader)]
 
 
-def test_the_leader_does_it_and_its_answer_or_refusal_comes_back(kitchens: list[Kitchen]) -> None:
+def test_leader_runs_command_and_returns_result_or_rejection(kitchens: list[Kitchen]) -> None:
     leader, *others = kitchens
     for kitchen in kitchens:
         assert kitchen.order(kitchen.bake, ["bread"], hot=False) == Baked(leader.node.name, ["bread", "False"])
@@ -83,12 +83,12 @@ def test_the_leader_does_it_and_its_answer_or_refusal_comes_back(kitchens: list[
         with pytest.raises(CommandRejected, match="no flour") as declined:
             kitchen.order(kitchen.bake, ["bread"])
         assert (declined.value.status, declined.value.extra) == (HTTPStatus.CONFLICT, {"missing": "500 g"})
-        with pytest.raises(LookupError):  # on the leader, too, or nobody would notice
+        with pytest.raises(LookupError):  # also on the leader, or an unregistered command would go unnoticed
             kitchen.order(lambda: None)
 
 
-def test_nobody_is_told_to_do_it_again_when_it_may_have_been_done(kitchens: list[Kitchen]) -> None:
-    """Somebody may have ordered the opposite meanwhile, and was told that it is done."""
+def test_command_with_unknown_outcome_is_not_retryable(kitchens: list[Kitchen]) -> None:
+    """A retry could undo an opposite command that has been acknowledged in the meantime."""
     leader, follower, _ = kitchens
     for kitchen in (leader, follower):
         leader.told.clear()
@@ -104,7 +104,7 @@ def test_nobody_is_told_to_do_it_again_when_it_may_have_been_done(kitchens: list
         assert leader.told == ["bread"] * 2
 
 
-def test_what_was_proposed_and_then_lost_with_the_leadership_is_undecided(lab: Lab, kitchens: list[Kitchen]) -> None:
+def test_proposal_has_unknown_outcome_after_leadership_loss(lab: Lab, kitchens: list[Kitchen]) -> None:
     leader, *others = (kitchen.node for kitchen in kitchens)
     leader_term = leader.cluster.leader_term()
     lab.network.partition([leader.address], [other.address for other in others])
@@ -117,14 +117,14 @@ def test_what_was_proposed_and_then_lost_with_the_leadership_is_undecided(lab: L
     poll_until(lambda: any(other.cluster.is_leader for other in others), "another leader")
 
 
-def test_a_leader_that_hangs_is_waited_for_until_there_is_another_one(kitchens: list[Kitchen]) -> None:
+def test_waiting_for_hung_leader_ends_when_leader_changes(kitchens: list[Kitchen]) -> None:
     leader, follower, third = kitchens
     asked = threading.Event()
 
     def hang(connection: socket.socket, _peer: Hello) -> None:
         asked.set()
         connection.recv(1 << 10)
-        connection.recv(1)  # until the other one has had enough
+        connection.recv(1)  # blocks until the follower gives up
 
     leader.node.cluster.serve_streams(STREAM, hang)
     with ThreadPoolExecutor(1) as pool:
@@ -135,7 +135,7 @@ def test_a_leader_that_hangs_is_waited_for_until_there_is_another_one(kitchens: 
             answer.result(30)
 
 
-def test_without_a_leader_nothing_is_begun(kitchens: list[Kitchen]) -> None:
+def test_command_is_rejected_without_a_leader(kitchens: list[Kitchen]) -> None:
     leader, follower, third = kitchens
     leader.node.stop()
     third.node.stop()
@@ -144,8 +144,8 @@ def test_without_a_leader_nothing_is_begun(kitchens: list[Kitchen]) -> None:
         follower.order(follower.bake, ["bread"])
 
 
-def test_a_leader_with_a_token_takes_no_orders_from_a_node_with_another_or_none(kitchens: list[Kitchen]) -> None:
-    """Else whoever finds one such node gives orders to the cluster."""
+def test_leader_rejects_commands_from_node_with_wrong_or_no_token(kitchens: list[Kitchen]) -> None:
+    """Otherwise one such node would give any client control of the cluster."""
     leader, follower, third = kitchens
     for kitchen, proof in ((leader, "one"), (follower, ""), (third, "another")):
         kitchen.order = LeaderForwarder(kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof))
@@ -158,7 +158,7 @@ def test_a_leader_with_a_token_takes_no_orders_from_a_node_with_another_or_none(
     assert follower.order(follower.bake, ["bread"]).by == leader.node.name
 
 
-def test_a_leader_that_is_busy_can_be_asked_again(kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_at_stream_limit_gives_retryable_error(kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch) -> None:
     _, follower, _ = kitchens
     with monkeypatch.context() as crowd:
         crowd.setattr(transport, "MAX_STREAMS", 0)
@@ -167,9 +167,7 @@ def test_a_leader_that_is_busy_can_be_asked_again(kitchens: list[Kitchen], monke
     follower.order(follower.bake, ["bread"])
 
 
-def test_a_node_without_threads_left_asks_nobody_and_lives_on(
-    kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_thread_exhaustion_gives_retryable_error(kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch) -> None:
     _, follower, _ = kitchens
     start = threading.Thread.start
 
@@ -185,7 +183,7 @@ def test_a_node_without_threads_left_asks_nobody_and_lives_on(
     follower.order(follower.bake, ["bread"])
 
 
-def test_a_leader_of_an_older_release_is_to_be_asked_directly(kitchens: list[Kitchen]) -> None:
+def test_older_leader_without_forwarding_must_be_called_directly(kitchens: list[Kitchen]) -> None:
     _, follower, _ = kitchens
     stranger = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
     with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as declined:
@@ -193,7 +191,7 @@ def test_a_leader_of_an_older_release_is_to_be_asked_directly(kitchens: list[Kit
     assert not declined.value.retryable
 
 
-def test_who_cannot_answer_in_a_way_that_is_understood_is_told_of(kitchens: list[Kitchen]) -> None:
+def test_malformed_or_truncated_response_is_reported(kitchens: list[Kitchen]) -> None:
     leader, follower, _ = kitchens
 
     def nonsense(connection: socket.socket, _peer: Hello) -> None:
@@ -201,7 +199,7 @@ def test_who_cannot_answer_in_a_way_that_is_understood_is_told_of(kitchens: list
         connection.sendall(b"[1]\n")
 
     def dies(connection: socket.socket, _peer: Hello) -> None:
-        """It may have done it, or not."""
+        """Close the connection without a response, so that the outcome is unknown."""
         connection.recv(1 << 10)
 
     for behaviour, words in ((nonsense, "cannot parse the response"), (dies, "is truncated after")):
@@ -210,9 +208,7 @@ def test_who_cannot_answer_in_a_way_that_is_understood_is_told_of(kitchens: list
             follower.order(follower.bake, ["bread"])
 
 
-def test_two_nodes_that_each_take_the_other_for_the_leader_do_not_play_ball(
-    kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_forwarded_command_is_not_forwarded_again(kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch) -> None:
     _, one, other = kitchens
     asked = threading.Event()
     answer = other.order._handle

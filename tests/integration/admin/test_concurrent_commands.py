@@ -1,4 +1,4 @@
-"""Several orders at once, by HTTP, to a real node: each is carried out or refused, and none undoes another one."""
+"""Concurrent HTTP commands to a real node: each is run or rejected, and none overwrites another."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kingbus_node.demo.waiting import wait_until
 
 @dataclass(frozen=True)
 class Silent:
-    """A source that takes connections, at every address of this machine, and never says a word."""
+    """A source that accepts connections on every local address and never responds."""
 
     listener: socket.socket
     public_key: Path | None = None
@@ -54,7 +54,7 @@ def settings(node: NodeProcess) -> dict[str, object]:
 
 
 def answer(node: NodeProcess, path: str, body: Mapping[str, object] | None = None) -> tuple[int, str]:
-    """The status, and what a refusal says."""
+    """Return the HTTP status and the error detail of a POST request."""
     try:
         node.command("POST", path, body)
     except urllib.error.HTTPError as error:
@@ -63,8 +63,8 @@ def answer(node: NodeProcess, path: str, body: Mapping[str, object] | None = Non
     return 200, ""
 
 
-def test_of_two_orders_at_once_none_is_lost(node: NodeProcess) -> None:
-    """Each replaces all settings by those that it has read and changed."""
+def test_concurrent_settings_commands_lose_no_update(node: NodeProcess) -> None:
+    """Each command reads, modifies and writes the whole settings object."""
     with ThreadPoolExecutor(2) as clients:
         for number in range(20):
             stopped = number % 2 == 0
@@ -78,10 +78,8 @@ def test_of_two_orders_at_once_none_is_lost(node: NodeProcess) -> None:
             assert (held["server_id"], held["stopped"]) == (1000 + number, stopped)
 
 
-def test_while_the_source_is_being_switched_others_are_told_so_and_other_orders_are_carried_out(
-    node: NodeProcess, source: Silent
-) -> None:
-    """There are threads for eight orders at a time."""
+def test_source_switch_rejects_conflicting_commands_and_allows_others(node: NodeProcess, source: Silent) -> None:
+    """The node has eight command threads, which the conflicting commands must not exhaust."""
     with ThreadPoolExecutor(32) as clients:
         silent = [f"127.0.0.{host}:{source.port}" for host in range(1, 20)]  # the node waits for each in turn
         switch = clients.submit(answer, node, "/v1/source/switch", {"endpoints": silent})

@@ -1,7 +1,7 @@
-"""A real Prometheus that scrapes three real nodes: every panel of the dashboard and every alert finds its data.
+"""Every dashboard panel and every alert finds its data in a real Prometheus that scrapes three real nodes.
 
-What an alert compares is looked at with `bool` behind each comparison: then a healthy cluster gives zeros, while a
-metric that does not exist, or labels that do not match, still give nothing.
+Alert expressions are evaluated with `bool` after each comparison. A healthy cluster then returns zeros, while a missing
+metric or mismatched labels still return nothing.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create
 from kingbus_node.demo.waiting import wait_until
 
 MONITORING = ROOT / "deploy" / "monitoring"
-SETTINGS = {"raft": {"election_timeout": "4s"}}  # no election but when a leader is lost, on a busy machine
+SETTINGS = {"raft": {"election_timeout": "4s"}}  # no spurious election on a busy machine
 SLOWNESS = {
     "KingbusCommitSlow": ("kingbus_raft_commit_seconds", 0.5),
     "KingbusFsyncSlow": ("kingbus_fsync_seconds", 0.1),
 }
-"""Alerts about how long something takes: its histogram, and the bucket that holds nothing that is too long."""
+"""The latency alerts, each with its histogram and the largest bucket that counts as fast enough."""
 COMPARISON = re.compile(r'("[^"]*")|(?<![=!<>~])(==|!=|<=|>=|<|>)(?![=~])(?!\s*bool)')
 
 
@@ -40,7 +40,7 @@ def dashboard() -> dict[str, list[dict[str, object]]]:
 
 
 def panels() -> list[tuple[str, str]]:
-    """(title, expression) of every query of the dashboard."""
+    """Return the title and the expression of every dashboard query."""
     found = []
     for panel in dashboard()["panels"]:
         targets = panel.get("targets", [])
@@ -55,13 +55,13 @@ def alerts() -> list[tuple[str, str]]:
 
 
 def values(expression: str) -> str:
-    """The expression with every comparison made one that gives 0 or 1 instead of leaving series out."""
+    """Add `bool` to every comparison, so that it returns 0 or 1 instead of filtering series."""
     return COMPARISON.sub(lambda match: match[1] or f"{match[2]} bool", expression)
 
 
 @dataclass(frozen=True, slots=True)
 class Watched:
-    """A cluster with a replica, under load, and the Prometheus that watches it."""
+    """A cluster with a replica, under load, and the Prometheus that scrapes it."""
 
     ensemble: ClusterChain
     prometheus: prometheus.Prometheus
@@ -93,7 +93,7 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
         watched.shows("count(kingbus_replica_lag_seconds)", 1)
         ensemble.workload.everything()
         ensemble.settle()
-        # A rate needs two scrapes after the last thing that happened.
+        # A rate needs two scrapes after the last write.
         count = "min(count_over_time(kingbus_source_bytes_total[1h]))"
         before = running.query(count)[0].value
         wait_until(lambda: running.query(count)[0].value >= before + 4, 90, "more scrapes", interval=0.2)
@@ -101,7 +101,7 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 def test_every_panel_shows_data(watched: Watched) -> None:
-    """A node that a scrape did not reach in time is missing until the next; quantiles need something that goes on."""
+    """A node is missing after a scrape times out, so wait for the next. Quantiles need ongoing load."""
     with watched.ensemble.workload.in_background():
         for title, expression in panels():
             filled = expression.replace("$namespace", ".*").replace("$cluster", "orders")
@@ -116,8 +116,8 @@ def test_every_panel_shows_data(watched: Watched) -> None:
             wait_until(shown, 90, what, found=lambda query=filled: str(watched.prometheus.query(query)))  # type: ignore[misc]
 
 
-def test_every_alert_has_what_it_looks_at(watched: Watched) -> None:
-    """But for those about `source.failover` and the archive, which are off here."""
+def test_every_alert_expression_finds_its_series(watched: Watched) -> None:
+    """Skips the alerts for `source.failover` and the archive, which are disabled here."""
     for name, expression in alerts():
         if name in ("KingbusSourceUnprotected", "KingbusArchiveBehind"):
             continue
@@ -125,9 +125,9 @@ def test_every_alert_has_what_it_looks_at(watched: Watched) -> None:
         wait_until(lambda query=query: watched.prometheus.query(query), 90, f"{name}: something for {query}")  # type: ignore[misc]
 
 
-def test_a_healthy_cluster_alerts_nobody(watched: Watched) -> None:
-    """But for the alerts about disks: how full the machine's disk is, is not for tests to say. One about slowness may
-    be there if something did take long. A node that a scrape did not reach in time is up again at the next.
+def test_healthy_cluster_raises_no_alerts(watched: Watched) -> None:
+    """Ignores disk alerts, which depend on the host, and latency alerts if something really was slow. After a scrape
+    times out, the node is up again at the next one.
     """
 
     def alarmed() -> list[str]:
@@ -138,7 +138,7 @@ def test_a_healthy_cluster_alerts_nobody(watched: Watched) -> None:
 
 
 def was_slow(watched: Watched, alert: str) -> bool:
-    """Whether it is about slowness, and something has been slow on some node."""
+    """Return whether this is a latency alert and some node really has been slow."""
     if alert not in SLOWNESS:
         return False
     histogram, limit = SLOWNESS[alert]
@@ -148,11 +148,11 @@ def was_slow(watched: Watched, alert: str) -> bool:
     return min(shares) < 1
 
 
-def test_the_variables_of_the_dashboard_find_the_cluster(watched: Watched) -> None:
+def test_dashboard_variables_find_the_cluster(watched: Watched) -> None:
     assert watched.prometheus.label_values("job", "kingbus_build_info") == ["orders"]
 
 
-def test_what_the_dashboard_says_is_so(watched: Watched) -> None:
+def test_dashboard_shows_correct_values(watched: Watched) -> None:
     wanted: dict[str, list[float] | list[str]] = {
         "Quorum": [1.0],
         "Source": ["connected"],
@@ -176,12 +176,12 @@ def test_what_the_dashboard_says_is_so(watched: Watched) -> None:
                     found[title] = sorted(one.labels[label] for one in samples)
         return found
 
-    # A node that a scrape did not reach in time is missing until the next.
+    # After a scrape times out, the node is missing until the next one.
     wait_until(lambda: said() == wanted, 90, f"the dashboard to say {wanted}", found=lambda: str(said()))
 
 
-def test_a_lost_follower_becomes_an_alert(watched: Watched) -> None:
-    """The alert waits for minutes before it fires; that it is pending is what can be waited for here."""
+def test_lost_follower_raises_alert(watched: Watched) -> None:
+    """The alert takes minutes to fire, so the test accepts the pending state."""
     follower = watched.ensemble.follower
     follower.kill()
     try:
@@ -193,7 +193,7 @@ def test_a_lost_follower_becomes_an_alert(watched: Watched) -> None:
     watched.shows('ALERTS{alertname=~"KingbusMemberUnreachable|KingbusNodeDown"}')
 
 
-def test_a_lost_source_becomes_an_alert(watched: Watched) -> None:
+def test_lost_source_raises_alert(watched: Watched) -> None:
     watched.ensemble.source.kill()
     try:
         watched.shows('ALERTS{alertname="KingbusSourceDisconnected", job="orders"}', 1)
@@ -201,7 +201,7 @@ def test_a_lost_source_becomes_an_alert(watched: Watched) -> None:
         watched.ensemble.source.start()
 
 
-def test_a_lost_majority_becomes_an_alert(watched: Watched) -> None:
+def test_lost_quorum_raises_alert(watched: Watched) -> None:
     for node in watched.ensemble.cluster.nodes[1:]:
         node.kill()
     try:
@@ -211,8 +211,8 @@ def test_a_lost_majority_becomes_an_alert(watched: Watched) -> None:
         watched.ensemble.cluster.start()
 
 
-def test_the_dashboard_can_be_imported_as_it_is() -> None:
-    """What Grafana wants of it, and what people want: every panel explained, none on top of another."""
+def test_dashboard_has_valid_ids_layout_and_descriptions() -> None:
+    """Grafana needs unique ids and a data source. Every panel must also have a description and overlap no other."""
     shown = [panel for panel in dashboard()["panels"] if panel["type"] != "row"]
     assert len({str(panel["id"]) for panel in dashboard()["panels"]}) == len(dashboard()["panels"])
     taken: set[tuple[int, int]] = set()

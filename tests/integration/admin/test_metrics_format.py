@@ -1,4 +1,4 @@
-"""promtool, Prometheus' own checker, finds nothing to complain about in what a node exposes."""
+"""A node's metrics pass `promtool check metrics`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from unit.admin.fakes import STATUS, FakeNode
 from kingbus_node.admin.metrics import Metrics
 
 
-def test_promtool_finds_names_types_and_help_texts_in_order() -> None:
+def test_metrics_pass_promtool_check() -> None:
     metrics = Metrics("1.2.3")
     metrics.attach(FakeNode(STATUS))
     metrics.observe_fsync(0.001)

@@ -26,11 +26,11 @@ from kingbus_node.demo.waiting import wait_until
 Samples = dict[tuple[str, str], float]
 
 LOGIN = 300
-"""The most that greeting, authentication and one SET are answered with, in bytes."""
+"""The maximum size in bytes of the greeting and the responses to authentication and one SET."""
 
 
 class CountingReplica:
-    """Asks for everything that it does not have, and counts the bytes that come; what they say does not matter."""
+    """A client that requests a GTID dump and counts the received bytes without parsing them."""
 
     def __init__(self, port: int, number: int, has: GtidSet) -> None:
         self.uuid = f"00000000-0000-0000-0000-{number:012d}"
@@ -39,7 +39,7 @@ class CountingReplica:
         with self._connection.cursor() as cursor:
             cursor.execute(f"SET @replica_uuid = '{self.uuid}', @source_binlog_checksum = 'CRC32'")
         command = bytearray(gtid_command(has.encode(), flags=0))
-        command[3:7] = (7000 + number).to_bytes(4, "little")  # without a server id it would be given what there is
+        command[3:7] = (7000 + number).to_bytes(4, "little")  # with server id 0 the dump would not block at the end
         self._socket: socket.socket = self._connection._sock  # type: ignore[attr-defined]
         self._socket.sendall(len(command).to_bytes(3, "little") + b"\0" + command)
         self._thread = threading.Thread(target=self._count)
@@ -52,7 +52,7 @@ class CountingReplica:
 
     @property
     def port(self) -> int:
-        """Where it connects from."""
+        """The client's local port."""
         return int(self._socket.getsockname()[1])
 
     def close(self) -> None:
@@ -88,31 +88,31 @@ def scrape(chain: Chain) -> Samples:
 
 
 def sent(samples: Samples) -> dict[str, float]:
-    """By replica."""
+    """Return the sent bytes by replica UUID."""
     name = "kingbus_replica_sent_bytes_total"
     return {label.removeprefix("replica="): value for (found, label), value in samples.items() if found == name}
 
 
 def is_sum_of(told: float | None, *clients: CountingReplica) -> bool:
-    """Whether so many bytes are what these connections received, each with its login, which they did not count."""
+    """Return whether the count equals what `clients` received, plus their logins, which they did not count."""
     received = sum(one.received for one in clients)
     return told is not None and received < told <= received + LOGIN * len(clients)
 
 
 def serve_processes(chain: Chain) -> list[int]:
-    """The children of the node's core that serve."""
+    """Return the pids of the node's serve processes."""
     return [pid for pid in children(chain.node.pid) if b"kingbus_node.serve.worker" in command_line(pid)]
 
 
 def sockets(pid: int) -> Iterator[str]:
-    """What the open files of a process are."""
+    """Yield the targets of a process's file descriptors."""
     for file in Path(f"/proc/{pid}/fd").iterdir():
         with contextlib.suppress(FileNotFoundError):  # it has been closed since
             yield str(file.readlink())
 
 
 def process_that_serves(chain: Chain, replica: CountingReplica) -> int:
-    """The one that holds the other end of its connection."""
+    """Return the pid of the serve process that holds the replica's connection."""
     for line in Path("/proc/net/tcp").read_text().splitlines()[1:]:
         fields = line.split()
         local, remote = (int(address.split(":")[1], 16) for address in fields[1:3])
@@ -124,7 +124,7 @@ def process_that_serves(chain: Chain, replica: CountingReplica) -> int:
     raise AssertionError(f"no serve process holds the connection from port {replica.port}")
 
 
-def test_bytes_transactions_and_replicas_are_counted_right_over_several_processes(pool: Pool) -> None:
+def test_counters_are_correct_across_serve_processes(pool: Pool) -> None:
     chain = Chain.start(pool, Flavor.MYSQL, settings={"serve": {"workers": 2}})
     with replicas(chain, 1, 2, 3) as streaming:
         with chain.workload.in_background():
@@ -137,7 +137,7 @@ def test_bytes_transactions_and_replicas_are_counted_right_over_several_processe
             now = scrape(chain)
             told = sent(now)
             right = [is_sum_of(told.get(one.uuid), one) for one in streaming]
-            # The sum is asked for a moment after its parts.
+            # The node collects the total slightly later than the per-replica counts.
             right.append(is_sum_of(now["kingbus_replicas_sent_bytes_total", ""], *streaming))
             return now if len(told) == 3 and all(right) else None
 
@@ -161,7 +161,7 @@ def test_bytes_transactions_and_replicas_are_counted_right_over_several_processe
             if key[0].endswith(("_total", "_count", "_sum", "_bucket")):
                 assert now[key] >= value, f"{key} has fallen"
 
-        # A process dies: what it had sent is not forgotten, and whoever comes back goes on from there.
+        # When a serve process dies, its counts are kept, and a replica that reconnects adds to its earlier count.
         total = now["kingbus_replicas_sent_bytes_total", ""]
         victim = process_that_serves(chain, streaming[0])
         os.kill(victim, signal.SIGKILL)

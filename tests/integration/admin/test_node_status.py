@@ -33,7 +33,7 @@ def replicas(chain: Chain) -> list[dict[str, object]]:
 
 
 def wait_for_replicas(chain: Chain, wanted: Callable[[list[dict[str, object]]], bool]) -> list[dict[str, object]]:
-    """Reports come about once a second."""
+    """Wait until the replica list satisfies `wanted`. It is updated about once a second."""
     return wait_until(
         lambda: now if wanted(now := replicas(chain)) else None, 30, "the replicas", found=lambda: str(replicas(chain))
     )
@@ -47,7 +47,7 @@ def metrics(chain: Chain) -> dict[str, float]:
 
 
 def ask(chain: Chain, statement: str) -> list[dict[str, object]]:
-    """SQL to the node, as a DBA would say it."""
+    """Run an SQL statement on the node and return its rows."""
     with (
         closing(
             pymysql.connect(
@@ -62,7 +62,7 @@ def ask(chain: Chain, statement: str) -> list[dict[str, object]]:
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_replica_is_listed_and_comes_to_lag_zero(chain: Chain) -> None:
+def test_replica_is_listed_and_reaches_zero_lag(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.everything()
     chain.converge(replica)
@@ -77,13 +77,13 @@ def test_the_replica_is_listed_and_comes_to_lag_zero(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_status_and_files_are_those_of_the_source(chain: Chain) -> None:
+def test_status_and_binlog_list_match_source(chain: Chain) -> None:
     chain.workload.everything()
     chain.workload.flush_logs()
     chain.wait_node()
 
     def caught_up() -> dict[str, object] | None:
-        """That nothing more is to come the reader finds a moment after all is committed."""
+        """The source reader reports zero lag only shortly after the last commit."""
         now = chain.node.status()
         return now if isinstance(source := now["source"], dict) and source["lag_seconds"] == 0 else None
 
@@ -100,7 +100,7 @@ def test_status_and_files_are_those_of_the_source(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_a_killed_replica_comes_back_and_misses_nothing(chain: Chain) -> None:
+def test_killed_replica_reconnects_and_converges(chain: Chain) -> None:
     replica = chain.replica()
     chain.converge(replica)
     (before,) = wait_for_replicas(chain, lambda now: len(now) == 1)
@@ -111,15 +111,15 @@ def test_a_killed_replica_comes_back_and_misses_nothing(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_metrics_count_what_came_and_what_went(chain: Chain) -> None:
+def test_metrics_count_received_and_sent_data(chain: Chain) -> None:
     replica = chain.replica()
     chain.workload.everything()
     chain.converge(replica)
     wait_for_replicas(chain, lambda now: len(now) == 1 and now[0]["lag_bytes"] == 0)
 
     def all_counted() -> dict[str, float] | None:
-        """Every fsync has committed something, which is counted a moment later. The first entry of a leader is
-        nobody's proposal.
+        """Every fsync commits something, which is counted slightly later. A leader's first entry is not a proposal, so
+        it is counted as a leader change instead.
         """
         now = metrics(chain)
         commits = now["kingbus_raft_commit_seconds_count"] + now["kingbus_raft_leader_changes_total"]
@@ -140,7 +140,7 @@ def test_metrics_count_what_came_and_what_went(chain: Chain) -> None:
     assert metrics(chain)["kingbus_source_events_total"] > now["kingbus_source_events_total"]
 
 
-def test_show_replica_status_is_that_of_the_cluster_at_its_source(chain: Chain) -> None:
+def test_show_replica_status_reports_the_source_connection(chain: Chain) -> None:
     chain.wait_node()
     statement = "SHOW REPLICA STATUS" if chain.source.flavor is Flavor.MYSQL else "SHOW SLAVE STATUS"
     (row,) = ask(chain, statement)

@@ -1,6 +1,6 @@
-"""The status page as people see it: in a browser, of a real cluster that is well, degraded and down.
+"""The status page in a browser, for a real cluster that is healthy, degraded and down.
 
-`make pictures` keeps what it looks like for the docs.
+`make pictures` saves screenshots for the docs.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ def keep(page: Page, name: str) -> None:
 
 
 def fits(page: Page) -> bool:
-    """Nobody has to scroll sideways."""
+    """Return whether the page fits without horizontal scrolling."""
     return bool(page.evaluate("document.documentElement.scrollWidth <= innerWidth"))
 
 
-def test_the_page_says_how_it_is(pool: Pool, tmp_path: Path) -> None:
+def test_status_page_shows_healthy_degraded_down_and_stale(pool: Pool, tmp_path: Path) -> None:
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings={"raft": {"election_timeout": "1s"}})
     leader, (asked, other) = ensemble.leader, ensemble.cluster.followers(ensemble.leader)
     replica = ensemble.replica(leader)
@@ -47,7 +47,7 @@ def test_the_page_says_how_it_is(pool: Pool, tmp_path: Path) -> None:
         assert leader.name in page.text()
 
         def plotted() -> bool:
-            """So many moments, ten seconds each."""
+            """Return whether the plot has enough points. Each covers ten seconds."""
             ensemble.workload.small()
             points = page.evaluate("document.querySelector('polyline')?.points.length")
             return isinstance(points, int) and points > (20 if PICTURES else 1)
