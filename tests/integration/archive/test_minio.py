@@ -64,7 +64,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_store_error_is_one_line_with_its_cause(minio, tmp_path, mistake):
+def test_store_error_is_one_line_with_its_cause(minio, tmp_path, mistake):
     changes, cause = MISTAKES[mistake]
     wrong = bucket(minio, **changes(minio, tmp_path))
     for request in (wrong.probe, wrong.directories, lambda: wrong.read("a/1", 1), lambda: wrong.list_indexes("a", 0)):
@@ -87,7 +87,7 @@ def test_unusable_settings_are_refused_before_any_request(minio, changes, cause)
         bucket(minio, **changes(minio))
 
 
-def test_a_credentials_file_that_vanishes_is_named(minio, tmp_path):
+def test_missing_credentials_file_is_named_in_error(minio, tmp_path):
     path = shutil.copy(minio.credentials, tmp_path / "credentials")
     client = bucket(minio, credentials_file=path)
     path.unlink()
@@ -112,14 +112,14 @@ def test_a_changed_ca_file_is_reloaded(minio, tmp_path):
         (None, {"AWS_REGION": "", "AWS_DEFAULT_REGION": REGION}),
     ],
 )
-def test_the_configured_region_wins_and_then_the_environment(minio, monkeypatch, region, environment):
+def test_region_comes_from_config_then_environment(minio, monkeypatch, region, environment):
     for name, value in environment.items():
         monkeypatch.setenv(name, value)
     bucket(minio, region=region).probe()
 
 
 @pytest.mark.parametrize("variable", ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
-def test_the_configured_endpoint_wins_and_then_the_environment(minio, monkeypatch, variable):
+def test_endpoint_comes_from_config_then_environment(minio, monkeypatch, variable):
     monkeypatch.setenv("AWS_ENDPOINT_URL", STOPPED)
     monkeypatch.setenv(variable, STOPPED)
     bucket(minio).probe()

@@ -1,5 +1,6 @@
-"""A real object store that is away, loses objects, or is shared with a copy of the cluster: people are told, nobody who
-needs nothing of it waits, and no reader is led over a hole.
+"""The archive on a real object store that is unreachable, loses objects, or is shared with a copy of the cluster.
+
+The fault is reported, only clients that need the store wait for it, and no dump skips over a gap.
 """
 
 from __future__ import annotations
@@ -54,7 +55,7 @@ def gate(store: ObjectStore) -> Iterator[S3Proxy]:
 
 
 def with_history(pool: Pool, flavor: Flavor, archive: dict[str, object], options: Options | None = None) -> Chain:
-    """Six files, each in objects of its own, of which the first five are in the archive alone."""
+    """Start a chain with six binlog files, each in its own objects. The first five are only in the archive."""
     chain = Chain.start(pool, flavor, options=options, settings={"archive": archive, "storage": TINY_STORAGE})
     chain.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
     for _ in range(5):
@@ -80,11 +81,11 @@ def wait_verdict(node: NodeProcess, words: str) -> None:
 
 
 @pytest.mark.timeout(900)
-def test_each_entry_is_stored_once_whatever_happens_to_uploads_and_leaders(pool: Pool, store: ObjectStore) -> None:
+def test_each_entry_is_archived_once_despite_upload_and_leader_faults(pool: Pool, store: ObjectStore) -> None:
     archive_uploads.run_leader_faults(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
 
 
-def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: S3Proxy) -> None:
+def test_store_without_conditional_writes_is_refused(store: ObjectStore, gate: S3Proxy) -> None:
     bucket = Bucket(ArchiveSettings.model_validate(store.settings(gate.port)))
     bucket.probe()
     gate.choose_fault = lambda _: Fault.OVERWRITES
@@ -93,7 +94,9 @@ def test_a_store_that_writes_over_objects_is_refused(store: ObjectStore, gate: S
 
 
 @pytest.mark.long(but="mysql")
-def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, gate: S3Proxy, flavor: Flavor) -> None:
+def test_store_outage_blocks_only_readers_of_archived_binlogs(
+    pool: Pool, store: ObjectStore, gate: S3Proxy, flavor: Flavor
+) -> None:
     archive = store.settings(gate.port, url=f"s3://binlogs/away-{flavor}")
     chain = with_history(pool, flavor, archive, semi_sync.OPTIONS[flavor])
     replica = chain.replica()
@@ -122,7 +125,7 @@ def test_only_who_needs_the_store_waits_for_it(pool: Pool, store: ObjectStore, g
 
 @pytest.mark.parametrize("where", ["oldest", "amid"])
 @pytest.mark.long(but="oldest")
-def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: ObjectStore, where: str) -> None:
+def test_archive_gap_purges_older_files_and_is_never_served(pool: Pool, store: ObjectStore, where: str) -> None:
     archive = store.settings(url=f"s3://binlogs/hole-{where}", interval="100ms")
     chain = with_history(pool, Flavor.MYSQL, archive)
     files, parcels = names(chain.node), open_archive(ArchiveSettings.model_validate(archive))
@@ -144,7 +147,7 @@ def test_a_hole_raises_the_boundary_and_is_in_no_stream(pool: Pool, store: Objec
     assert [len(one.payload) for one in ours.events] == [len(one.payload) for one in theirs.events]
 
 
-def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
+def test_cluster_copy_reports_conflict_and_overwrites_nothing(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
     archive = store.settings(gate.port, url="s3://binlogs/copied")
     chain = with_history(pool, Flavor.MYSQL, archive)
     own = dict(archive)
@@ -154,7 +157,7 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
     chain.node.stop()
     shutil.copytree(chain.node.data, copy.data)
     chain.node.start()
-    for _ in range(3):  # an entry each; the copy gets them as one
+    for _ in range(3):  # one entry each here, but a single entry in the copy
         chain.workload.small(1)
         chain.wait_node()
     wait_archived(chain.node)
@@ -180,9 +183,7 @@ def test_a_copy_of_a_cluster_writes_over_nothing_and_says_so(pool: Pool, store: 
     assert kingbus(chain.node, "archive", "verify").returncode == 0
 
 
-def test_200_readers_of_an_old_file_have_each_object_fetched_once(
-    pool: Pool, store: ObjectStore, gate: S3Proxy
-) -> None:
+def test_200_concurrent_dumps_fetch_each_object_once(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
     archive = store.settings(gate.port, url="s3://binlogs/crowd")
     chain = with_history(pool, Flavor.MYSQL, archive)
     command = file_command(chain.source.binary_logs()[0])
@@ -199,12 +200,13 @@ def test_200_readers_of_an_old_file_have_each_object_fetched_once(
     with ThreadPoolExecutor(200) as readers:
         assert len(set(readers.map(read, range(200)))) == 1
     whole = Counter(one.path[-20:] for one in gate.requests[asked:] if lengths.get(one.path[-20:]) == one.size)
-    big = [count for name, count in whole.items() if lengths[name] > 16 << 10]  # of others a look at the head gets all
+    # a header read fetches a smaller one whole
+    big = [count for name, count in whole.items() if lengths[name] > 16 << 10]
     assert len(big) >= 4
     assert set(big) == {1}
 
 
-def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: ObjectStore) -> None:
+def test_local_binlogs_are_kept_when_bucket_loses_objects(pool: Pool, store: ObjectStore) -> None:
     archive = store.settings(url="s3://binlogs/expired", interval="100ms")
     chain = with_history(pool, Flavor.MARIADB, archive)
     kept = names(chain.node)[-1]
@@ -220,9 +222,7 @@ def test_what_the_disk_has_stays_when_the_bucket_loses_it(pool: Pool, store: Obj
     assert kept in names(chain.node)
 
 
-def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(
-    pool: Pool, store: ObjectStore, gate: S3Proxy
-) -> None:
+def test_recoverable_time_stays_before_unarchived_commits(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(gate.port, url="s3://binlogs/late")})
     chain.wait_node()
     wait_archived(chain.node)
@@ -233,11 +233,11 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(
     gate.choose_fault = lambda _: Fault.FULL
     chain.workload.small(1)
     committed = time.time()
-    time.sleep(2)  # events have whole seconds
+    time.sleep(2)  # event timestamps have one-second resolution
     chain.node.command("POST", "/v1/source/start")
     chain.wait_node()
     wait_until(lambda: "'lag_seconds': 0.0," in str(chain.node.status()["source"]), 60, "the node to be level")
-    time.sleep(3)  # for the moment to move on, which it must not
+    time.sleep(3)  # time for `recoverable` to advance, which it must not
     until = archive_status(chain.node)["recoverable"]
     assert isinstance(until, float)
     assert committed - 30 < until < committed
@@ -245,14 +245,14 @@ def test_the_last_moment_is_not_that_at_which_the_cluster_caught_up(
     wait_archived(chain.node)
 
 
-def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
+def test_hung_store_and_invalid_endpoint_are_reported(pool: Pool, tmp_path: Path) -> None:
     (directory := tmp_path / "shared").mkdir()
     archive: dict[str, object] = {"url": f"file://{directory}", "interval": "200ms"}
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": archive})
     wait_archived(chain.node)
     chain.node.stop()
     (newest := max(directory.glob("*/0*"))).unlink()
-    os.mkfifo(newest)  # who opens it waits for ever, as on a mount whose server is gone
+    os.mkfifo(newest)  # open() blocks forever, as on a mount whose server is down
     wait_verdict(chain.node.start(), "is not responding")
     chain.node.stop()
     archive |= {
@@ -266,10 +266,10 @@ def test_a_store_that_never_answers_is_told(pool: Pool, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("way", ["copy", "snapshot"])
 @pytest.mark.long(but="snapshot")
-def test_a_new_disk_knows_all_binlogs_while_the_store_is_away(
+def test_rebuilt_node_lists_all_binlogs_during_store_outage(
     pool: Pool, store: ObjectStore, gate: S3Proxy, way: str
 ) -> None:
-    """Of a log that has one segment left no files are copied."""
+    """A log with only one segment left is transferred as a snapshot, without copying segment files."""
     workload = Workload(pool.server(SOURCE[Flavor.MARIADB])).create()
     workload.source.sql("CREATE TABLE w.noise (id SERIAL, data MEDIUMBLOB)")
     archive = store.settings(gate.port, url=f"s3://binlogs/joined-{way}")

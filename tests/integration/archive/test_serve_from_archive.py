@@ -1,4 +1,4 @@
-"""Binlogs in a real object store are read as if they were here."""
+"""Binlogs in a real object store are served like local ones."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kingbus_node.demo.waiting import wait_until
 
 @pytest.mark.parametrize("flavor", Flavor)
 @pytest.mark.long(but="mysql")
-def test_what_has_left_the_disk_is_served_from_the_store(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
+def test_locally_purged_binlogs_are_served_from_archive(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     settings = {"archive": store.settings(url=f"s3://binlogs/served-{flavor}"), "storage": TINY_STORAGE}
     chain = Chain.start(pool, flavor, settings=settings)
     for _ in range(3):
