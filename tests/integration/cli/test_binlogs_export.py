@@ -25,7 +25,7 @@ def kingbus(chain: Chain, *arguments: str) -> bytes:
 
 
 def closed_files(chain: Chain) -> list[Path]:
-    """The source's own files that it will not write to any more."""
+    """Return the paths of the source's closed binlog files."""
     names = [text(row[0]) for row in chain.source.sql("SHOW BINARY LOGS")][:-1]
     (directory,) = {path.parent for path in chain.source.directory.rglob(names[0])}
     return [directory / name for name in names]
@@ -37,7 +37,7 @@ def events_of(chain: Chain, file: str, *more: str) -> list[dict[str, object]]:
 
 
 @pytest.mark.long(but="mariadb")
-def test_exported_files_are_the_sources_own_byte_for_byte(chain: Chain, tmp_path: Path) -> None:
+def test_exported_files_match_source_byte_for_byte(chain: Chain, tmp_path: Path) -> None:
     workload = chain.workload
     workload.everything()
     workload.flush_logs()
@@ -49,7 +49,7 @@ def test_exported_files_are_the_sources_own_byte_for_byte(chain: Chain, tmp_path
     files = closed_files(chain)
     assert len(files) >= 2
     for file in files:
-        # The server marks a file as in use while it writes it, and MariaDB says there how far it was then.
+        # The server flags a file as in use while writing it, and MariaDB also records its progress there.
         assert first_difference(tmp_path / "out" / file.name, file) is None, file.name
     assert told.startswith(f"{len(files) + 1} files, ")
     assert not list((tmp_path / "out").glob("*.part"))
@@ -78,7 +78,7 @@ def test_events_are_decoded_with_their_rows(chain: Chain) -> None:
     rows = [row for one in found for row in list(one.get("rows") or [])]  # type: ignore[call-overload]
     values = [[list(part.values()) for part in row.values()] for row in rows]
     assert values == [[[1, "one"]], [[2, None]], [[2, None], [2, "zwölf"]], [[1, "one"]]]
-    assert {name for row in rows for part in row.values() for name in part} == {"@1", "@2"}  # as mysqlbinlog has it
+    assert {name for row in rows for part in row.values() for name in part} == {"@1", "@2"}  # as in mysqlbinlog
     later = events_of(chain, file, "--from", str(found[-2]["position"]))
     assert [one["position"] for one in later] == [one["position"] for one in found[-2:]]
     assert len(events_of(chain, file, "--limit", "2")) == 2
@@ -91,7 +91,7 @@ def test_events_are_decoded_with_their_rows(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_columns_have_their_names_where_the_source_tells_them(shared: Chain) -> None:
+def test_rows_have_column_names_with_full_row_metadata(shared: Chain) -> None:
     source = shared.source
     source.sql("SET GLOBAL binlog_row_metadata = 'FULL'")
     source.sql(
@@ -104,7 +104,7 @@ def test_columns_have_their_names_where_the_source_tells_them(shared: Chain) -> 
     assert list(row["values"]) == ["id", "name", "kind", "j"]
 
 
-def test_what_cannot_be_had_is_refused_with_a_sentence(shared: Chain, tmp_path: Path) -> None:
+def test_unknown_file_or_replica_gives_one_line_error(shared: Chain, tmp_path: Path) -> None:
     for arguments, told in (
         (("binlogs", "events", "nothing.000001"), "there is no binlog file 'nothing.000001'"),
         (("binlogs", "export", "nothing.000001", "--to", str(tmp_path)), "there is no binlog file nothing.000001"),
@@ -118,7 +118,7 @@ def test_what_cannot_be_had_is_refused_with_a_sentence(shared: Chain, tmp_path: 
         assert done.stderr.count("\n") == 1
 
 
-def test_a_log_is_verified_while_it_is_written(shared: Chain) -> None:
+def test_verify_passes_under_write_load(shared: Chain) -> None:
     shared.wait_node()
     with shared.workload.in_background():
         report = json.loads(kingbus(shared, "verify", "-o", "json"))

@@ -1,4 +1,4 @@
-"""``kingbus binlogs list`` and ``find``: what is in which file, and where a moment or a transaction is."""
+"""``kingbus binlogs list`` and ``find``: each file's contents, and the position of a timestamp or GTID."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def kingbus(chain: Chain, *arguments: str) -> str:
 
 
 def asked(chain: Chain, **what: object) -> tuple[Place, str]:
-    """File and position, and GTID, as the node finds them; or a refusal."""
+    """Return the position and GTID that the node finds, or ("", HTTP status) and the error detail."""
     url = f"http://127.0.0.1:{chain.node.admin_port}/v1/binlogs/find?{urlencode(what)}"
     try:
         with urllib.request.urlopen(url, timeout=60) as response:
@@ -49,7 +49,7 @@ def asked(chain: Chain, **what: object) -> tuple[Place, str]:
 
 
 def transactions(sql: Callable[[str], Iterable[Row]]) -> dict[str, Place]:
-    """By GTID, as a server itself lists them."""
+    """Return each transaction's position by GTID, according to SHOW BINLOG EVENTS."""
     found: dict[str, Place] = {}
     for file, *_ in list(sql("SHOW BINARY LOGS")):
         for event in sql(f"SHOW BINLOG EVENTS IN '{text(file)}'"):
@@ -59,14 +59,14 @@ def transactions(sql: Callable[[str], Iterable[Row]]) -> dict[str, Place]:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_moment_and_a_gtid_are_found_where_the_source_has_them(chain: Chain) -> None:
+def test_find_by_time_and_gtid_matches_source_positions(chain: Chain) -> None:
     source, begun = chain.source, int(time.time()) + 1000
     for file in range(3):
-        for moment in (1, 0, 10, 20):  # one transaction with a time of its own leads nobody astray
+        for moment in (1, 0, 10, 20):  # one transaction with an outlier timestamp must not mislead the search
             at = moment if moment == 1 else begun + 100 * file + moment
             key = 10**6 + 100 * file + moment
             writes = [f"INSERT INTO w.rows_ (id) VALUES ({key})"]
-            if moment == 20:  # as long as several entries of the log
+            if moment == 20:  # spans several log entries
                 writes += [f"INSERT INTO w.blobs VALUES ({10 * key + n}, REPEAT('x', 2000000))" for n in range(4)]
             source.sql(f"SET TIMESTAMP = {at}", "BEGIN", *writes, "COMMIT")
         source.sql(f"SET TIMESTAMP = {begun + 100 * file + 50}", "FLUSH BINARY LOGS")
@@ -92,12 +92,12 @@ def test_a_moment_and_a_gtid_are_found_where_the_source_has_them(chain: Chain) -
     assert utc(begun + 101) in told
     tool, *words = shlex.split(line)
     assert tool == source.binaries.binlog.name
-    words.remove("--password")  # is asked for on a terminal
+    words.remove("--password")  # would prompt on the terminal
     command = [str(source.binaries.binlog), *words]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
     begins = [one[1] or one[2] for one in map(BEGINS.search, done.stdout.splitlines()) if one]
-    assert [one for one in begins if one in places] == [*timed[4:6], written[8]]  # the last one has a time of its own
+    assert [one for one in begins if one in places] == [*timed[4:6], written[8]]  # the last has the outlier timestamp
     assert done.stdout.count("### INSERT INTO `w`.`rows_`") == 3
     found = json.loads(kingbus(chain, "find", "--gtid", timed[4], "-o", "json"))
     name, position = places[timed[4]]
@@ -115,7 +115,7 @@ def test_a_moment_and_a_gtid_are_found_where_the_source_has_them(chain: Chain) -
 
 @pytest.mark.long(but="mariadb")
 def test_each_kind_of_transaction_is_found(chain: Chain) -> None:
-    """DDL, XA, tags, domains, transactions of many fragments; files of which the older ones are purged."""
+    """Covers DDL, XA, tagged GTIDs, domains, multi-fragment transactions, and purged files."""
     workload = chain.workload
     workload.everything()
     workload.blobs((20 * 2**20,))
@@ -136,8 +136,8 @@ def test_each_kind_of_transaction_is_found(chain: Chain) -> None:
 
 
 @pytest.mark.long(but="mysql")
-def test_after_a_change_of_the_source_files_hold_what_is_in_them(chain: Chain) -> None:
-    """The first one of the new source begins with what earlier files hold: that is left out."""
+def test_list_and_find_are_correct_after_source_switch(chain: Chain) -> None:
+    """The new source's first file starts with transactions that earlier files hold. They must be left out."""
     second = start_candidate(chain)
     chain.workload.small(5)
     chain.workload.flush_logs()

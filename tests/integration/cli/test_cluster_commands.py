@@ -1,4 +1,4 @@
-"""Three real nodes and the command line: whichever node is asked, the cluster does it and tells the same."""
+"""The CLI against three real nodes: a command has the same effect and output on every node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-SETTINGS = {"raft": {"election_timeout": "4s"}}  # no other leader than the one that is asked for, on a busy machine
+SETTINGS = {"raft": {"election_timeout": "4s"}}  # no spurious election on a busy machine
 
 
 @pytest.fixture(scope="module")
@@ -60,7 +60,10 @@ def part(node: NodeProcess, name: str, *arguments: str) -> dict[str, object]:
 
 
 def transfer(ensemble: ClusterChain, asked: NodeProcess, *to: str) -> str:
-    """What the command says, once every node knows the new leader: until then a follower may send orders to the old."""
+    """Transfer leadership and return the command's output.
+
+    Waits until every node knows the new leader, because until then a follower may forward to the old one.
+    """
     said = kingbus(asked, "leader", "transfer", *to)
 
     def known() -> set[object]:
@@ -74,7 +77,7 @@ def eventually(condition: Callable[[], bool], what: str, found: Callable[[], obj
     wait_until(condition, 90, what, interval=0.1, found=lambda: str(found()))
 
 
-def test_every_node_names_the_same_members_and_leader(shared: ClusterChain) -> None:
+def test_every_node_reports_same_members_and_leader(shared: ClusterChain) -> None:
     leader = shared.leader
     for node in shared.cluster.nodes:
 
@@ -92,7 +95,7 @@ def test_every_node_names_the_same_members_and_leader(shared: ClusterChain) -> N
         wanted = leader.name, f"http://127.0.0.1:{leader.admin_port}"
 
         def shown(node: NodeProcess = node) -> tuple[object, object]:
-            """As this node knows it: those above are as the leader does."""
+            """Return this node's view of the leader. The member list above is the leader's view."""
             found = told(node, "leader", "show")
             assert isinstance(found, dict)
             return found["leader"], found["admin"]
@@ -100,13 +103,13 @@ def test_every_node_names_the_same_members_and_leader(shared: ClusterChain) -> N
         eventually(lambda shown=shown, wanted=wanted: shown() == wanted, f"the leader to be {wanted}", shown)  # type: ignore[misc]
 
         def source(node: NodeProcess = node) -> object:
-            """The leader is not waited for when it does not answer in time."""
+            """Return the source state, which is incomplete if the leader does not respond in time."""
             return part(node, "source", "status")["state"]
 
         eventually(lambda source=source: source() == "connected", "the source to be connected", source)  # type: ignore[misc]
 
 
-def test_the_leadership_goes_where_a_follower_is_told_to_send_it(shared: ClusterChain) -> None:
+def test_leader_transfer_through_a_follower(shared: ClusterChain) -> None:
     leader = shared.leader
     one, other = shared.cluster.followers(leader)
     assert transfer(shared, one, other.name) == f"{other.name} is the leader\n"
@@ -118,7 +121,7 @@ def test_the_leadership_goes_where_a_follower_is_told_to_send_it(shared: Cluster
     shared.settle()
 
 
-def test_replicas_of_all_nodes_are_listed_and_killed_from_any(shared: ClusterChain) -> None:
+def test_any_node_lists_and_kills_replicas_of_all_nodes(shared: ClusterChain) -> None:
     leader = shared.leader
     one, other = shared.cluster.followers(leader)
     replicas = {node.name: shared.replica(node) for node in (leader, one)}
@@ -128,7 +131,7 @@ def test_replicas_of_all_nodes_are_listed_and_killed_from_any(shared: ClusterCha
         return {str(row["node"]): (str(row["id"]), row["connection"]) for row in rows(other, "replicas", "list")}
 
     def all_listed() -> dict[str, object] | None:
-        """Their connections, of the same answer: a node that does not answer in time is left out of the next one."""
+        """Return the connections from the same response, since the next may omit a node that is slow to respond."""
         now = listed()
         return dict(now.values()) if {name: uuid for name, (uuid, _) in now.items()} == uuids else None
 
@@ -136,7 +139,7 @@ def test_replicas_of_all_nodes_are_listed_and_killed_from_any(shared: ClusterCha
     victim = uuids[one.name]
 
     def killed() -> bool:
-        """A node that does not answer in time is told again."""
+        """Try to kill the replica. This fails if its node does not respond in time."""
         done = run(other, "replicas", "kill", victim)
         assert done.returncode == 0 or f"no connected replica '{victim}'" in done.stderr, done.stderr
         return done.returncode == 0
@@ -160,7 +163,7 @@ def ask(node: NodeProcess, statement: str) -> list[tuple[object, ...]]:
 
 
 def test_binlogs_are_purged_by_sql_on_any_node(shared: ClusterChain) -> None:
-    """A DBA at a follower need not know which node leads, and gets the errors that the leader has."""
+    """A DBA on a follower need not know the leader, and gets the same errors as there."""
     for _ in range(4):
         shared.workload.small()
         shared.workload.flush_logs()
@@ -169,7 +172,7 @@ def test_binlogs_are_purged_by_sql_on_any_node(shared: ClusterChain) -> None:
     follower = shared.follower
 
     def purged() -> bool:
-        """What a replica still reads stays, and the replicas of other tests may have come as far a moment ago only."""
+        """A file that a replica still reads is kept, and replicas of earlier tests may only just have passed it."""
         ask(follower, f"PURGE BINARY LOGS TO '{files[1]}'")
         return str(ask(follower, "SHOW BINARY LOGS")[0][0]) == files[1]
 
@@ -196,13 +199,13 @@ def source_status(node: NodeProcess) -> dict[str, object]:
         return dict(zip([column[0] for column in cursor.description], row, strict=True))
 
 
-def test_every_node_tells_by_sql_how_the_cluster_stands_with_its_source(shared: ClusterChain) -> None:
+def test_show_replica_status_is_the_same_on_every_node(shared: ClusterChain) -> None:
     shared.settle()
     wanted = {
         "Replica_IO_Running": "Yes",
         "Last_IO_Error": "",
         "Source_Port": shared.source.port,
-        "Seconds_Behind_Source": 0,  # once the reader has looked whether there is more
+        "Seconds_Behind_Source": 0,  # once the reader has checked for newer events
         "Executed_Gtid_Set": executed(shared.source),
     }
     for node in shared.cluster.nodes:
@@ -215,14 +218,14 @@ def test_every_node_tells_by_sql_how_the_cluster_stands_with_its_source(shared: 
         eventually(lambda tells=tells: tells() == wanted, f"{node.name} to tell {wanted}", tells)  # type: ignore[misc]
 
 
-def test_a_source_that_is_stopped_stays_so_under_the_next_leader(shared: ClusterChain) -> None:
+def test_stopped_source_stays_stopped_after_leader_change(shared: ClusterChain) -> None:
     shared.settle()
     asked = shared.follower
     kingbus(asked, "source", "stop")
     assert part(asked, "settings", "source", "show")["stopped"] is True
 
     def state() -> object:
-        """The reader ends a moment after the command."""
+        """The source reader stops shortly after the command returns."""
         return part(asked, "status", "source", "show")["state"]
 
     eventually(lambda: state() == "stopped", "the source to be stopped", state)
@@ -240,13 +243,13 @@ def test_a_source_that_is_stopped_stays_so_under_the_next_leader(shared: Cluster
     shared.settle()
 
 
-def test_settings_are_those_of_the_cluster_and_outlive_the_leader(shared: ClusterChain) -> None:
+def test_source_settings_survive_leader_change(shared: ClusterChain) -> None:
     asked = shared.follower
     kingbus(asked, "source", "set", "--retry-max", "2s", "--no-semi-sync")
     transfer(shared, asked)
 
     def settings() -> tuple[object, object]:
-        """A new leader tells what it knows to be committed, which is everything when its first entry is."""
+        """A new leader reports only what it knows to be committed: everything, once its first entry commits."""
         now = part(asked, "settings", "source", "show")
         return now["retry"], now["semi_sync"]
 
@@ -258,7 +261,7 @@ def test_settings_are_those_of_the_cluster_and_outlive_the_leader(shared: Cluste
     shared.settle()
 
 
-def test_the_source_is_switched_to_a_replica_of_it_and_not_to_one_that_lacks_something(pool: Pool) -> None:
+def test_source_switch_needs_force_if_server_lacks_transactions(pool: Pool) -> None:
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     second, stranger = pool.server("mysql-8.4", {"log-replica-updates": "ON"}), pool.server("mysql-8.4")
     replicate(second, Upstream(ensemble.source.port))
@@ -289,7 +292,7 @@ def test_the_source_is_switched_to_a_replica_of_it_and_not_to_one_that_lacks_som
     for node in ensemble.cluster.nodes:
 
         def endpoint(node: NodeProcess = node) -> object:
-            """The leader is not waited for when it does not answer in time."""
+            """Return the source's endpoint, which may be missing if the leader does not respond in time."""
             return part(node, "source", "status")["endpoint"]
 
         eventually(lambda endpoint=endpoint: endpoint() == there, f"{node.name} to name {there}", endpoint)  # type: ignore[misc]
@@ -308,7 +311,7 @@ def promote(replica: Server) -> None:
     replica.sql("STOP REPLICA", "RESET REPLICA ALL")
 
 
-def test_a_node_is_added_and_removed_while_rows_flow(pool: Pool) -> None:
+def test_member_is_added_and_removed_under_load(pool: Pool) -> None:
     ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
     leader = ensemble.leader
     with ensemble.workload.in_background():

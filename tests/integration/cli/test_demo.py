@@ -1,4 +1,4 @@
-"""`kingbus demo` as a newcomer runs it: it proves equality, and however it ends it leaves nothing behind."""
+"""`kingbus demo` shows that the replica equals the source, and cleans up however it ends."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ def start(flavor: Flavor, directory: Path, *arguments: str) -> subprocess.Popen[
 
 
 def processes_in(directory: Path) -> list[str]:
-    """The command lines of all processes that work in `directory` or were told of it."""
+    """Return the command lines of the processes that run in `directory` or have it in their arguments."""
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         try:
             line = (process / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
             working = str((process / "cwd").readlink())
         except OSError:
-            continue  # it has ended meanwhile
+            continue  # the process has exited
         if str(directory) in line or working.startswith(str(directory)):
             found.append(line)
     return found
@@ -47,7 +47,7 @@ def assert_nothing_is_left(directory: Path) -> None:
 
 @pytest.mark.parametrize("flavor", list(Flavor))
 @pytest.mark.long(but="mysql")
-def test_it_ends_with_equal_tables_and_code_0(flavor: Flavor, tmp_path: Path) -> None:
+def test_demo_ends_with_equal_tables_and_exit_code_0(flavor: Flavor, tmp_path: Path) -> None:
     with start(flavor, tmp_path, "--seconds", "6") as demo:
         said, _ = demo.communicate(timeout=150)
     assert demo.returncode == 0, said

@@ -1,5 +1,6 @@
-"""`kingbus setup`: what it writes and says makes a cluster, if it is done word for word; so does what docs/clients.md
-has for a replica that is to outlive its node.
+"""The files and commands that `kingbus setup` produces create a working cluster when followed literally.
+
+Also runs the HAProxy configuration in docs/clients.md, which lets a replica survive the loss of its node.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ COMMON = SharedSettings(
 )
 
 
-def test_its_commands_make_three_nodes_and_a_replica_behind_haproxy_outlives_its_own(shell: Shell, pool: Pool) -> None:
+def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: Shell, pool: Pool) -> None:
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
     shell.run("echo reads-the-source > source.password")
     told = shell.run(
@@ -60,19 +61,19 @@ def test_its_commands_make_three_nodes_and_a_replica_behind_haproxy_outlives_its
         shell.source.sql("CREATE DATABASE w", "CREATE TABLE w.t (a INT PRIMARY KEY)", "INSERT INTO w.t VALUES (1)")
         wait_caught_up(shell.source, replica)
         lost = wait_until(lambda: reads_from(shell), 120, "the cluster to know where the replica is")
-        # It falls silent, as a machine without power: its connections stay, and the replica would wait for a minute.
+        # Freeze the node, as in a power loss: its connections stay open, and the replica alone would wait for a minute.
         shell.run(f"pid=$(cat machines/{lost}/pid); kill -STOP $pid $(pgrep -P $pid)")
         shell.source.sql("INSERT INTO w.t VALUES (2)")
         wait_caught_up(shell.source, replica, 50)
 
 
 def reads_from(shell: Shell) -> str:
-    """The node that has the replica."""
+    """Return the name of the node that serves the replica."""
     replicas = shell.status().get("replicas")
     return str(replicas[0]["node"]) if isinstance(replicas, list) and replicas else ""
 
 
-def test_a_host_with_ipv6_alone_listens_there(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_ipv6_only_host_listens_on_ipv6(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     found = [(socket.AF_INET6, socket.SOCK_STREAM, 6, "", ("fd00::9", 0, 0, 0))]
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: found)
     write(tmp_path, ["six.example"], COMMON)
@@ -81,15 +82,15 @@ def test_a_host_with_ipv6_alone_listens_there(monkeypatch: pytest.MonkeyPatch, t
     assert listens == ["[::]:7401", "[::]:3306", "[::]:8080"]
 
 
-def test_after_a_failure_it_can_be_typed_again(tmp_path: Path) -> None:
-    """A full disk, say; here a file is in the way of a folder."""
+def test_setup_can_be_rerun_after_write_failure(tmp_path: Path) -> None:
+    """A file in the place of a directory stands in for failures such as a full disk."""
     with pytest.raises(OSError, match="a"):
         write(tmp_path, ["127.0.0.1", "127.0.0.2"], replace(COMMON, files={"a": b"", "a/b": b""}))
     write(tmp_path, ["127.0.0.1", "127.0.0.2"], COMMON)
     assert known_hosts(tmp_path) == ["127.0.0.1", "127.0.0.2"]
 
 
-def test_what_would_not_work_is_said_and_nothing_written(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
+def test_setup_rejects_bad_input_and_extends_existing_cluster(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     source = pool.server({Flavor.MYSQL: "mysql-8.4", Flavor.MARIADB: "mariadb-10.11"}[flavor])
     source.sql("CREATE USER kingbus IDENTIFIED BY 'secret'", "GRANT REPLICATION SLAVE ON *.* TO kingbus")
     directory = tmp_path / "cluster"
@@ -117,21 +118,21 @@ def test_what_would_not_work_is_said_and_nothing_written(pool: Pool, flavor: Fla
     denied = setup(f"{network}1", password="wrong\n\nwrong\n\nwrong\n\nsecret")
     assert denied.output.count("Access denied for user 'kingbus'") == 3
     assert not directory.exists()
-    done = setup(f"{network}1", password="wrong\n\nsecret")  # the account is as before
+    done = setup(f"{network}1", password="wrong\n\nsecret")  # the empty answer keeps the user name
     assert done.exit_code == 0, done.output
     first = directory / f"{network}1/kingbus.yaml"
-    changed = first.read_text().replace("token_file: ", "token_file: /etc/kingbus/")  # which is not on this machine
+    changed = first.read_text().replace("token_file: ", "token_file: /etc/kingbus/")  # a path that does not exist here
     first.write_text(changed + "storage:\n  retention: {max_age: 90d}\n")
     again = setup(str(int(IPv4Address(f"{network}1"))))
     assert f"{network}1 and" in again.output
     assert "are the same machine" in again.output
-    later = setup(f"{network}2", f"{network}3")  # for the same cluster: nothing is asked
+    later = setup(f"{network}2", f"{network}3")  # extends the same cluster, without prompts
     assert f"kingbus members add {network}2:7401 {network}3:7401" in later.output
     assert "kingbus init" not in later.output
     admin = ",".join(f"https://{network}{number}:8080" for number in (1, 2, 3))
     assert f"export KINGBUS_ADMIN={admin}\n" in later.output
     before = (directory / f"{network}2/kingbus.yaml").read_bytes()
-    same = setup(f"{network}2").output  # a new machine with the name of one that is gone
+    same = setup(f"{network}2").output  # a replacement machine with the same name
     assert "the same node on a new machine" in same
     assert f"for host in {network}2; do" in same
     assert "kingbus members add" not in same
