@@ -1,6 +1,6 @@
-"""deploy/compose: three real nodes run with exactly its files and environment, at other addresses, on a real source.
+"""Run three real nodes and a real source with the files and environment of deploy/compose, at other addresses.
 
-There is no Docker in these tests: what is Docker's (names, ports, volumes) is looked at, and the rest is run.
+Docker is not used: its own settings (names, ports, volumes) are only checked statically.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def strings(value: object) -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """Some of what a node says of itself."""
+    """A subset of a node's status."""
 
     node: str
     role: str
@@ -60,7 +60,7 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Running:
-    """The three processes and where they are."""
+    """The three node processes, their ports and their source."""
 
     source: Server
     raft: Mapping[str, ReservedPort]
@@ -69,7 +69,7 @@ class Running:
     processes: Mapping[str, subprocess.Popen[bytes]]
 
     def kingbus(self, node: str, *arguments: str) -> subprocess.CompletedProcess[str]:
-        """The command line as `docker compose exec` would run it: with the container's environment."""
+        """Run the CLI with the container's environment, as `docker compose exec` would."""
         environment = {**os.environ, **mapping(services()[node]["environment"])}
         environment |= {
             "KINGBUS_ADMIN": f"http://127.0.0.1:{self.admin[node].number}",
@@ -79,7 +79,7 @@ class Running:
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
     def begin(self) -> None:
-        """Makes them a cluster with the commands of README.md."""
+        """Bootstrap the cluster with the commands in README.md."""
         for node in NODES:
             wait_until(lambda node=node: self.status(node), 90, f"{node} to answer", interval=0.1)  # type: ignore[misc]
         orders = re.findall(
@@ -93,7 +93,7 @@ class Running:
             assert done.returncode == 0, done.stderr
 
     def status(self, node: str) -> Status | None:
-        """None while it does not answer."""
+        """Return the node's status, or None if it does not respond."""
         done = self.kingbus(node, "status", "-o", "json")
         if done.returncode != 0:
             return None
@@ -105,7 +105,7 @@ class Running:
         return status is not None and status.ready
 
     def leader(self) -> str | None:
-        """As the first node knows it; None during an election."""
+        """Return the leader according to the first node, or None during an election."""
         status = self.status(NODES[0])
         return None if status is None else status.leader
 
@@ -154,7 +154,7 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 def test_three_nodes_agree_on_a_leader_and_read_from_the_source(running: Running) -> None:
     def told() -> list[Status]:
-        """They are asked one after another: when another leader is elected meanwhile, they do not fit together."""
+        """Poll the nodes in turn. An election in between makes the results inconsistent."""
         return [status for node in NODES if (status := running.status(node)) is not None]
 
     def agreed() -> bool:
@@ -167,7 +167,7 @@ def test_three_nodes_agree_on_a_leader_and_read_from_the_source(running: Running
     wait_until(agreed, 90, "three nodes to agree on a leader that reads from the source", found=lambda: str(told()))
 
 
-def test_the_readers_account_replicates_and_survives_the_leader(running: Running, module_pool: Pool) -> None:
+def test_replica_account_replicates_through_leader_loss(running: Running, module_pool: Pool) -> None:
     leader = wait_until(running.leader, 90, "a leader", interval=0.1)
     other = next(node for node in NODES if node != leader)
     (user,) = yaml.safe_load((COMPOSE / "node" / "users.yaml").read_text())
@@ -182,7 +182,7 @@ def test_the_readers_account_replicates_and_survives_the_leader(running: Running
     assert differences(running.source, replica) == []
 
 
-def test_the_admin_api_wants_the_token(running: Running) -> None:
+def test_admin_api_requires_token(running: Running) -> None:
     alive = next(node for node in NODES if running.processes[node].poll() is None)
     environment = {**os.environ, "KINGBUS_ADMIN": f"http://127.0.0.1:{running.admin[alive].number}"}
     command = [sys.executable, "-m", "kingbus_node.cli", "status"]
@@ -191,7 +191,7 @@ def test_the_admin_api_wants_the_token(running: Running) -> None:
     assert "token" in done.stderr
 
 
-def test_names_and_ports_of_the_file_fit_together() -> None:
+def test_service_names_and_ports_are_consistent() -> None:
     config = yaml.safe_load((COMPOSE / "node" / "kingbus.yaml").read_text())
     advertised = [mapping(services()[node]["environment"])["KINGBUS_RAFT__ADVERTISE"] for node in NODES]
     assert advertised == [f"{node}:7401" for node in NODES]
@@ -207,7 +207,7 @@ def test_names_and_ports_of_the_file_fit_together() -> None:
     assert len(set(published)) == len(published)
 
 
-def test_what_is_mounted_is_there_and_volumes_are_declared() -> None:
+def test_mounts_exist_and_volumes_are_declared() -> None:
     document = yaml.safe_load((COMPOSE / "compose.yaml").read_text())
     for service in services().values():
         for mount in strings(service["volumes"]):

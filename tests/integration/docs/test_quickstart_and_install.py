@@ -1,7 +1,7 @@
 """Run the commands of docs/quickstart.md, install.md and operations.md against a real source: grow from one node to
 three, bootstrap three, and recover after a majority of the disks is lost.
 
-Only addresses are other ones: each test has a network of its own on loopback, and the source has another port.
+Only the addresses differ: each test has its own loopback network, and the source has another port.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from kingbus_node.demo.waiting import wait_until
 
 QUICKSTART = "docs/quickstart.md"
 (SETUP,) = blocks(QUICKSTART, "## One node")
-"""The files, and the node in the foreground."""
+"""The commands that write the files and run the node in the foreground."""
 
 
-def test_one_node_with_a_replica_then_three(shell: Shell, pool: Pool) -> None:
+def test_quickstart_starts_one_node_and_grows_to_three(shell: Shell, pool: Pool) -> None:
     files, node = SETUP.rsplit("\n", 2)[0], SETUP.rstrip().rsplit("\n", 1)[1]
     assert node.endswith("kingbus node --config kingbus.yaml")
     environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "  # on this test's own network
@@ -41,15 +41,15 @@ def test_one_node_with_a_replica_then_three(shell: Shell, pool: Pool) -> None:
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
     assert "kingbus init" in str(shell.status(2)["waiting_for"])
     shell.run(add)
-    told = shell.run(add)  # once more does no harm: not all may have been started the first time
+    told = shell.run(add)  # must be idempotent: some nodes may not have been running the first time
     assert "node-3" in told
     shell.wait_voters(3)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to serve", number, ready=True)
 
 
-def test_three_machines_with_certificates(shell: Shell) -> None:
-    """`ssh` and `scp` mean folders of this machine, one for each host; all else is as it stands there."""
+def test_manual_install_of_three_nodes_with_certificates(shell: Shell) -> None:
+    """`ssh` and `scp` act on one local directory per host. Everything else runs as documented."""
     distribute, begin = blocks("docs/install.md", "## Set up a cluster by hand")
     (settings,) = blocks("docs/install.md", "## Set up a cluster by hand", "yaml")
     distant = 'ssh() { [ "$1" = -n ] && "${@:3:$#-3}" "$2"; }; scp() { cp -r "${@:1:$#-1}" "${*: -1:1}"; }'
@@ -71,7 +71,7 @@ def test_three_machines_with_certificates(shell: Shell) -> None:
         shell.wait(f"node {number} to serve", number, ready=True)
 
 
-def test_three_from_nothing_and_one_that_is_left(shell: Shell) -> None:
+def test_bootstrap_three_nodes_and_recover_from_lost_quorum(shell: Shell) -> None:
     grow, _, begin = blocks(QUICKSTART, "## Grow to three nodes")
     environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "
     grow = grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1")
@@ -83,7 +83,7 @@ def test_three_from_nothing_and_one_that_is_left(shell: Shell) -> None:
     for number in (1, 2, 3):
         shell.wait(f"node {number} to serve", number, ready=True)
     before = shell.status()["cluster_id"]
-    shell.end()  # and two disks are gone for good
+    shell.end()  # two data directories are then lost permanently
     shell.run("rm -r data-2 data-3\n" + grow)
     shell.wait("the node that is left to know that it is alone", leader=None)
     wait_until(lambda: "a quorum needs 2 of 3" in str(shell.status().get("waiting_for")), 120, "it to say so")

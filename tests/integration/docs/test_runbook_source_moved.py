@@ -1,5 +1,6 @@
-"""The runbook "Source moved" of docs/operations.md, typed as it stands there: whatever has happened to the source, its
-command ends in "connected", and the replica of the cluster, which nobody touches, in the same tables.
+"""Run the runbook "Source moved" of docs/operations.md as written.
+
+After each kind of source failure, the cluster reconnects and its replica converges without intervention.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caug
 
 
 @pytest.mark.long(but="mariadb")
-def test_whatever_has_happened_to_the_source_one_command_goes_on(pool: Pool, flavor: Flavor) -> None:
+def test_runbook_recovers_from_promotion_restore_reset_and_loss(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(pool, flavor)
     runbook = Runbook(chain, chain.replica())
     first, word = chain.source, "REPLICA" if flavor is Flavor.MYSQL else "SLAVE"
@@ -28,12 +29,12 @@ def test_whatever_has_happened_to_the_source_one_command_goes_on(pool: Pool, fla
     chain.wait_node()
     wait_caught_up(first, promoted)
 
-    # a replica is promoted, and takes over the number of the old one
+    # A replica is promoted and takes over the old source's server_id.
     first.kill()
     promoted.sql(f"STOP {word}", f"RESET {word} ALL", f"SET GLOBAL server_id = {first.server_id}")
     runbook.switch(promoted)
 
-    # it is restored from a snapshot that is older than what the cluster holds
+    # The source is restored from a snapshot that is older than the cluster's log.
     before = snapshot(promoted)
     saved = backup(promoted)
     runbook.chain.workload.everything()
@@ -42,13 +43,13 @@ def test_whatever_has_happened_to_the_source_one_command_goes_on(pool: Pool, fla
     runbook.replay_missing(promoted)
     runbook.switch(promoted)
 
-    # its binlogs begin anew
+    # The source's binlogs are reset.
     reset_binlogs(promoted)
     runbook.switch(promoted)
 
-    # it is gone, and there is only a backup
+    # The source is lost, and only a backup remains.
     promoted.kill()
     host = from_backup(saved, flavor, pool)
     runbook.replay_missing(host)
-    runbook.quiet = flavor is Flavor.MARIADB  # it has that one in no binlog of its own
+    runbook.quiet = flavor is Flavor.MARIADB  # the idle domain is in none of this server's binlogs
     runbook.switch(host)

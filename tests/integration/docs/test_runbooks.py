@@ -1,7 +1,7 @@
 """Run every recipe of docs/runbooks.md and docs/upgrading.md on one cluster, with MySQL and with MariaDB, and check
 that the restored server has every row.
 
-Only names are other ones: machines are folders with an address on loopback each, and servers have other ports.
+Only the names differ: each machine is a directory with a loopback address, and the servers have other ports.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ UPGRADING = "docs/upgrading.md"
 
 
 class Operator:
-    """Who types it."""
+    """An administrator who types the documented commands into a shell."""
 
     def __init__(self, shell: Shell, **servers: Server) -> None:
         self._shell = shell
@@ -44,7 +44,7 @@ class Operator:
         return self._shell.run(MACHINES + self._first + text)
 
     def blocks(self, heading: str, page: str = RUNBOOKS) -> list[str]:
-        """Those of a section, but for what is for the other flavour."""
+        """Return a section's code blocks, except those for the other flavour."""
         other = "# MySQL" if self._flavor is Flavor.MARIADB else "# MariaDB"
         return [block for block in blocks(page, heading) if not block.startswith(other)]
 
@@ -55,12 +55,12 @@ class Operator:
             self.type(block)
 
     def set_up(self, command: str) -> None:
-        """And what it says is to be typed."""
+        """Run `kingbus setup`, and then the commands that it prints."""
         self.type(self.type(command).partition("start the nodes:\n\n")[2])
 
 
-def test_no_line_is_typed_after_one_that_failed(tmp_path: Path) -> None:
-    """A shell goes on by itself: to replace the password that works, or to promote a replica that lacks rows."""
+def test_runbook_blocks_stop_at_first_failed_command(tmp_path: Path) -> None:
+    """By default a shell continues, and could replace a working password or promote a replica that lacks rows."""
     programs = "kingbus mysql mysqldump mysqlbinlog mariadb-dump mariadb-binlog scp ssh rm mv"
     failing = "".join(f"{name}() {{ echo {name} >> called; return 1; }}\n" for name in programs.split())
     for number in (1, 2, 3):
@@ -76,7 +76,7 @@ def test_no_line_is_typed_after_one_that_failed(tmp_path: Path) -> None:
 @pytest.mark.timeout(900)
 @pytest.mark.parametrize("shell", Flavor, ids=str, indirect=True)
 @pytest.mark.long(but="mariadb")
-def test_a_cluster_lives_through_all_runbooks(shell: Shell, pool: Pool) -> None:
+def test_all_runbooks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
     db1, db2, db3 = shell.source, *(pool.server(SOURCE[shell.source.flavor]) for _ in range(2))
     me = Operator(shell, db1=db1, db2=db2, db3=db3)
     me.type("echo reads-the-source > source.password")
