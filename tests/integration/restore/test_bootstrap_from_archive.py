@@ -1,4 +1,4 @@
-"""All disks are lost: a new cluster goes on with what the archive has, and replicas with it."""
+"""After all disks are lost, a new cluster bootstraps from the archive, and the replicas resume."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ BEGIN, SOURCES = blocks("docs/archive.md", "## When all nodes are lost")
 
 
 def typed(line: str, nodes: Sequence[NodeProcess]) -> str:
-    """What a command says, given to the first node."""
+    """Run a command line against the first node and return its output."""
     for node in nodes:
         line = line.replace(f"{node.name}:7401", node.raft_address)
     done = CliRunner().invoke(
@@ -39,7 +39,7 @@ def typed(line: str, nodes: Sequence[NodeProcess]) -> str:
 
 
 def lose(nodes: Sequence[NodeProcess]) -> None:
-    """They end, and are there again with empty disks."""
+    """Kill the nodes and restart them with empty data directories."""
     for node in nodes:
         node.kill()
     for node in nodes:
@@ -51,7 +51,7 @@ def lose(nodes: Sequence[NodeProcess]) -> None:
 
 
 def is_put_off(replica: Server, node: NodeProcess) -> bool:
-    """Whether it was told that what it asks for may still come, and has come again."""
+    """Return whether the replica has reconnected after a retryable error for being ahead of the node."""
     now = status(replica)
     assert now is not None
     assert not now.broken, now
@@ -59,7 +59,7 @@ def is_put_off(replica: Server, node: NodeProcess) -> bool:
 
 
 @pytest.mark.long(but="mariadb")
-def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
+def test_replicas_ahead_of_archive_resume_after_bootstrap(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
     to_store, to_source = pool.proxy(store.port), pool.proxy(source.port)
@@ -74,7 +74,7 @@ def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectS
         first.wait_node()
         wait_archived(first.node)
     stored = executed(source)
-    to_store.target_port = 1  # nobody answers there
+    to_store.target_port = 1  # a closed port
     to_store.cut_now()
     workload.small()
     workload.flush_logs()
@@ -106,9 +106,7 @@ def test_replicas_that_are_ahead_of_the_archive_go_on(pool: Pool, store: ObjectS
     assert (found.returncode, "no problems" in found.stdout) == (0, True), found.stdout + found.stderr
 
 
-def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
-    pool: Pool, store: ObjectStore, tmp_path: Path
-) -> None:
+def test_old_source_stays_fenced_after_unarchived_failover(pool: Pool, store: ObjectStore, tmp_path: Path) -> None:
     old, new = servers = [pool.server(SOURCE[Flavor.MYSQL], START_FENCED[Flavor.MYSQL]) for _ in range(2)]
     old.sql(*accounts(old.binaries))
     to_store = pool.proxy(store.port)
@@ -137,7 +135,7 @@ def test_a_source_that_was_replaced_in_the_last_seconds_is_not_opened(
     wait_told("'protected'")
     assert primaries() == [old]
 
-    old.sql("CREATE DATABASE archived")  # the claim holds until binlogs go on
+    old.sql("CREATE DATABASE archived")  # the claim on the archive lasts until new binlogs are archived
     wait_archived(node)
     to_store.target_port = 1
     to_store.cut_now()

@@ -1,5 +1,6 @@
-"""Real servers are restored from a real object store, by what docs/restore.md says; and refused where that went wrong
-without a word.
+"""Point-in-time recovery of real servers from a real object store, following docs/restore.md.
+
+A restore that would silently produce wrong data is refused.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ DUMP = {Flavor.MYSQL: "### From mysqldump", Flavor.MARIADB: "### From mariadb-du
 
 
 def typed(directory: Path, text: str, server: Server) -> str:
-    """With this machine's addresses and folders in the place of the page's, in a shell that knows its `replay`."""
+    """Run commands from the page with local addresses and directories, in a shell that defines its `replay`."""
     port, shell = ReservedPort(), Shell(directory, server)
     text = f"{blocks(PAGE, '## Replay the binlogs')[0]}\n{text}".replace("/var/lib/mysql", str(server.data))
     text = re.sub(r"-h (source|restored|127.0.0.1)", f"--no-defaults -h 127.0.0.1 -P {server.port} -u root", text)
@@ -47,7 +48,7 @@ def typed(directory: Path, text: str, server: Server) -> str:
 
 
 def refusal(directory: Path, server: Server, end: str = "") -> str:
-    """The errors with which `replay` fails, without the statement that a client may quote."""
+    """Run `replay`, which must fail, and return its errors without the statement that a client may quote."""
     before = executed(server)
     told = typed(directory, f"! replay {end}", server)
     assert executed(server) == before
@@ -55,7 +56,7 @@ def refusal(directory: Path, server: Server, end: str = "") -> str:
 
 
 def archiving(pool: Pool, source: Server) -> NodeProcess:
-    """A node with an archive that the page's commands find in the pool's folder."""
+    """Start a node whose archive the page's commands find in the pool's directory."""
     (pool.directory / "bucket").mkdir()
     settings = {"archive": {"url": f"file://{pool.directory}/bucket", "interval": "100ms"}}
     (pool.directory / "kingbus.yaml").write_text(yaml.safe_dump(settings))
@@ -65,7 +66,7 @@ def archiving(pool: Pool, source: Server) -> NodeProcess:
 
 
 class Accident:
-    """Backups, orders, a DROP TABLE and more work; binlogs are purged, and then source and node are lost."""
+    """A history of backups, inserts, a DROP TABLE, more inserts and a purge, after which source and node are lost."""
 
     def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
         self.flavor = flavor
@@ -104,7 +105,7 @@ class Accident:
         return typed(self.folder, text.replace("/backup/mysql", str(self.folder / backup)), server)
 
     def server(self, directory: Path, options: Options | None = None) -> Server:
-        """A new one, which is not started yet."""
+        """Return a new server that is not started yet."""
         return Server(self.source.binaries, directory, server_id=77, options=options)
 
     def replay(self, server: Server) -> None:
@@ -131,7 +132,7 @@ def accident(request: pytest.FixtureRequest, flavor: Flavor) -> Accident:
 
 @pytest.fixture
 def loaded(accident: Accident, pool: Pool) -> Server:
-    """A server with the dump."""
+    """Return a server with the dump loaded."""
     server = pool.add(accident.server(pool.directory))
     accident.type(blocks(PAGE, DUMP[accident.flavor])[1], server)
     return server
@@ -142,12 +143,12 @@ def wait_told(log: Path, what: str) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_from_a_dump(accident: Accident, loaded: Server) -> None:
+def test_restore_from_dump(accident: Accident, loaded: Server) -> None:
     accident.replay(loaded)
 
 
 @pytest.mark.long(but="mysql")
-def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> None:
+def test_replay_refuses_server_that_does_not_match_archive(pool: Pool, flavor: Flavor) -> None:
     source, server = pool.server(SOURCE[flavor]), pool.server(SOURCE[flavor])
     source.sql("CREATE DATABASE purged")
     purge(source)
@@ -167,7 +168,7 @@ def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> No
     assert "past the end" in refusal(pool.directory, server, f"--before-gtid {last_gtid(source)}")
     server.sql(f"SET GLOBAL server_id = {source.server_id}")
     assert "This server has server_id" in refusal(pool.directory, server)
-    other = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"  # of a source that the archive has never heard of
+    other = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"  # from a source that is not in the archive
     more = f"gtid_purged = '+{other}'" if flavor is Flavor.MYSQL else f"gtid_slave_pos = '{executed(source)},5-5-1'"
     server.sql(f"SET GLOBAL server_id = {server.server_id}", f"SET GLOBAL {more}")
     assert "past the end" in refusal(pool.directory, server)
@@ -177,7 +178,7 @@ def test_the_recipe_fails_for_who_does_not_fit(pool: Pool, flavor: Flavor) -> No
         typed(pool.directory, f"{client}; replay", server)
 
 
-def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
+def test_restore_with_deleted_domain_and_out_of_order_sequence_numbers(pool: Pool) -> None:
     source, server = (pool.server(SOURCE[Flavor.MARIADB]) for _ in range(2))
     node, row = archiving(pool, source), "INSERT INTO shop.orders VALUES ()"
     dump, load = blocks(PAGE, DUMP[Flavor.MARIADB])
@@ -202,7 +203,7 @@ def test_a_deleted_domain_and_numbers_out_of_order(pool: Pool) -> None:
         assert f"-{server.server_id}-" not in str(server.value("SELECT @@gtid_binlog_state"))
 
 
-def test_a_mariadb_waits_while_it_connects_and_no_longer(mariadb: Accident, pool: Pool) -> None:
+def test_mariadb_replay_waits_while_connecting_and_fails_when_stopped(mariadb: Accident, pool: Pool) -> None:
     server = pool.add(mariadb.server(pool.directory))
     script = """sed -E 's/PORT=[0-9]+/PORT=1/' restore.sql | mariadb -h restored &
         until mariadb -h restored -e 'SHOW SLAVE STATUS' | grep -q Connecting; do sleep 0.1; done
@@ -212,7 +213,7 @@ def test_a_mariadb_waits_while_it_connects_and_no_longer(mariadb: Accident, pool
         assert "PASSWORD" not in typed(pool.directory, script, server)
 
 
-def test_the_statements_are_for_their_owner_alone(mariadb: Accident, tmp_path: Path) -> None:
+def test_sql_file_is_private_and_removed_on_exit(mariadb: Accident, tmp_path: Path) -> None:
     sql = tmp_path / "restore.sql"
     (tmp_path / "restore.sql.tmp").symlink_to(tmp_path / "theirs")
     with restoring(mariadb.node, tmp_path / "restore.log", f"--sql={sql}"):
@@ -222,7 +223,7 @@ def test_the_statements_are_for_their_owner_alone(mariadb: Accident, tmp_path: P
 
 @pytest.mark.parametrize(("flavor", "backup"), [*((one, "cold") for one in Flavor), (Flavor.MYSQL, "clone")])
 @pytest.mark.long(but="mysql-clone")
-def test_from_a_copy(accident: Accident, pool: Pool, backup: str) -> None:
+def test_restore_from_cold_copy_or_clone(accident: Accident, pool: Pool, backup: str) -> None:
     server = accident.server(pool.directory)
     files, position = blocks(PAGE, "### From a cold copy")
     accident.type(files, server, backup)
@@ -233,7 +234,7 @@ def test_from_a_copy(accident: Accident, pool: Pool, backup: str) -> None:
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_drop_table_is_left_out_and_what_was_purged_is_not(accident: Accident, loaded: Server) -> None:
+def test_restore_skips_drop_table_and_applies_purged_binlogs(accident: Accident, loaded: Server) -> None:
     (recipe,) = blocks(PAGE, "### With MySQL" if accident.flavor is Flavor.MYSQL else "### With MariaDB")
     accident.type(re.sub(r"[-\w:]+4712", accident.drop, recipe), loaded)
     assert table_sums(loaded) == accident.then | accident.last
@@ -249,7 +250,7 @@ def test_the_drop_table_is_left_out_and_what_was_purged_is_not(accident: Acciden
     ids=["sound", "damaged", "newer"],
 )
 @pytest.mark.long(but="newer")
-def test_the_drill_finds_out_whether_a_backup_fits(mysql: Accident, pool: Pool, damage: str, expected: str) -> None:
+def test_restore_drill_detects_unusable_backup(mysql: Accident, pool: Pool, damage: str, expected: str) -> None:
     job = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())["spec"]["jobTemplate"]
     pod = job["spec"]["template"]["spec"]
     (binlogs, database), (drill,) = pod["initContainers"], pod["containers"]
@@ -263,7 +264,7 @@ def test_the_drill_finds_out_whether_a_backup_fits(mysql: Accident, pool: Pool, 
     assert (expected in told, "it has failed" in told) == (True, bool(damage)), told
 
 
-def test_the_section_archive_is_all_that_a_machine_needs(mariadb: Accident, tmp_path: Path) -> None:
+def test_restore_needs_only_the_archive_config_section(mariadb: Accident, tmp_path: Path) -> None:
     told = mariadb.type(blocks(PAGE, "## What can be restored")[0], mariadb.source)
     assert re.fullmatch(r"Can be restored: any backup, .*\nRead .*: no problems.\n", told), told
     node, log = copy.copy(mariadb.node), tmp_path / "restore.log"
@@ -275,9 +276,7 @@ def test_the_section_archive_is_all_that_a_machine_needs(mariadb: Accident, tmp_
 
 
 @pytest.mark.long(but="mariadb")
-def test_the_server_id_of_the_source_is_refused_and_no_restart_gets_past_the_end(
-    accident: Accident, pool: Pool
-) -> None:
+def test_source_server_id_is_refused_and_restart_stops_at_target(accident: Accident, pool: Pool) -> None:
     server, log = pool.add(accident.server(pool.directory)), pool.directory / "restore.log"
     server.sql(f"SET GLOBAL server_id = {accident.source.server_id}")
     with restoring(accident.node, log, "--before-gtid", accident.drop) as port:
@@ -292,14 +291,14 @@ def test_the_server_id_of_the_source_is_refused_and_no_restart_gets_past_the_end
             assert table_sums(server) == accident.then
 
 
-def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -> None:
+def test_server_uuid_of_any_source_is_refused(pool: Pool, store: ObjectStore) -> None:
     first = Chain.start(pool, Flavor.MYSQL, settings={"archive": store.settings(url="s3://binlogs/twins")})
     early, log = last_gtid(first.source), pool.directory / "restore.log"
     second = switch_to(first, start_candidate(first))
     second.workload.small(1)
     second.wait_node()
     wait_archived(second.node)
-    for end in ([], ["--until-gtid", early]):  # an earlier source and the present one; that and a later one
+    for end in ([], ["--until-gtid", early]):  # a past and the current source; then the current and a future one
         with restoring(second.node, log, *end) as port:
             for twin in (first.source, second.source):
                 replicate(twin, Upstream(port))
@@ -311,7 +310,7 @@ def test_the_auto_cnf_of_any_source_is_refused(pool: Pool, store: ObjectStore) -
         wait_told(log, "past the end")
 
 
-def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
+def test_archive_gap_is_reported_and_blocks_only_older_backups(pool: Pool) -> None:
     bucket, log = pool.directory / "bucket", pool.directory / "restore.log"
     bucket.mkdir()
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": {"url": f"file://{bucket}", "interval": "100ms"}})
@@ -338,15 +337,15 @@ def test_a_hole_is_told_of_and_stops_only_who_needs_it(pool: Pool) -> None:
         assert table_sums(newer) == table_sums(chain.source)
 
 
-def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: ObjectStore) -> None:
+def test_restore_reports_store_outage_and_retries(pool: Pool, store: ObjectStore) -> None:
     line, log = pool.proxy(store.port), pool.directory / "restore.log"
     chain = Chain.start(pool, Flavor.MARIADB, settings={"archive": store.settings(line.port, url="s3://binlogs/away")})
-    for _ in range(8):  # further than is fetched ahead
+    for _ in range(8):  # more objects than are prefetched
         chain.workload.small(1)
         wait_gtids_archived(chain.source, chain.node)
     server = pool.server(SOURCE[Flavor.MARIADB])
     with restoring(chain.node, log) as port:
-        line.target_port = 1  # nobody answers there
+        line.target_port = 1  # a closed port
         line.cut_now()
         replicate(server, Upstream(port))
         wait_told(log, "wait and retry")
@@ -355,11 +354,11 @@ def test_a_store_that_is_away_is_told_of_and_waited_for(pool: Pool, store: Objec
 
 
 @pytest.mark.long(but="mysql")
-def test_long_statements_and_set_timestamp_move_no_end(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
+def test_long_statements_and_set_timestamp_do_not_shift_target(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
     Restores(pool, store, flavor, seed=1).run(6, print)
 
 
-def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> None:
+def test_backup_without_an_older_domain_is_refused(pool: Pool) -> None:
     source, server = (pool.server(SOURCE[Flavor.MARIADB]) for _ in range(2))
     node = archiving(pool, source)
     for number, domain in enumerate((0, 7, 0, 7)):
@@ -370,7 +369,7 @@ def test_a_backup_that_does_not_name_an_older_domain_is_refused(pool: Pool) -> N
 
 
 @pytest.mark.long(but="mysql")
-def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: Flavor) -> None:
+def test_transactions_given_up_by_forced_switch_are_not_applied(pool: Pool, flavor: Flavor) -> None:
     old, new, server = (pool.server(SOURCE[flavor]) for _ in range(3))
     node, (dump, load) = archiving(pool, old), blocks(PAGE, DUMP[flavor])
     replicate(new, Upstream(old.port))
@@ -386,7 +385,7 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
     before = node.executed()
     new.sql("INSERT INTO shop.stock VALUES (2)")
     wait_until(lambda: node.executed() != before, 60, "the node to have it")
-    if flavor is Flavor.MARIADB:  # of whose next source nobody can tell that it lacks the same
+    if flavor is Flavor.MARIADB:  # MariaDB's GTIDs cannot show that the next source lacks the same transaction
         third = pool.server(SOURCE[flavor])
         replicate(third, Upstream(new.port))
         wait_caught_up(new, third)
@@ -398,13 +397,13 @@ def test_what_a_switch_by_force_has_given_up_is_not_applied(pool: Pool, flavor: 
     typed(pool.directory, load, server)
     assert "A forced source switch gave up" in refusal(pool.directory, server)
     server.sql(f"SET GLOBAL gtid_{'purged' if flavor is Flavor.MYSQL else 'slave_pos'} = '+{lost}'")
-    for _ in range(2):  # then as a backup from behind the switch
+    for _ in range(2):  # the second time as a backup taken after the switch
         typed(pool.directory, "replay", server)
     assert table_sums(server) == table_sums(new)
 
 
 @pytest.mark.long(but="mariadb")
-def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flavor) -> None:
+def test_replay_applies_account_changes_made_after_dump(pool: Pool, flavor: Flavor) -> None:
     source, server = (pool.server(SOURCE[flavor]) for _ in range(2))
     node, (dump, load) = archiving(pool, source), blocks(PAGE, DUMP[flavor])
     source.sql("CREATE USER app IDENTIFIED BY 'old'")
@@ -415,13 +414,13 @@ def test_accounts_of_a_dump_may_have_been_changed_since(pool: Pool, flavor: Flav
     server.connect(user="app", password="new").close()
 
 
-def test_how_a_backup_has_replicated_does_not_count(accident: Accident, loaded: Server) -> None:
+def test_replay_ignores_replication_delay_of_backup(accident: Accident, loaded: Server) -> None:
     change = "REPLICATION SOURCE TO SOURCE" if accident.flavor is Flavor.MYSQL else "MASTER TO MASTER"
     loaded.sql(f"CHANGE {change}_DELAY = 86400")
     accident.replay(loaded)
 
 
-def test_a_server_that_runs_events_is_refused(accident: Accident, loaded: Server) -> None:
+def test_server_with_running_event_scheduler_is_refused(accident: Accident, loaded: Server) -> None:
     event = "CREATE EVENT shop.fees ON SCHEDULE EVERY 1 DAY DO SET @fee = 1"
     loaded.sql("SET sql_log_bin = 0", event, "SET GLOBAL event_scheduler = ON")
     assert "runs the scheduled events" in refusal(accident.folder, loaded)
