@@ -1,4 +1,4 @@
-"""The servers' own clients and replicas, and python-mysql-replication, log in to a node in every way, also over TLS."""
+"""MySQL and MariaDB clients and replicas, and python-mysql-replication, log in with each plugin and TLS mode."""
 
 from __future__ import annotations
 
@@ -38,14 +38,14 @@ NATIVE = ("both", "native", "stored_native")
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """A source with a row, and a node that knows many users."""
+    """A source with data, and a node with the accounts in `USERS`."""
 
     source: Server
     node: NodeProcess
     pool: Pool
 
     def run(self, binaries: ServerBinaries, program: str, *arguments: str) -> str:
-        """What a client says, without the password warning; with the exit code when it fails."""
+        """Run a client and return its output without the password warning, plus the exit code if it fails."""
         command = [
             str(binaries.binlog.parent / program),
             "--no-defaults",
@@ -58,7 +58,7 @@ class Setting:
         return done.stdout + errors + (f"(exit code {done.returncode})" if done.returncode else "")
 
     def ask(self, binaries: ServerBinaries, user: str, *options: str, password: str = PASSWORD) -> str:
-        """Log in with the command line client and ask who one is."""
+        """Log in with the command-line client and return the output of SELECT USER()."""
         program = "mysql" if binaries.flavor is Flavor.MYSQL else "mariadb"
         return self.run(binaries, program, *options, f"-u{user}", f"-p{password}", "-NBe", "SELECT USER()").strip()
 
@@ -100,19 +100,19 @@ def test_the_mariadb_client_logs_in(setting: Setting, release: str, user: str, t
     plugins = f"--plugin-dir={binaries.directory / 'root/usr/lib/mysql/plugin'}"
     options = [plugins, tls] if tls else [plugins]
     if setting.source.flavor is Flavor.MYSQL:
-        # Only a MariaDB server may prove itself by the password instead of by a certificate that the client can check.
+        # Only a MariaDB server can authenticate itself with the password instead of a verifiable certificate.
         options.append("--skip-ssl-verify-server-cert")
     assert setting.ask(binaries, user, *options) == f"{user}@127.0.0.1"
 
 
-def test_wrong_passwords_and_unknown_users_get_the_servers_answer(setting: Setting) -> None:
+def test_wrong_password_or_unknown_user_gets_error_1045(setting: Setting) -> None:
     for release, user in (("mysql-8.4", "stored_sha2"), ("mysql-8.4", "nobody"), ("mariadb-10.11", "native")):
         said = setting.ask(ensure(release), user, password="wrong")
         assert "ERROR 1045 (28000)" in said
         assert f"Access denied for user '{user}'@'127.0.0.1' (using password: YES)" in said
 
 
-def test_the_tools_find_what_they_ask_for(setting: Setting) -> None:
+def test_admin_tool_and_client_status_queries_work(setting: Setting) -> None:
     mysql = setting.source.flavor is Flavor.MYSQL
     login = ["-uboth", f"-p{PASSWORD}"]
     if mysql:
@@ -195,9 +195,9 @@ def test_a_mariadb_replica_logs_in_and_catches_up(
     replica.stop()
 
 
-def test_a_mariadb_on_another_machine_trusts_a_certificate_of_nobody_it_knows(pool: Pool) -> None:
-    """As MariaDB 11.4 and newer have it by default: the node proves that it knows the password. At 127.0.0.1, which is
-    this machine, they don't ask.
+def test_remote_mariadb_replica_verifies_certificate_without_ca(pool: Pool) -> None:
+    """By default in MariaDB 11.4 and later, the server instead proves that it knows the password. Clients skip that
+    check for 127.0.0.1, so the node listens on another address.
     """
     source, port = pool.server("mariadb-11.8"), ReservedPort().number
     pool.node(source, {"serve": {"listen": f"127.0.0.2:{port}"}})

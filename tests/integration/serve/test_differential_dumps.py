@@ -1,4 +1,4 @@
-"""A node that lives with its source answers random dump requests as the source does: a slice of `make differential`."""
+"""A node that follows a live source answers random dump requests like the source: a short `make differential`."""
 
 from __future__ import annotations
 
@@ -10,5 +10,5 @@ from kingbus_node.binlog.constants import Flavor
 
 
 @pytest.mark.long(but="mariadb")
-def test_whoever_asks_the_answers_are_those_of_the_source(pool: Pool, flavor: Flavor) -> None:
+def test_random_dumps_match_source(pool: Pool, flavor: Flavor) -> None:
     check(pool, flavor, 4, lambda _: None, phases=1, requests=40)

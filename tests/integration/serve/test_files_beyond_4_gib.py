@@ -1,8 +1,8 @@
-"""A binlog file of more than 4 GiB, whose positions no longer fit the 32 bits that an event has for them: ``make
-test-big``. It takes 25 GB of disk for some minutes, so it is no part of `make test`.
+"""A binlog file over 4 GiB, whose positions overflow the 32 bits in the event header. It needs 25 GB of disk for some
+minutes, so `make test-big` runs it and `make test` does not.
 
-A file is only ended between transactions: one of 3.6 GiB behind nearly a full file makes one. It goes to a table that
-keeps nothing, so that only the binlogs are big.
+A server rotates only between transactions, so a 3.6 GiB transaction in a nearly full file produces such a file. The
+rows go to a BLACKHOLE table, so that only the binlogs are big.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ pytestmark = [pytest.mark.exec_nodes, pytest.mark.on_request]
 
 ROW = 12 << 20
 BEFORE, ROWS = 80, 310
-"""Rows in transactions of their own, then in one."""
+"""The number of single-row transactions, and the number of rows in the big transaction after them."""
 BEYOND = 1 << 32
 CORE_MEMORY = 300 << 20
 PATIENCE = 1200.0
@@ -42,7 +42,7 @@ REPLICA: dict[Flavor, Options] = {
 
 
 def listed(port: int) -> dict[str, int]:
-    """SHOW BINARY LOGS: sizes by name."""
+    """Return the file sizes by name, from SHOW BINARY LOGS."""
     user = connect(port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
     with closing(user) as connection, connection.cursor() as cursor:
         cursor.execute("SHOW BINARY LOGS")
@@ -56,7 +56,7 @@ def digest(path: Path) -> str:
 
 @pytest.fixture
 def chain(pool: Pool, flavor: Flavor, tmp_path: Path) -> Iterator[Chain]:
-    """A source and a node; the folders are removed at the end, for pytest would keep them for three runs."""
+    """Start a source and a node. Removes their directories afterwards, which pytest would keep for three runs."""
     yield Chain.start(pool, flavor, options=SOURCE[flavor])
     pool.close()
     shutil.rmtree(tmp_path)
@@ -68,7 +68,7 @@ def rows(first: int, count: int) -> Iterator[str]:
 
 
 @pytest.mark.timeout(3600)
-def test_a_file_beyond_4_gib_is_the_sources_and_replicas_pass_it(chain: Chain, tmp_path: Path) -> None:
+def test_file_over_4_gib_matches_source_and_replicates(chain: Chain, tmp_path: Path) -> None:
     source, node, work = chain.source, chain.node, chain.workload
     word = "REPLICA" if source.flavor is Flavor.MYSQL else "SLAVE"
     source.sql("CREATE TABLE w.nothing (id INT PRIMARY KEY, b LONGBLOB) ENGINE = BLACKHOLE")

@@ -16,8 +16,8 @@ from kingbus_node.demo.waiting import wait_until
 
 
 @pytest.mark.long(but="mysql")
-def test_all_files_of_a_varied_history(chain: Chain) -> None:
-    """Every kind of data, files that end by rotation, by a stop and by a crash, events of more than one packet."""
+def test_files_match_source_after_varied_history(chain: Chain) -> None:
+    """Covers every kind of data, multi-packet events, and files ended by rotation, shutdown and a crash."""
     workload, source = chain.workload, chain.source
     workload.everything()
     source.stop()
@@ -36,7 +36,7 @@ def test_all_files_of_a_varied_history(chain: Chain) -> None:
 
 @pytest.mark.parametrize("checksum", ["CRC32", "NONE"])
 @pytest.mark.long(but="mariadb-CRC32")
-def test_files_whose_checksums_change_between_them(checksum: str, pool: Pool, flavor: Flavor) -> None:
+def test_files_match_source_when_checksum_setting_changes(checksum: str, pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(pool, flavor, options={"binlog-checksum": checksum})
     for algorithm in ("NONE", "CRC32", "NONE", "CRC32"):
         chain.workload.everything()
@@ -48,7 +48,7 @@ def test_files_whose_checksums_change_between_them(checksum: str, pool: Pool, fl
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_node_with_small_segments_and_many_small_files(pool: Pool, flavor: Flavor) -> None:
+def test_many_small_files_match_source_with_small_segments(pool: Pool, flavor: Flavor) -> None:
     chain = Chain.start(
         pool, flavor, options={"max-binlog-size": 4096}, settings={"storage": {"segment_bytes": "64KiB"}}
     )
@@ -62,7 +62,7 @@ def test_a_node_with_small_segments_and_many_small_files(pool: Pool, flavor: Fla
 
 @pytest.fixture
 def following(chain: Chain) -> Iterator[subprocess.Popen[bytes]]:
-    """mysqlbinlog or mariadb-binlog that stays with the node and writes SQL of what it gets."""
+    """Run mysqlbinlog or mariadb-binlog with --stop-never against the node, writing SQL to a file."""
     command = [*remote(chain.source.binaries, chain.node.port), "--stop-never", "--verbose", "binlog.000001"]
     path = chain.node.directory / "following.sql"
     with path.open("wb") as output, subprocess.Popen(command, stdout=output, env=environment()) as process:
@@ -70,13 +70,13 @@ def following(chain: Chain) -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_a_tool_that_stays_gets_what_comes(chain: Chain, following: subprocess.Popen[bytes]) -> None:
+def test_binlog_tool_with_stop_never_receives_new_events(chain: Chain, following: subprocess.Popen[bytes]) -> None:
     chain.workload.everything()
     chain.source.sql("INSERT INTO w.rows_ VALUES (-1, 0, 'the last of all', NULL)")
     path = chain.node.directory / "following.sql"
 
     def came() -> bool:
-        chain.workload.small()  # the tool buffers what it writes: later events push earlier ones out
+        chain.workload.small()  # the tool buffers its output, so later events flush earlier ones
         return "the last of all" in path.read_text(errors="replace")
 
     wait_until(came, 60, "the last row")

@@ -1,4 +1,4 @@
-"""Silence is told apart from trouble: heartbeats go to idle replicas, and a source that stops sending them is left."""
+"""Heartbeats distinguish idle from dead: a node sends them to idle replicas, and expects them from its source."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 def received(replica: Server) -> int:
-    """How many heartbeats a replica has received, by its own account."""
+    """Return how many heartbeats the replica reports having received."""
     if replica.flavor is Flavor.MARIADB:
         return int(text(replica.sql("SHOW STATUS LIKE 'Slave_received_heartbeats'")[0][1]))
     table = "performance_schema.replication_connection_status"
@@ -33,8 +33,8 @@ def test_an_idle_replica_gets_heartbeats_and_stays_connected(chain: Chain) -> No
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_source_that_hangs_is_left_and_found_again(chain: Chain) -> None:
-    """Stopped as by a debugger: its connections stay open, and nothing comes."""
+def test_node_detects_hung_source_and_reconnects(chain: Chain) -> None:
+    """After SIGSTOP the source's connections stay open, but it sends nothing."""
     chain.workload.small()
     chain.wait_node()
     os.kill(chain.source.pid, signal.SIGSTOP)

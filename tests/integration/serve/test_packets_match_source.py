@@ -1,11 +1,10 @@
-"""For the same dump request a node sends the packets that its source sends: same bytes, same sequence numbers, same
-end.
+"""For the same dump request, a node sends the same bytes, sequence numbers and final packet as its source.
 
 Permitted differences:
 
-1. The server id of events that a server makes up while it serves (artificial ROTATE and GTID_LIST, HEARTBEAT) is the
-   serving server's, and so their checksum differs. The nodes here carry the source's id, so even these must be equal.
-2. An artificial GTID_LIST names the same GTIDs in another order: MariaDB's is that of a hash table in its memory.
+1. Events generated during a dump (artificial ROTATE and GTID_LIST, HEARTBEAT) have the serving server's id, so their
+   checksums differ. The nodes here use the source's id, so even these must be equal.
+2. An artificial GTID_LIST has the same GTIDs in another order: MariaDB uses the order of an in-memory hash table.
 """
 
 from __future__ import annotations
@@ -43,8 +42,8 @@ class Request:
 def _chain(pool: Pool, flavor: Flavor) -> Chain:
     source = pool.server(SOURCE[flavor])
     workload = Workload(source).create()
-    # Every answer is compared: none may be that the machine was too busy for the node to know that it is up to date.
-    # Not longer than that, for who asks for what lies ahead waits as long.
+    # Every response is compared, so the isolation timeout must not expire on a busy machine. It is no longer than
+    # needed, because a request for a future position waits that long.
     settings: Settings = {"serve": {"server_id": source.server_id}, "raft": {"isolation_timeout": "6s"}}
     node = pool.node(source, settings)
     workload.event_sizes((PACKET_LIMIT - 2, PACKET_LIMIT - 1, PACKET_LIMIT))  # in the first file: most dumps skip it
@@ -72,7 +71,7 @@ def mariadb(module_pool: Pool) -> Chain:
 
 
 def positions(chain: Chain, file: str) -> list[int]:
-    """Where the events of a file start, by the source's own account."""
+    """Return the start positions of a file's events, according to the source."""
     return [int(text(row[1])) for row in chain.source.sql(f"SHOW BINLOG EVENTS IN '{file}'")]
 
 
@@ -81,7 +80,7 @@ def file_sizes(chain: Chain) -> dict[str, int]:
 
 
 def some(values: Sequence[int], count: int) -> list[int]:
-    """About `count` of the values, spread evenly, with the first and the last."""
+    """Return about `count` evenly spaced values, including the first and the last."""
     return sorted({values[n * (len(values) - 1) // (count - 1)] for n in range(count)}) if values else []
 
 
@@ -129,7 +128,7 @@ def mysql_file_requests(chain: Chain) -> Iterator[Request]:
 
 
 def some_files(names: Sequence[str]) -> list[str]:
-    """The second, the last and one between."""
+    """Return the second file, the middle one and the last."""
     return [names[1], names[len(names) // 2], names[-1]]
 
 
@@ -177,7 +176,7 @@ def mariadb_file_requests(chain: Chain) -> Iterator[Request]:
 
 
 def compare(chain: Chain, requests: Iterator[Request]) -> None:
-    """Send every request to both; all that differs is in the error."""
+    """Send every request to the source and the node, and fail with the differences."""
     found = []
     count = 0
     for request in requests:
@@ -190,7 +189,7 @@ def compare(chain: Chain, requests: Iterator[Request]) -> None:
 
 
 def canonical(answer: Dump) -> Dump:
-    """The same answer with the GTIDs of artificial GTID_LIST events in order and those events' checksums left out."""
+    """Return the dump with each artificial GTID_LIST event sorted and without its checksum."""
     return Dump(tuple(replace(event, payload=_in_order(event.payload)) for event in answer.events), answer.end)
 
 
@@ -203,7 +202,7 @@ def _in_order(event: bytes) -> bytes:
 
 
 def difference(ours: Dump, theirs: Dump) -> str:
-    """The first difference between two dumps, in words."""
+    """Describe the first difference between two dumps."""
     ours, theirs = canonical(ours), canonical(theirs)
     for number, (our, their) in enumerate(zip(ours.events, theirs.events, strict=False)):
         if our != their:
@@ -220,16 +219,16 @@ def difference(ours: Dump, theirs: Dump) -> str:
 
 
 def show(packet: Packet) -> str:
-    """An event's kind, sequence numbers and first bytes."""
+    """Describe an event's type, sequence number and first bytes."""
     event = packet.payload
     return f"{type_name(event[4])} of {len(event)} bytes, sequence {packet.sequences[0]}, {event[:64].hex()}"
 
 
-def test_mysql_gtid_dumps(mysql: Chain) -> None:
+def test_mysql_gtid_dumps_match_source(mysql: Chain) -> None:
     compare(mysql, mysql_gtid_requests(mysql))
 
 
-def test_a_replica_that_is_ahead_of_the_source_is_refused_in_its_words(mysql: Chain) -> None:
+def test_replica_ahead_of_source_gets_same_error_as_from_source(mysql: Chain) -> None:
     ahead = GtidSet.parse(executed(mysql.source))
     uuid = text(mysql.source.value("SELECT @@server_uuid"))
     ahead |= GtidSet.parse(f"{uuid}:1-1000000")
@@ -242,13 +241,13 @@ def test_a_replica_that_is_ahead_of_the_source_is_refused_in_its_words(mysql: Ch
     assert refused.payload == natively.payload
 
 
-def test_mysql_file_dumps(mysql: Chain) -> None:
+def test_mysql_file_dumps_match_source(mysql: Chain) -> None:
     compare(mysql, mysql_file_requests(mysql))
 
 
-def test_mariadb_gtid_dumps(mariadb: Chain) -> None:
+def test_mariadb_gtid_dumps_match_source(mariadb: Chain) -> None:
     compare(mariadb, mariadb_gtid_requests(mariadb))
 
 
-def test_mariadb_file_dumps(mariadb: Chain) -> None:
+def test_mariadb_file_dumps_match_source(mariadb: Chain) -> None:
     compare(mariadb, mariadb_file_requests(mariadb))

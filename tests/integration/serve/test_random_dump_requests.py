@@ -1,11 +1,10 @@
-"""A log made of a real server's binlog files answers any dump request with the server's own packets.
+"""A log imported from a real server's binlog files answers any dump request with the same packets as the server.
 
-Requests are made at random from a seed (`support.servers.dump_requests`).
-Permitted differences:
+Requests are generated from a seed (`support.servers.dump_requests`). Permitted differences:
 
-1. The order of the domains in an artificial GTID_LIST: MariaDB's is that of a hash table in its memory.
-2. A position inside an event where the bytes look like another event: the server sends those, we refuse. Such requests
-   are left out.
+1. The order of the domains in an artificial GTID_LIST: MariaDB uses the order of an in-memory hash table.
+2. A position inside an event whose bytes look like another event: the server sends them, and Kingbus refuses. Such
+   requests are left out.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ CLUSTER_UUID = "11111111-2222-3333-4444-555555555555"
 
 
 class Origin:
-    """A real server, and logs of its files."""
+    """A real server, and logs imported from its binlog files."""
 
     def __init__(self, server: Server, directory: Path) -> None:
         self.server = server
@@ -70,7 +69,7 @@ class Origin:
                 log.importer.file(server.data / name)
 
     def check(self, requests: Iterator[Request]) -> None:
-        """Every request is answered alike."""
+        """Assert that the server and every log respond identically to each request."""
         found = []
         for request in requests:
             theirs = _canonical(dump(self.server.port, request.command, request.statements()))
@@ -130,19 +129,19 @@ def mariadb(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Orig
     return Origin(_filled(module_pool, "mariadb-10.11"), tmp_path_factory.mktemp("mariadb"))
 
 
-def test_mysql_gtid_sets(mysql: Origin) -> None:
+def test_random_mysql_gtid_requests_match_source(mysql: Origin) -> None:
     random = Random(SEED)
     everything, purged = GtidSet.parse(executed(mysql.server)), GtidSet.parse(mysql.purged)
     mysql.check(mysql_by_gtid(random, everything, purged, mysql.places) for _ in range(150))
 
 
-def test_mysql_positions(mysql: Origin) -> None:
+def test_random_mysql_position_requests_match_source(mysql: Origin) -> None:
     random = Random(SEED)
     mysql.check(mysql_by_position(random, mysql.places) for _ in range(150))
 
 
 def _mariadb_gtids(origin: Origin) -> list[str]:
-    """The GTIDs of the log."""
+    """Return all GTIDs in the binlog files."""
     out = []
     for events in origin.files.values():
         for event in events:
@@ -153,12 +152,12 @@ def _mariadb_gtids(origin: Origin) -> list[str]:
     return out
 
 
-def test_mariadb_gtid_positions(mariadb: Origin) -> None:
+def test_random_mariadb_gtid_requests_match_source(mariadb: Origin) -> None:
     random = Random(SEED)
     gtids = _mariadb_gtids(mariadb)
     mariadb.check(mariadb_by_gtid(random, gtids) for _ in range(250))
 
 
-def test_mariadb_positions(mariadb: Origin) -> None:
+def test_random_mariadb_position_requests_match_source(mariadb: Origin) -> None:
     random = Random(SEED)
     mariadb.check(mariadb_by_position(random, mariadb.places) for _ in range(150))

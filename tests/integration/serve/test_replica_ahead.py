@@ -1,4 +1,4 @@
-"""Who has more than a node is refused for good only if the source has lost it; else it comes again, and goes on."""
+"""A replica ahead of a node gets a fatal error only if it is also ahead of the source. Otherwise it retries."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from kingbus_node.demo.servers.replication import FilePosition, Upstream, execut
 from kingbus_node.demo.waiting import wait_until
 
 ATTEMPTS = 3
-"""After so many connections without an event a MySQL replica gives up; by itself after 10."""
+"""The number of connections without an event after which a MySQL replica gives up. The default is 10."""
 
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """A source, and a cluster that is soon impatient."""
+    """A source, and a cluster with a short isolation timeout."""
 
     pool: Pool
     workload: Workload
@@ -37,7 +37,7 @@ class Site:
         return self.workload.source
 
     def level(self) -> None:
-        """All nodes have all that the source has."""
+        """Wait until every node has caught up with the source."""
         for node in self.cluster.nodes:
             Chain(self.pool, self.workload, node).wait_node()
 
@@ -55,20 +55,20 @@ def site(request: pytest.FixtureRequest, module_pool: Pool) -> Site:
 
 
 def code_of(answer: Dump) -> int:
-    """The number of the error that a dump ended with, 0 for none."""
+    """Return the code of the error that ended a dump, or 0."""
     end = b"" if answer.end is None else answer.end.payload
     return int.from_bytes(end[1:3], "little") if end[:1] == b"\xff" else 0
 
 
 def sent_away(node: NodeProcess) -> float:
-    """How many dumps have ended with an error after which replicas connect again."""
+    """Return how many dumps have ended with error 1053, after which replicas reconnect."""
     with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/metrics", timeout=30) as response:
         found = re.search(rb'kingbus_replica_errors_total{code="1053"} (\S+)', response.read())
     return float(found[1]) if found else 0.0
 
 
 def ask_from_next(port: int, source: Server) -> Dump:
-    """What a replica is told that has one transaction more than the source, under the source's own number."""
+    """Request a dump as a replica that has one more of the source's own transactions than the source has."""
     if source.flavor is Flavor.MYSQL:
         held = GtidSet.parse(executed(source))
         uuid = text(source.value("SELECT @@server_uuid"))
@@ -82,7 +82,7 @@ def ask_from_next(port: int, source: Server) -> Dump:
 
 
 @pytest.mark.long(but="mysql")
-def test_what_the_source_has_lost_is_refused_for_good_by_every_node(site: Site) -> None:
+def test_replica_ahead_of_source_gets_fatal_error_from_every_node(site: Site) -> None:
     site.level()
     natively = ask_from_next(site.source.port, site.source).end
     assert natively is not None
@@ -93,8 +93,8 @@ def test_what_the_source_has_lost_is_refused_for_good_by_every_node(site: Site) 
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_node_that_is_behind_refuses_nobody_for_good(site: Site) -> None:
-    """Replicas of the source are pointed at a follower that has not yet got what they have."""
+def test_replica_ahead_of_lagging_node_retries_and_resumes(site: Site) -> None:
+    """Replicas of the source are repointed to a follower that does not have their transactions yet."""
     source = site.source
     site.level()
     leader, follower = site.leader_and_follower()

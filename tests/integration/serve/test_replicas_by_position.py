@@ -1,4 +1,4 @@
-"""Replicas by file and position, which count the bytes that they get, live through changes of the source."""
+"""Replicas that use file and position, and so count the bytes they receive, survive source switches."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from kingbus_node.source import names
 
 
 def files(chain: Chain) -> list[dict[str, object]]:
-    """What the node serves, as its API lists it."""
+    """Return the node's binlog files, as its API lists them."""
     with urllib.request.urlopen(f"http://127.0.0.1:{chain.node.admin_port}/v1/binlogs", timeout=10) as response:
         listed: list[dict[str, object]] = json.load(response)
     return listed
@@ -35,7 +35,7 @@ def exported(node: NodeProcess, name: str) -> bytes:
 
 
 def end_of(source: Server) -> int:
-    """The position at which the source's last file ends."""
+    """Return the end position of the source's last file."""
     return int(text(source.sql("SHOW BINARY LOGS")[-1][1]))
 
 
@@ -46,10 +46,10 @@ def stands_at(replica: Server) -> tuple[str, int]:
 
 
 @pytest.mark.long(but="mariadb")
-def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(chain: Chain, tmp_path: Path) -> None:
+def test_replica_by_position_skips_duplicate_range_after_switch(chain: Chain, tmp_path: Path) -> None:
     second = start_candidate(chain)
     replicas = [chain.replica(FilePosition(), release) for release in chain.releases]
-    # A cluster that reads from this one counts bytes as well.
+    # A downstream cluster also counts bytes.
     endpoint = f"127.0.0.1:{chain.node.port}"
     further = chain.pool.node(chain.source, {"source": {"endpoints": [endpoint], "server_id": 4321}})
     chain.workload.small(20)
@@ -57,7 +57,7 @@ def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(ch
     before = files(chain)[-1]["name"]
     moved = switch_to(chain, second)
 
-    # All that the new source has written is here already: its file is served as a head, and nothing behind it.
+    # The log already has all of the new source's transactions, so only the header events of its file are served.
     wait_until(lambda: files(chain)[-1]["name"] != before, 60, "the new source's file")
     file = str(files(chain)[-1]["name"])
     for replica in replicas:
@@ -76,7 +76,7 @@ def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(ch
     whole = exported(moved.node, file)
     wait_until(lambda: exported(further, file) == whole, 60, f"{further!r} to hold the same", found=further.executed)
 
-    # All that there is of the file is told as its size; where it ends, to those who reckon with positions.
+    # The API reports the stored size. SHOW BINARY LOGS reports the end position, for clients that use positions.
     assert files(chain)[-1]["size"] == len(exported(moved.node, file))
     end = end_of(moved.source)
     link = connect(moved.node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
@@ -91,13 +91,14 @@ def test_a_replica_by_position_is_carried_over_what_the_new_source_leaves_out(ch
 
 
 @pytest.mark.long(but="mysql")
-def test_a_replica_that_is_cut_off_where_a_file_ends_goes_on_in_the_next_one(chain: Chain) -> None:
-    """The new source calls its files by other names than the node: its ROTATE must not lead into an old one."""
+def test_replica_disconnected_at_rotate_resumes_in_next_file(chain: Chain) -> None:
+    """The new source's file names differ from the node's, so its ROTATE event must not lead into an old file."""
     second = start_candidate(chain)
     proxy = chain.pool.proxy(chain.node.port)
     replica = chain.pool.server(chain.releases[-1])
     prefix = "SOURCE" if replica.flavor is Flavor.MYSQL else "MASTER"
-    replicate(replica, Upstream(proxy.port), FilePosition(), options=f", {prefix}_SSL = 0")  # the proxy has to read it
+    # the proxy must see plaintext
+    replicate(replica, Upstream(proxy.port), FilePosition(), options=f", {prefix}_SSL = 0")
     chain.workload.small(3)
     chain.converge(replica)
     moved = switch_to(chain, second)
@@ -112,8 +113,8 @@ def test_a_replica_that_is_cut_off_where_a_file_ends_goes_on_in_the_next_one(cha
     assert stands_at(replica)[0] == files(moved)[-1]["name"]
 
 
-def test_a_replica_of_the_new_source_moves_to_the_node_by_the_name_that_is_listed(chain: Chain) -> None:
-    """As docs/clients.md says it; by its own name it would get old rows."""
+def test_replica_of_new_source_moves_to_node_by_listed_file_name(chain: Chain) -> None:
+    """Follows docs/clients.md. With the source's own file name, the replica would get old rows."""
     second = start_candidate(chain)
     chain.workload.small(3)
     chain.wait_node()
@@ -133,8 +134,8 @@ def test_a_replica_of_the_new_source_moves_to_the_node_by_the_name_that_is_liste
 
 
 @pytest.mark.long(but="mariadb")
-def test_replicas_by_position_live_through_switch_after_switch(chain: Chain) -> None:
-    """Three servers take turns under load; one of the replicas connects anew all the while."""
+def test_replicas_by_position_survive_repeated_switches(chain: Chain) -> None:
+    """Three servers take turns as the source under load, while one replica keeps reconnecting."""
     servers = [chain.source, start_candidate(chain), start_candidate(chain)]
     steady, restless = replicas = [chain.replica(FilePosition(), chain.releases[-1]) for _ in range(2)]
     with repeating(lambda: restart_receiver(restless), 0.2):

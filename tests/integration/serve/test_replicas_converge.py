@@ -1,4 +1,4 @@
-"""Source -> node -> replica, both flavours: whatever is written, and whenever a replica comes, it ends up the same."""
+"""Source -> node -> replica, in both flavours: the replica converges for any workload, whenever it connects."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_replicas_started_during_load_converge(start: FilePosition | None, share
 
 
 @pytest.mark.long(but="mysql")
-def test_a_replica_stopped_and_started_goes_on_where_it_was(shared: Chain) -> None:
+def test_restarted_replica_resumes_from_its_position(shared: Chain) -> None:
     replica = shared.replica()
     word = _word(replica)
     with shared.workload.in_background():
@@ -71,7 +71,7 @@ def test_a_replica_stopped_and_started_goes_on_where_it_was(shared: Chain) -> No
 
 @pytest.mark.long(but="mariadb")
 def test_a_replica_moves_between_source_and_node_by_gtid_and_by_file(shared: Chain) -> None:
-    """File names and positions are the source's own, so either address may be asked for what the other sent last."""
+    """File names and positions are the source's own, so a replica can resume at either address."""
     source, node = shared.source, shared.node
     replica = shared.replica()
     for port in (source.port, node.port):
@@ -93,7 +93,7 @@ def test_a_replica_moves_between_source_and_node_by_gtid_and_by_file(shared: Cha
 
 @pytest.mark.long(but="mariadb")
 def test_events_around_the_packet_limit_arrive(chain: Chain) -> None:
-    """Events whose packet is just below, exactly at and just above one full packet, and two."""
+    """Uses events just below, exactly at and just above the size of one full packet, and of two."""
     replica = chain.replica()
     one, two = PACKET_LIMIT - 1, 2 * PACKET_LIMIT - 1  # the packet has one byte more than the event
     chain.workload.event_sizes((one - 1, one, one + 1, two - 1, two, two + 1))
@@ -110,13 +110,13 @@ def test_huge_blobs_arrive_and_memory_stays_bounded(chain: Chain) -> None:
     chain.converge(chain.replica(BY_FILE))
     # Measured: 205 MiB for the core, 55 for a worker, the same with 64 and with 500 MiB.
     peaks = peak_memory(chain.node)
-    core = peaks.pop(chain.node.pid)  # a worker may have a smaller number: they begin anew some time
+    core = peaks.pop(chain.node.pid)  # by pid, since pids wrap around and a worker's may be lower
     assert core < 300 * 2**20
     assert peaks
     assert all(peak < 120 * 2**20 for peak in peaks.values())
 
 
-def test_a_source_that_compresses_all_transactions_is_followed(pool: Pool, reads: Reads) -> None:
+def test_compressed_transactions_replicate(pool: Pool, reads: Reads) -> None:
     chain = Chain.start(pool, Flavor.MYSQL, options={"binlog-transaction-compression": "ON"})
     replica = chain.replica(options={"replica-parallel-workers": 4})
     chain.workload.everything()
@@ -126,7 +126,7 @@ def test_a_source_that_compresses_all_transactions_is_followed(pool: Pool, reads
 
 
 @pytest.mark.long(but="mysql")
-def test_a_replica_applies_in_parallel_what_the_source_wrote_in_groups(chain: Chain) -> None:
+def test_parallel_replica_converges_with_group_commits(chain: Chain) -> None:
     parallel = {"replica-parallel-workers": 4} if chain.source.flavor is Flavor.MYSQL else {"slave-parallel-threads": 4}
     replica = chain.replica(options=parallel)
     with chain.workload.in_background(), chain.workload.in_background(), chain.workload.in_background():
