@@ -1,4 +1,4 @@
-"""mysqlbinlog and mariadb-binlog: what they print and store of a node is what they print and store of the source."""
+"""mysqlbinlog and mariadb-binlog print and store the same from a node as from the source."""
 
 from __future__ import annotations
 
@@ -38,26 +38,26 @@ CASES = [(release, what) for release in MYSQL_RELEASES for what in MYSQL] + [
 
 
 _MADE = re.compile(r"Rotate to|Gtid list|Heartbeat|^# at 0|Start: binlog|^#\d{6} .*server id \d+  end_log_pos 0 ")
-"""Lines about events that a server has made for the dump."""
+"""Matches lines about the events that a server generates during a dump."""
 
 
 def tool(chain: Chain) -> str:
-    """As in the table."""
+    """Return the tool's name in the compatibility table."""
     return f"{chain.source.binaries.binlog.name} {chain.source.binaries.version.partition('-')[0]}"
 
 
 def name_of(chain: Chain) -> str:
-    """As in the table."""
+    """Return the source's name in the compatibility table."""
     word = "MySQL" if chain.source.flavor is Flavor.MYSQL else "MariaDB"
     return f"{word} {chain.source.binaries.version.partition('-')[0]}"
 
 
 def options(what: str, chain: Chain, half: str) -> list[str]:
-    """The options of a case. half: what the source had executed in the middle of what it wrote."""
+    """Return the options for a case. `half` is the source's executed GTIDs halfway through the workload."""
     names = chain.source.binary_logs()
     first, second = names[0], names[1]
     events = chain.source.sql(f"SHOW BINLOG EVENTS IN '{first}' LIMIT 60")
-    # MariaDB 11.8 says of most other events that they end at 0.
+    # MariaDB 11.8 reports end position 0 for most other events.
     begins, ends = ([str(event[1]) for event in events if "gtid" in str(event[2]).lower()][at] for at in (5, 6))
     match what:
         case "--verify-binlog-checksum":
@@ -81,7 +81,7 @@ def options(what: str, chain: Chain, half: str) -> list[str]:
 
 
 def printed(chain: Chain, port: int, what: str, half: str) -> list[str]:
-    """What the tool prints, without the events that the server on `port` has made itself; or its one complaint."""
+    """Return the tool's output without the events that the server generated, or its error as a single line."""
     gtid = what == "GTIDs" or what == "--exclude-gtids"
     command = [*remote(chain.source.binaries, port, gtid=gtid), "-vv", *options(what, chain, half)]
     done = subprocess.run(
@@ -99,8 +99,9 @@ def printed(chain: Chain, port: int, what: str, half: str) -> list[str]:
 
 
 def printed_by_both(chain: Chain, what: str, half: str) -> tuple[list[str], list[str]]:
-    """Of the source and of the node, while the source wrote nothing: MariaDB writes a BINLOG_CHECKPOINT by itself some
-    time after it has begun a file.
+    """Return the output for the source and for the node, retrying until the source wrote nothing in between.
+
+    MariaDB writes a BINLOG_CHECKPOINT on its own, some time after it starts a file.
     """
     while True:
         chain.wait_node()
@@ -111,20 +112,20 @@ def printed_by_both(chain: Chain, what: str, half: str) -> tuple[list[str], list
 
 
 def events(lines: list[str]) -> list[str]:
-    """The lines that describe events, but for what may be at the beginning of each file."""
+    """Return the lines that describe events, except for binlog checkpoints."""
     return [line for line in lines if re.match(r"#\d{6} ", line) and "Binlog checkpoint" not in line]
 
 
 @pytest.mark.parametrize(("release", "what"), CASES)
-def test_what_it_prints_is_the_same(release: str, what: str, chains: Chains, works: Works, limits: Limit) -> None:
-    """Or the tool fails at the source in the same way."""
+def test_tool_output_matches_source(release: str, what: str, chains: Chains, works: Works, limits: Limit) -> None:
+    """If the tool fails against the source, it may fail in the same way against the node."""
     chain = chains(release)
     chain.workload.everything()
     half = executed(chain.source)
     chain.workload.everything()
     theirs, ours = printed_by_both(chain, what, half)
     if len(theirs) == 1 and len(ours) > 1:
-        # mariadb-binlog 11.8 takes a start by GTID at its own server, which begins within a file, for missing data.
+        # Against its own server, mariadb-binlog 11.8 mistakes a GTID start in the middle of a file for missing data.
         everything = events(printed(chain, chain.source.port, "--verify-binlog-checksum", half))
         assert 20 < len(events(ours)) < len(everything)
         assert events(ours) == everything[-len(events(ours)) :]
@@ -142,10 +143,9 @@ def test_what_it_prints_is_the_same(release: str, what: str, chains: Chains, wor
     [(release, f"--stop-never{more}") for release in MYSQL_RELEASES for more in ("", ", GTIDs", ", zstd")]
     + [(release, "--stop-never") for release in MARIADB_RELEASES],
 )
-def test_it_prints_what_comes_for_as_long_as_it_runs(
+def test_stop_never_prints_new_events_across_files(
     release: str, mode: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
-    """A row that is written later is printed, and so is one in a later file."""
     chain = chains(release)
     chain.wait_node()
     command = [*remote(chain.source.binaries, chain.node.port, gtid="GTIDs" in mode), "--stop-never"]
@@ -173,7 +173,7 @@ def test_it_prints_what_comes_for_as_long_as_it_runs(
 
 @contextmanager
 def backup(chain: Chain, directory: Path, first: str) -> Iterator[None]:
-    """A backup of raw files that goes on until the end of the block."""
+    """Run a continuous raw binlog backup for the duration of the block."""
     command = [*remote(chain.source.binaries, chain.node.port), "--raw", "--stop-never"]
     word = "--connection-server-id" if chain.source.flavor is Flavor.MYSQL else "--stop-never-slave-server-id"
     process = subprocess.Popen([*command, f"{word}=7777", f"--result-file={directory}/", first], env=environment())
@@ -185,17 +185,15 @@ def backup(chain: Chain, directory: Path, first: str) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("release", [*MYSQL_RELEASES, *MARIADB_RELEASES])
-def test_a_raw_backup_that_never_stops_is_interrupted_and_goes_on(
+def test_raw_backup_resumes_after_tool_or_node_is_killed(
     release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
-    """It is started again with the last file that it had, as the manual says ("Using mysqlbinlog to Back Up Binary
-    Log Files"), once after it was killed and once after the node was.
-    """
+    """The backup restarts from its last file, as in the manual ("Using mysqlbinlog to Back Up Binary Log Files")."""
     chain = chains(release)
     first = chain.source.binary_logs()[0]
 
     def complete() -> bool:
-        """The closed files are equal, and there is the open one."""
+        """Return whether the closed files equal the source's, and the open one exists."""
         *closed, last = chain.source.binary_logs()
         return (tmp_path / last).is_file() and all(
             (tmp_path / name).is_file() and (tmp_path / name).read_bytes() == (chain.source.data / name).read_bytes()

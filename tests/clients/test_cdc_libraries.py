@@ -1,6 +1,4 @@
-"""The libraries with which programs read changes: each reads a real workload through a node, and ends up with the
-source's rows and GTIDs.
-"""
+"""Each CDC library reads a real workload through a node, and ends up with the source's rows and GTIDs."""
 
 from __future__ import annotations
 
@@ -43,7 +41,7 @@ every_release = pytest.mark.parametrize(
 @every_release
 @every_reader
 @pytest.mark.long(but="python-mariadb-10.11")
-def test_it_reads_by_file_and_position_while_the_source_writes(
+def test_library_reads_by_file_and_position_under_load(
     reader: str, release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     chain, program = chains(release), READERS[reader]()
@@ -57,10 +55,8 @@ def test_it_reads_by_file_and_position_while_the_source_writes(
 
 @every_release
 @every_reader
-def test_it_goes_on_by_gtid_where_it_was(
-    reader: str, release: str, chains: Chains, tmp_path: Path, works: Works
-) -> None:
-    """First up to a marker, then, after more was written, by the GTIDs that the source had then."""
+def test_library_resumes_by_gtid(reader: str, release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
+    """Reads up to a marker, then resumes after more writes from the GTIDs that the source had at the marker."""
     chain, program = chains(release), READERS[reader]()
     write_common_kinds(chain)
     first, second = f"first {reader}", f"second {reader}"
@@ -78,15 +74,17 @@ def test_it_goes_on_by_gtid_where_it_was(
 
 
 def _knows_no_gtids(reader: str, chain: Chain) -> bool:
-    """mysql-binlog-connector-java tells a MariaDB source that it can do with GTIDs only when it asks by GTID; otherwise
-    it gets BEGIN in their place, as from MariaDB itself.
+    """Return whether the library receives no GTID events.
+
+    mysql-binlog-connector-java announces GTID support to MariaDB only when it requests a dump by GTID. Otherwise it
+    gets BEGIN in their place, as from MariaDB itself.
     """
     return reader == "java" and chain.source.flavor is Flavor.MARIADB
 
 
 @every_reader
 @pytest.mark.parametrize("release", RELEASES[:2])
-def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
+def test_library_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     chain, program = chains(release), READERS[reader]()
     marker = f"tls {reader}"
     write_marker(chain.workload, marker)
@@ -107,10 +105,10 @@ def test_it_reads_over_tls(reader: str, release: str, chains: Chains, tmp_path: 
         ("mariadb-10.11", "xa"),
     ],
 )
-def test_it_reads_from_a_node_what_it_reads_from_the_source(
+def test_library_reads_same_from_node_as_from_source(
     reader: str, release: str, kind: str, pool: Pool, tmp_path: Path, works: Works, limits: Limit
 ) -> None:
-    """What a reader cannot read at all, it fails at with the same words."""
+    """If a library cannot read a kind of event at all, it must fail with the same error on both."""
     source = pool.server(release, {"binlog-row-metadata": "FULL"})
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     chain.workload.kinds()[kind]()

@@ -1,4 +1,4 @@
-"""Each tool of docs/cdc.md knows one address, and ends with the source's rows whatever happens behind it."""
+"""Each tool in docs/cdc.md connects to one address, and ends with the source's rows despite failures behind it."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def add_user(nodes):
 @pytest.mark.parametrize(
     "case", [pytest.param(name, marks=() if name == IN_MAKE_TEST else pytest.mark.thorough) for name in CASES]
 )
-def test_tool_with_one_address_survives_leader_loss_switchover_and_failover(case, pool, tmp_path, works):
+def test_tool_survives_leader_loss_switchover_and_failover(case, pool, tmp_path, works):
     kind, release = CASES[case]
     with closing(FailoverEnv.start(pool, release, tmp_path / "stage")) as stage:
         first, second = stage.servers
@@ -165,7 +165,7 @@ def test_tool_with_one_address_survives_leader_loss_switchover_and_failover(case
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("case", CASES)
-def test_control_tool_reads_from_the_source_through_a_lost_connection(case, pool, tmp_path):
+def test_control_tool_survives_lost_connection_to_source(case, pool, tmp_path):
     """Without Kingbus. If this fails too, the fault is in the tool, its recipe or the scenario."""
     kind, release = CASES[case]
     source = pool.server(release)

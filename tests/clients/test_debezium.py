@@ -20,7 +20,7 @@ every_release = pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "m
 
 
 def connector(directory: Path, port: int, until: str, **more: str) -> ReaderSettings:
-    """The connector's properties, with offsets and the history of the schema in `directory`."""
+    """Return the connector's properties, with its offsets and schema history in `directory`."""
     properties = {
         "name": "orders",
         "connector.class": "io.debezium.connector.mysql.MySqlConnector",
@@ -44,7 +44,7 @@ def connector(directory: Path, port: int, until: str, **more: str) -> ReaderSett
 
 
 @every_release
-def test_the_snapshot_is_from_the_source_and_the_changes_are_from_a_node(
+def test_debezium_snapshots_source_and_streams_from_node(
     release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
     chain, program = chains(release), debezium()
@@ -66,10 +66,10 @@ def test_the_snapshot_is_from_the_source_and_the_changes_are_from_a_node(
 
 
 @every_release
-def test_without_a_snapshot_it_learns_the_tables_from_the_log(
+def test_debezium_without_snapshot_learns_schema_from_binlog(
     release: str, chains: Chains, tmp_path: Path, works: Works
 ) -> None:
-    """The log goes back to the making of the tables."""
+    """The binlog still contains the CREATE TABLE statements."""
     chain, program = chains(release), debezium()
     write_common_kinds(chain)
     write_marker(chain.workload, "without a snapshot")
@@ -80,7 +80,7 @@ def test_without_a_snapshot_it_learns_the_tables_from_the_log(
 
 
 @every_release
-def test_it_reads_over_tls(release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
+def test_debezium_reads_over_tls(release: str, chains: Chains, tmp_path: Path, works: Works) -> None:
     chain, program = chains(release), debezium()
     write_common_kinds(chain)
     write_marker(chain.workload, "over TLS")

@@ -1,6 +1,4 @@
-"""A replica that connects while its older connection is still there: the older one is ended, and told what a real
-source tells it.
-"""
+"""When a replica connects twice, the node closes the older connection with the same error as a real source."""
 
 from __future__ import annotations
 
@@ -19,14 +17,14 @@ pytestmark = pytest.mark.thorough
 HEARTBEATS = (27, 41)
 UUID = "5ca1ab1e-0000-11f1-8000-000000000001"
 EVERY_SECOND = "SET @master_heartbeat_period = 1000000000"
-"""A heartbeat says that there is nothing more to come."""
+"""A heartbeat marks the end of the available events."""
 CRC32 = "SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'"
 SAME_UUID = f"SET @slave_uuid = '{UUID}', @replica_uuid = '{UUID}'"
 NO_GTIDS = bytes(8)
 
 
 def read_to_the_end(sock: Socket) -> int:
-    """How many events there are before the first heartbeat."""
+    """Read up to the first heartbeat and return the number of events before it."""
     events = 0
     while (packet := read_packet(sock)) is not None and packet.payload[0] == 0:
         if packet.payload[5] in HEARTBEATS:
@@ -36,7 +34,7 @@ def read_to_the_end(sock: Socket) -> int:
 
 
 def last_words(port: int, command: bytes, statements: Sequence[str]) -> tuple[int, bytes | None]:
-    """Dump twice at once: the events of the first dump, and the packet that ends it (None: nothing is said)."""
+    """Start the same dump twice. Return the first one's event count and final packet, or None if it has none."""
     with dumping(port, command, statements) as first:
         events = read_to_the_end(first)
         with dumping(port, command, statements) as second:
@@ -47,7 +45,7 @@ def last_words(port: int, command: bytes, statements: Sequence[str]) -> tuple[in
 
 
 def checkpointed(source: Server, file: str) -> bool:
-    """Whether MariaDB has written the BINLOG_CHECKPOINT that it adds some time after it has begun a file."""
+    """Return whether MariaDB has written the BINLOG_CHECKPOINT that it adds some time after starting a file."""
     events = source.table(f"SHOW BINLOG EVENTS IN '{file}'")
     return any(event["Event_type"] == "Binlog_checkpoint" and event["Info"] == file for event in events)
 
@@ -61,7 +59,7 @@ def checkpointed(source: Server, file: str) -> bool:
         ("mariadb-10.11", "server_id"),
     ],
 )
-def test_the_older_connection_is_ended_with_the_words_of_a_real_source(release: str, by: str, chains: Chains) -> None:
+def test_older_connection_is_closed_with_same_error_as_source(release: str, by: str, chains: Chains) -> None:
     chain = chains(release)
     chain.workload.flush_logs()
     chain.workload.small(3)

@@ -1,4 +1,4 @@
-"""Hundreds of replicas of different kinds on one node: all get everything soon, and the node stays small."""
+"""One node serves hundreds of replicas of different kinds promptly and completely, in bounded memory."""
 
 from __future__ import annotations
 
@@ -32,14 +32,19 @@ pytestmark = pytest.mark.exec_nodes
 CLIENTS = 200
 MARKER = b"the last row of the test"
 MEMORY = 400 << 20
-"""Bytes that each process of the node may have taken at most."""
+"""The limit on each node process's peak memory, in bytes."""
 SECONDS = 120.0
-"""Until the slowest client has the last row; on an idle machine it takes well under one."""
+"""The time allowed for the slowest client to get the last row. An idle machine needs well under a second."""
 
 
 @dataclass(slots=True)
 class Client:
-    """A dump. kind: how it is sent. tail: the end of what came. received: bytes of the dump, before compression."""
+    """A dump client.
+
+    kind: plain, TLS or the compression algorithm.
+    tail: the last bytes received.
+    received: the uncompressed size of the dump so far.
+    """
 
     sock: socket.socket
     take: Callable[[], bytes]
@@ -48,7 +53,7 @@ class Client:
     received: int = 0
 
     def read(self) -> bool:
-        """Take what has come; whether the marker was in it."""
+        """Read the available data and return whether it contains the marker."""
         data = self.take()
         self.received += len(data)
         found = MARKER in self.tail + data
@@ -57,8 +62,8 @@ class Client:
 
 
 def begin(chain: Chain, number: int, stack: ExitStack) -> Client:
-    """A dump of one of many kinds: by file or GTID, with heartbeats or without, semi-sync or not, plain, over TLS, or
-    compressed with zlib or zstd.
+    """Start a dump whose options depend on `number`: by file or GTID, with or without heartbeats and semi-sync, and
+    plain, over TLS, or compressed with zlib or zstd.
     """
     mysql = chain.source.flavor is Flavor.MYSQL
     statements = ["SET @master_binlog_checksum = @@global.binlog_checksum, @mariadb_slave_capability = 4"]
@@ -102,7 +107,7 @@ def _unverified() -> ssl.SSLContext:
 
 
 def _received(sock: socket.socket) -> bytes:
-    """What has come; with TLS all of it, for what waits within OpenSSL wakes nobody."""
+    """Return the available data. With TLS, drain OpenSSL's buffer too, because it does not wake the selector."""
     data = sock.recv(1 << 18)
     assert data, "the node has closed a dump"
     while isinstance(sock, ssl.SSLSocket) and sock.pending():
@@ -150,11 +155,11 @@ def test_two_hundred_replicas_get_everything(release: str, pool: Pool, works: Wo
             assert isinstance(status, list)
             return len(status) == CLIENTS + len(replicas)
 
-        # The core hears of a dump while that is sending already.
+        # The core process learns of a dump only after the dump has started sending.
         wait_until(all_shown, SECONDS, "all dumps in the node's status")
         total = sum(client.received for client in clients)
         by_kind = [[client.received for client in clients if client.kind == kind] for kind in kinds]
-        assert min(map(min, by_kind)) > 0.5 * max(map(max, by_kind)), by_kind  # each has had all, however it came
+        assert min(map(min, by_kind)) > 0.5 * max(map(max, by_kind)), by_kind  # all kinds received about the same
     chain.converge(*replicas)
     memory = peak_memory(chain.node)
     assert max(memory.values()) < MEMORY, memory

@@ -23,7 +23,7 @@ def parallel(mode: str) -> Options:
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """How a replica is set up. change: appended to CHANGE MASTER; {ca} is the file of the node's CA."""
+    """A replica configuration. `change` is appended to CHANGE MASTER, with {ca} replaced by the node's CA file."""
 
     name: str
     options: Options = field(default_factory=dict)
@@ -50,7 +50,7 @@ MODES = (
 
 
 def name_of(server: Server) -> str:
-    """As in the table."""
+    """Return the server's name in the compatibility table."""
     return f"MariaDB {server.binaries.version.partition('-')[0]}"
 
 
@@ -58,8 +58,8 @@ def name_of(server: Server) -> str:
 @pytest.mark.parametrize(
     "mode", [pytest.param(mode, id=mode.name, marks=() if mode.quick else pytest.mark.thorough) for mode in MODES]
 )
-def test_a_replica_converges(mode: Mode, release: str, chains: Chains, works: Works) -> None:
-    """The source writes in several domains, and as several servers."""
+def test_mariadb_replica_converges(mode: Mode, release: str, chains: Chains, works: Works) -> None:
+    """The workload uses several GTID domains and server ids."""
     chain = chains(release)
     replica = chain.pool.server(release, mode.options)
     ca = chain.node.data / "keys" / "ca.pem"
@@ -87,10 +87,10 @@ def test_a_replica_converges(mode: Mode, release: str, chains: Chains, works: Wo
 @pytest.mark.thorough
 @pytest.mark.parametrize("semi_sync", [False, True], ids=["asynchronous", "semi-sync"])
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
-def test_a_mariadb_replica_of_a_mysql_source_by_file_and_position(
+def test_mariadb_replica_follows_mysql_source_by_position(
     release: str, semi_sync: bool, pool: Pool, works: Works
 ) -> None:
-    """The source writes what MariaDB can read: no collations of MySQL's own in the context of statements."""
+    """The source avoids MySQL-only collations in its query events, which MariaDB cannot read."""
     source = pool.server("mysql-8.4", {"collation-server": "utf8mb4_general_ci"})
     node = pool.node(source)
     replica = pool.server(release, SEMI_SYNC if semi_sync else {})

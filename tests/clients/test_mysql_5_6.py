@@ -19,7 +19,7 @@ NAME = f"MySQL {VERSION} replica"
 
 
 def write(source: Server, start: int, *, rounds: int = 3) -> None:
-    """Rows, changes, DDL and rotations that every version since 5.6 understands."""
+    """Write rows, updates, DDL and rotations that every version since 5.6 understands."""
     plain = [
         "SET NAMES utf8mb4 COLLATE utf8mb4_general_ci",
         "SET SESSION collation_server = utf8mb4_general_ci",
@@ -44,7 +44,7 @@ def write(source: Server, start: int, *, rounds: int = 3) -> None:
 
 
 def converge(source: Server, node: NodeProcess, replica: Mysql56) -> None:
-    """The replica has what the source has written by now."""
+    """Wait until the replica has the same data as the source."""
 
     def reached() -> bool:
         problem = replica.problem()
@@ -60,7 +60,7 @@ def converge(source: Server, node: NodeProcess, replica: Mysql56) -> None:
 
 
 def readable_source(pool: Pool) -> Server:
-    """A new server that writes what 5.6 can read: no new collations in the context of statements."""
+    """Start a MySQL 9.7 whose binlog 5.6 can read: its query events use no newer collations."""
     return pool.server(
         "mysql-9.7",
         {"character-set-server": "utf8mb4", "collation-server": "utf8mb4_general_ci", "binlog-row-metadata": "MINIMAL"},
@@ -68,7 +68,7 @@ def readable_source(pool: Pool) -> Server:
 
 
 @pytest.mark.parametrize("gtid", [True, False], ids=["gtid", "file"])
-def test_a_5_6_replica_of_a_new_source(gtid: bool, pool: Pool, tmp_path: Path, works: Works) -> None:
+def test_5_6_replica_follows_9_7_source(gtid: bool, pool: Pool, tmp_path: Path, works: Works) -> None:
     source = readable_source(pool)
     node = pool.node(source)
     with Mysql56(tmp_path / "replica", server_id=56) as replica:
@@ -83,7 +83,7 @@ def test_a_5_6_replica_of_a_new_source(gtid: bool, pool: Pool, tmp_path: Path, w
 
 
 @pytest.mark.parametrize("gtid", [True, False], ids=["gtid", "file"])
-def test_a_5_6_source_and_a_5_6_replica(gtid: bool, pool: Pool, tmp_path: Path, works: Works, reads: Reads) -> None:
+def test_5_6_replica_follows_5_6_source(gtid: bool, pool: Pool, tmp_path: Path, works: Works, reads: Reads) -> None:
     with Mysql56(tmp_path / "source", server_id=57) as source:
         node = pool.node(source)
         with Mysql56(tmp_path / "replica", server_id=56) as replica:
@@ -99,7 +99,7 @@ def test_a_5_6_source_and_a_5_6_replica(gtid: bool, pool: Pool, tmp_path: Path, 
 
 
 def fate(source: Server, replica: Mysql56) -> str:
-    """What becomes of the replica: "equal", or the error with which it stops."""
+    """Wait for the outcome, and return "equal" or the error that stopped the replica."""
     found: list[str] = []
 
     def decided() -> bool:
@@ -115,8 +115,8 @@ def fate(source: Server, replica: Mysql56) -> str:
 
 
 @pytest.mark.parametrize("gtid", [True, False], ids=["gtid", "file"])
-def test_tags_stop_a_5_6_replica_and_what_is_before_them_is_there(gtid: bool, pool: Pool, tmp_path: Path) -> None:
-    """A real 9.7 cannot be compared with: it has no authentication plugin that 5.6 knows."""
+def test_5_6_replica_applies_everything_before_tagged_gtid_and_stops(gtid: bool, pool: Pool, tmp_path: Path) -> None:
+    """There is no control run against a real 9.7, which has no authentication plugin that 5.6 supports."""
     source = readable_source(pool)
     node = pool.node(source)
     with Mysql56(tmp_path / "replica", server_id=56) as replica:

@@ -1,4 +1,4 @@
-"""MySQL as the replica of one of its own version, in the modes that its manual has for the connection to a source."""
+"""MySQL replicates through a node from a source of the same version, in each documented connection mode."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SEMI_SYNC: Options = {"plugin-load-add": "semisync_replica.so", "loose-rpl-semi-
 
 @dataclass(frozen=True, slots=True)
 class Mode:
-    """How a replica is set up. change: appended to CHANGE REPLICATION SOURCE; {ca} is the file of the node's CA."""
+    """A replica configuration. `change` extends CHANGE REPLICATION SOURCE; {ca} is the node's CA file."""
 
     name: str
     options: Options = field(default_factory=dict)
@@ -71,7 +71,7 @@ MODES = (
 
 
 def name_of(server: Server) -> str:
-    """As in the table."""
+    """Return the server's name in the compatibility table."""
     return f"MySQL {server.binaries.version.partition('-')[0]}"
 
 
@@ -97,8 +97,9 @@ def chain(release: str, module_pool: Pool, tmp_path_factory: pytest.TempPathFact
 
 
 def show(chain: Chain, replica: Server) -> list[dict[str, object]]:
-    """The replica as the node's status shows it: once, as soon as the core has heard of it, which may be after the
-    replica has got everything.
+    """Return the replica's entries in the node's status.
+
+    There is one as soon as the core process learns of the replica, which may be after it has caught up.
     """
     replicas = chain.node.status()["replicas"]
     assert isinstance(replicas, list)
@@ -109,7 +110,7 @@ def show(chain: Chain, replica: Server) -> list[dict[str, object]]:
     "mode", [pytest.param(mode, id=mode.name, marks=() if mode.quick else pytest.mark.thorough) for mode in MODES]
 )
 @pytest.mark.long(but="mysql-8.4-semi-sync")
-def test_a_replica_converges(mode: Mode, release: str, chain: Chain, works: Works) -> None:
+def test_mysql_replica_converges(mode: Mode, release: str, chain: Chain, works: Works) -> None:
     replica = chain.pool.server(release, mode.options)
     upstream = replace(mode.user or chain.upstream, port=chain.node.port)
     ca = chain.node.data / "keys" / "ca.pem"
@@ -137,11 +138,11 @@ def test_a_replica_converges(mode: Mode, release: str, chain: Chain, works: Work
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("tls", [True, False], ids=["TLS", "RSA"])
-def test_a_stored_hash_needs_the_password_once(
+def test_stored_sha2_hash_needs_full_authentication_once(
     tls: bool, release: str, chain: Chain, works: Works, tmp_path: Path
 ) -> None:
-    """caching_sha2_password: cold, the node knows only what a server stores, and needs the password itself, inside TLS
-    or encrypted with its public key; warm, it does not: so the replica connects without TLS and without the key.
+    """With a cold caching_sha2_password cache, the node has only the stored hash and needs the password, over TLS or
+    RSA-encrypted. With a warm cache, the replica connects without TLS and without the public key.
     """
     salt = bytes(range(0x40, 0x54))
     stored = b"$A$005$" + salt + sha256_crypt(STORED.password.encode(), salt, 5000)
@@ -173,7 +174,7 @@ def test_a_stored_hash_needs_the_password_once(
 
 
 @pytest.mark.thorough
-def test_a_source_without_checksums_is_followed(release: str, pool: Pool, works: Works) -> None:
+def test_replica_follows_source_without_checksums(release: str, pool: Pool, works: Works) -> None:
     source = pool.server(release, {"binlog-checksum": "NONE"})
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     replica = chain.replica(release=release, options={"binlog-checksum": "CRC32"})
@@ -201,7 +202,7 @@ def test_replication_filters_work_on_the_replica(release: str, chain: Chain, wor
 
 
 @pytest.mark.thorough
-def test_two_nodes_of_two_sources_feed_two_channels_of_one_replica(release: str, pool: Pool, works: Works) -> None:
+def test_multi_source_replica_reads_from_two_clusters(release: str, pool: Pool, works: Works) -> None:
     sources = [pool.server(release) for _ in range(2)]
     nodes = [pool.node(source) for source in sources]
     replica = pool.server(release)
@@ -230,8 +231,8 @@ def test_two_nodes_of_two_sources_feed_two_channels_of_one_replica(release: str,
 
 
 @pytest.mark.thorough
-def test_a_replica_goes_to_another_node_by_itself(release: str, pool: Pool, works: Works) -> None:
-    """SOURCE_CONNECTION_AUTO_FAILOVER, over nodes that read from the same source."""
+def test_replica_fails_over_to_another_node_automatically(release: str, pool: Pool, works: Works) -> None:
+    """Uses SOURCE_CONNECTION_AUTO_FAILOVER with two nodes that read from the same source."""
     source = pool.server(release)
     chain = Chain(pool, Workload(source).create(), pool.node(source))
     ids = {"source": {"server_id": 900_200}, "serve": {"server_id": 900_201}}
@@ -244,7 +245,7 @@ def test_a_replica_goes_to_another_node_by_itself(release: str, pool: Pool, work
     chain.converge(replica)
     chain.node.kill()
     chain.workload.small()
-    # Between the two its receiver has stopped with an error, which `converge` takes for the end.
+    # During the failover the I/O thread stops with an error, which `converge` would treat as fatal.
     everything = executed(source)
     wait_until(lambda: caught_up(replica, everything), 120, "the replica to read from the other node")
     Chain(pool, chain.workload, second).converge(replica)
@@ -252,7 +253,7 @@ def test_a_replica_goes_to_another_node_by_itself(release: str, pool: Pool, work
     works(f"{name_of(replica)} replica", "SOURCE_CONNECTION_AUTO_FAILOVER", name_of(source))
 
 
-def test_a_replica_gets_a_wrong_password_told(release: str, chain: Chain, works: Works) -> None:
+def test_replica_with_wrong_password_gets_access_denied(release: str, chain: Chain, works: Works) -> None:
     replica = chain.pool.server(release)
     replicate(replica, Upstream(chain.node.port, REPLICATION_USER, "wrong"))
 

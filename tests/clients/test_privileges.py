@@ -1,4 +1,4 @@
-"""What users of fewer privileges may do on a node, and what they are told, is what a real server says to such users."""
+"""A node enforces privileges like a real server, with the same errors."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def pair(request: pytest.FixtureRequest, module_pool: Pool, tmp_path_factory: py
 
 
 def outcome(connection: Connection[Cursor], statement: str) -> str:
-    """OK, or the error, word for word but for numbers of connections."""
+    """Run the statement and return "OK" or the exact error."""
     with connection.cursor() as cursor:
         try:
             cursor.execute(statement)
@@ -104,7 +104,7 @@ def outcome(connection: Connection[Cursor], statement: str) -> str:
 def test_every_statement_is_allowed_or_refused_as_on_a_real_server(user: str, pair: Pair) -> None:
     chain = pair.chain
     statements = [*STATEMENTS, *BY_FLAVOR[chain.source.flavor]]
-    if user == "admin_":  # nobody has more privileges on a node, so what these would do cannot be compared
+    if user == "admin_":  # has the highest privileges that a node offers, so the other statements cannot be compared
         statements = [one for one in statements if one.split()[0] in ("SHOW", "SELECT", "PURGE", "KILL")]
     oldest = chain.source.binary_logs()[0]
     found: list[dict[str, str]] = []
@@ -122,7 +122,7 @@ def test_every_statement_is_allowed_or_refused_as_on_a_real_server(user: str, pa
         found.append(answers)
     theirs, ours = found
     if chain.source.flavor is Flavor.MARIADB and user == "admin_":
-        # On MariaDB two more privileges are needed for these, which MySQL does not know.
+        # On MariaDB these need two more privileges, which MySQL does not have.
         assert ours["SHOW SLAVE STATUS"].startswith("(1227")
         assert ours["SHOW SLAVE HOSTS"].startswith("(1227")
     different = {one: (ours[one], theirs[one]) for one in statements if ours[one] != theirs[one]}
@@ -147,8 +147,8 @@ _HASH = re.compile(r" IDENTIFIED BY PASSWORD '\*[0-9A-F]{40}'")
 
 
 @pytest.mark.parametrize("user", list(USERS))
-def test_a_user_is_told_its_grants_as_by_a_real_server(user: str, pair: Pair) -> None:
-    """But for the password's hash, which MariaDB adds."""
+def test_show_grants_matches_real_server(user: str, pair: Pair) -> None:
+    """Ignores the password hash that MariaDB adds."""
     different = {}
     for statement in (one.format(user=user) for one in GRANTS):
         theirs, ours = (run_statements(port, user, PASSWORD, statement) for port in pair.ports())
@@ -164,7 +164,7 @@ def processes(port: int, user: str) -> set[str]:
         return {str(row[1]) for row in cursor.fetchall()}
 
 
-def test_only_who_may_sees_the_connections_of_others(pair: Pair) -> None:
+def test_processlist_shows_other_users_only_with_privilege(pair: Pair) -> None:
     port = pair.chain.node.port
     with closing(connect(port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)):
         assert processes(port, "replica_") == {"replica_"}
@@ -172,7 +172,7 @@ def test_only_who_may_sees_the_connections_of_others(pair: Pair) -> None:
 
 
 def dumped(port: int, user: str, file: str) -> tuple[str, bool]:
-    """The answer to a dump and to the registration before it, and whether the connection is usable afterwards."""
+    """Return the responses to a registration and a dump request, and whether the connection is still usable."""
     with closing(connect(port, user=user, password=PASSWORD)) as connection:
         execute, read = connection._execute_command, connection._read_packet  # type: ignore[attr-defined]
         answers = []
@@ -187,7 +187,7 @@ def dumped(port: int, user: str, file: str) -> tuple[str, bool]:
         return " | ".join(answers), outcome(connection, "SELECT 1") == "OK" if "1227" in answers[1] else True
 
 
-def test_a_dump_without_the_privilege_is_refused_and_the_connection_stays(pair: Pair) -> None:
+def test_dump_without_privilege_is_refused_and_connection_survives(pair: Pair) -> None:
     file = pair.chain.source.binary_logs()[0]
     theirs, ours = (dumped(port, "nothing_", file) for port in pair.ports())
     assert theirs == ours
@@ -209,7 +209,7 @@ def login(port: int, password: str, *, tls: bool) -> str:
     return "OK"
 
 
-def test_a_user_that_must_use_tls_gets_the_servers_answer_without_it(pair: Pair) -> None:
+def test_require_tls_refuses_plaintext_login_like_real_server(pair: Pair) -> None:
     source, node = pair.ports()
     for password in (PASSWORD, "wrong"):
         assert login(node, password, tls=False) == login(source, password, tls=False)

@@ -1,4 +1,4 @@
-"""A new replica is filled with a dump of the source, and then follows a node (docs/clients.md)."""
+"""A new replica is seeded from a dump of the source, and then follows a node (docs/clients.md)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def run(server: Server, program: str, *arguments: str, stdin: bytes = b"") -> by
 @pytest.mark.parametrize("by_gtid", [True, False], ids=["gtid", "file"])
 @pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7", "mariadb-10.11", "mariadb-11.8"])
 def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains: Chains, works: Works) -> None:
-    """File names and positions are the source's own, so what the dump says holds for the node as well."""
+    """File names and positions are the source's own, so the dump's coordinates are also valid on the node."""
     chain = chains(release)
     mysql = chain.source.flavor is Flavor.MYSQL
     chain.workload.everything()
@@ -56,7 +56,7 @@ def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains
             replicate(replica, upstream)
         else:
             replica.sql("START REPLICA" if mysql else "START SLAVE")
-        chain.workload.everything()  # by file and position a replica of MariaDB knows of no GTIDs but those it has read
+        chain.workload.everything()  # by file and position, a MariaDB replica knows only the GTIDs that it has read
     chain.converge(replica)
     works(
         f"{'mysqldump' if mysql else 'mariadb-dump'} {chain.source.binaries.version.partition('-')[0]}",

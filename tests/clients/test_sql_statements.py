@@ -1,5 +1,5 @@
-"""What a node answers to statements is what a real server answers: the columns by name, type and nullability, and,
-where it can be the same at all, the rows; and the errors by number and words.
+"""A node responds to SQL statements like a real server: with the same column names, types and nullability, the same
+error codes and messages and, unless they describe the server itself, the same rows.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ SAME = (
     "SELECT 1;",
     "SELECT * FROM mysql.nope",
 )
-"""Asked of both; statements before a semicolon only prepare for the last one, on the same connection."""
+"""Statements with identical responses. Those before a semicolon set up the last one on the same connection."""
 
 SAME_OF_MYSQL = (
     "SHOW BINARY LOGS",
@@ -168,7 +168,7 @@ COLUMNS = (
     "SELECT @@collation_server, @@lower_case_table_names",
     "SELECT NOW()",
 )
-"""What is a server's own: the rows differ."""
+"""Statements whose rows describe the server itself, so that only the columns are compared."""
 COLUMNS_OF_MYSQL = (
     "SHOW REPLICAS",
     "SHOW REPLICA STATUS",
@@ -248,7 +248,7 @@ LOGINS = {
 
 
 def both(chains: Chains, release: str, statement: str) -> tuple[SqlResponse, SqlResponse]:
-    """The source's and the node's answer."""
+    """Return the responses of the source and the node."""
     chain = chains(release)
     chain.wait_node()
     asked = statement.format(file=chain.source.binary_logs()[0])
@@ -261,7 +261,7 @@ def both(chains: Chains, release: str, statement: str) -> tuple[SqlResponse, Sql
     ("release", "statement"),
     [(MYSQL, one) for one in SAME + SAME_OF_MYSQL] + [(MARIADB, one) for one in SAME + SAME_OF_MARIADB],
 )
-def test_the_answer_is_that_of_a_real_server(release: str, statement: str, chains: Chains) -> None:
+def test_response_matches_real_server(release: str, statement: str, chains: Chains) -> None:
     theirs, ours = both(chains, release, statement)
     assert ours == theirs
 
@@ -270,7 +270,7 @@ def test_the_answer_is_that_of_a_real_server(release: str, statement: str, chain
     ("release", "statement"),
     [(MYSQL, one) for one in COLUMNS + COLUMNS_OF_MYSQL] + [(MARIADB, one) for one in COLUMNS + COLUMNS_OF_MARIADB],
 )
-def test_the_columns_are_those_of_a_real_server(release: str, statement: str, chains: Chains) -> None:
+def test_columns_match_real_server(release: str, statement: str, chains: Chains) -> None:
     theirs, ours = both(chains, release, statement)
     assert not ours.error
     assert ours.columns == theirs.columns
@@ -278,7 +278,7 @@ def test_the_columns_are_those_of_a_real_server(release: str, statement: str, ch
 
 @pytest.mark.parametrize("driver", LOGINS)
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
-def test_driver_login_gets_the_answers_of_a_real_server(release: str, driver: str, chains: Chains) -> None:
+def test_driver_login_statements_match_real_server(release: str, driver: str, chains: Chains) -> None:
     chain = chains(release)
     chain.wait_node()
 
@@ -296,7 +296,7 @@ def test_driver_login_gets_the_answers_of_a_real_server(release: str, driver: st
 
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_collations_have_the_ids_of_a_real_server(release: str, chains: Chains) -> None:
-    """Connector/NET asks at login."""
+    """Connector/NET runs SHOW COLLATION at login."""
     theirs, ours = ({row[:5] for row in told.rows} for told in both(chains, release, "SHOW COLLATION"))
     assert ours <= theirs
     assert {row[2] for row in ours} >= {8, 33, 45, 63, 224}
@@ -313,7 +313,9 @@ def test_collations_have_the_ids_of_a_real_server(release: str, chains: Chains) 
     ],
 )
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
-def test_both_vocabularies_are_understood(release: str, statement: str, same: str, chains: Chains) -> None:
+def test_master_slave_and_source_replica_syntax_are_equivalent(
+    release: str, statement: str, same: str, chains: Chains
+) -> None:
     chain = chains(release)
     chain.wait_node()
     file = chain.source.binary_logs()[0]
