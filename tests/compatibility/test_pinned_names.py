@@ -92,6 +92,6 @@ def test_archive_object_keeps_its_stored_keys():
 
 
 @pytest.mark.parametrize("module", ["kube.prestop", "cli.__main__"])
-def test_modules_that_are_started_by_name_stay(module):
+def test_modules_started_by_name_keep_their_paths(module):
     """Every StatefulSet names the preStop hook, and its operator may be of another release."""
     assert importlib.util.find_spec(f"kingbus_node.{module}") is not None
