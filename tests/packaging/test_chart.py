@@ -1,4 +1,4 @@
-"""The chart, by helm itself: `make test-deploy` builds helm first where there is none."""
+"""The Helm chart, checked with helm itself. `make test-deploy` builds helm first if it is missing."""
 
 from __future__ import annotations
 
@@ -28,17 +28,17 @@ def settings(*values: str) -> list[str]:
     return [part for value in values for part in ("--set", value)]
 
 
-def test_lint_finds_nothing_with_any_values() -> None:
+def test_helm_lint_passes_with_default_and_full_values() -> None:
     for values in ((), EVERYTHING):
         done = helm.run("lint", "--strict", CHART, *settings(*values))
         assert done.returncode == 0, done.stdout + done.stderr
 
 
-def test_what_is_rendered_from_the_chart_is_up_to_date() -> None:
+def test_rendered_manifests_are_up_to_date() -> None:
     subprocess.run([sys.executable, ROOT / "scripts" / "manifests", "--check"], check=True)
 
 
-def test_pods_fit_the_restricted_standard_whatever_is_chosen() -> None:
+def test_pods_meet_restricted_pod_security_standard() -> None:
     for values in ((), EVERYTHING):
         objects = helm.template(CHART, *settings(*values))
         specs = [pod_spec(item) for item in objects if item["kind"] in ("Deployment", "Pod")]
@@ -46,7 +46,7 @@ def test_pods_fit_the_restricted_standard_whatever_is_chosen() -> None:
         assert [problem for spec in specs for problem in violations(spec)] == []
 
 
-def test_watched_namespaces_get_roles_and_no_right_reaches_further() -> None:
+def test_watch_namespaces_limits_rbac_to_namespaced_roles() -> None:
     objects = helm.template(CHART, *settings("watchNamespaces={shop,test}"))
     roles = [item for item in objects if item["kind"] == "Role"]
     places = sorted(str(metadata(item)["namespace"]) for item in roles)
@@ -58,18 +58,18 @@ def test_watched_namespaces_get_roles_and_no_right_reaches_further() -> None:
     assert {verb for _, _, verb in everywhere} == {"get"}
 
 
-def test_the_roles_of_namespaces_are_the_cluster_role() -> None:
+def test_namespaced_role_has_same_rules_as_cluster_role() -> None:
     narrow = find(helm.template(CHART, *settings("watchNamespaces={shop}")), "Role", "kingbus-operator")
     wide = find(helm.template(CHART), "ClusterRole", "kingbus-operator")
     assert narrow["rules"] == wide["rules"]
 
 
-def test_nothing_is_bound_when_rbac_is_the_users_own() -> None:
+def test_disabled_rbac_renders_no_roles_or_bindings() -> None:
     objects = helm.template(CHART, *settings("rbac.create=false", "rbac.aggregate=false"))
     assert not [item for item in objects if "Role" in str(item["kind"])]
 
 
-def test_the_image_of_the_operator_is_that_of_its_clusters() -> None:
+def test_clusters_use_the_operator_image() -> None:
     digest = "sha256:" + "0" * 64
     for values, wanted in (
         (("image.repository=r.example/k",), "r.example/k:0.2.0"),
@@ -82,12 +82,12 @@ def test_the_image_of_the_operator_is_that_of_its_clusters() -> None:
         assert {"name": "KINGBUS_OPERATOR_IMAGE", "value": wanted} in mappings(container["env"])
 
 
-def test_the_alerts_of_the_operator_are_those_that_are_tested() -> None:
+def test_prometheus_rule_matches_tested_operator_alerts() -> None:
     made = find(helm.template(CHART, *settings("metrics.prometheusRule=true")), "PrometheusRule", "kingbus-operator")
     assert made["spec"] == yaml.safe_load((ROOT / "deploy/monitoring/operator-rules.yaml").read_text())
 
 
-def test_a_network_policy_lets_in_who_is_named_and_the_test_and_nobody_else() -> None:
+def test_network_policy_admits_only_listed_peers_and_test_pod() -> None:
     assert not [item for item in helm.template(CHART) if item["kind"] == "NetworkPolicy"]
     objects = helm.template(CHART, *settings("networkPolicy.from[0].ipBlock.cidr=10.0.0.0/8"))
     spec = mapping(find(objects, "NetworkPolicy", "kingbus-operator")["spec"])
@@ -103,7 +103,7 @@ def test_a_network_policy_lets_in_who_is_named_and_the_test_and_nobody_else() ->
 
 
 class _Operator(BaseHTTPRequestHandler):
-    """Answers as the operator does."""
+    """A fake of the operator's health and metrics endpoints."""
 
     def do_GET(self) -> None:
         self.send_response(200 if self.path in ("/healthz", "/readyz", "/metrics") else 404)
@@ -114,7 +114,7 @@ class _Operator(BaseHTTPRequestHandler):
         pass
 
 
-def test_helm_test_asks_the_operator_what_it_answers() -> None:
+def test_helm_test_pod_checks_health_and_metrics_endpoints() -> None:
     pod = find(helm.template(CHART), "Pod", "kingbus-operator-test")
     (container,) = containers(pod_spec(pod))
     program, option, code = strings(container["command"])
@@ -129,7 +129,7 @@ def test_helm_test_asks_the_operator_what_it_answers() -> None:
     assert done.stdout.split() == ["/healthz", "ok", "/readyz", "ok", "/metrics", "ok"]
 
 
-def test_names_follow_the_release() -> None:
+def test_object_names_start_with_release_name() -> None:
     done = helm.run("template", "binlogs", CHART)
     names = {item["metadata"]["name"] for item in yaml.safe_load_all(done.stdout) if item}
     assert all(name.startswith("binlogs-kingbus-operator") for name in names)
@@ -147,13 +147,13 @@ def test_names_follow_the_release() -> None:
         ("serviceAccount.create=false", "serviceAccount.name is needed"),
     ],
 )
-def test_values_that_cannot_be_right_are_refused(values: str, about: str) -> None:
+def test_invalid_values_are_refused(values: str, about: str) -> None:
     done = helm.run("template", "kingbus", CHART, *settings(values))
     assert done.returncode != 0
     assert about in done.stderr
 
 
-def test_values_that_are_kept_from_an_earlier_release_are_refused_with_advice() -> None:
+def test_reused_values_of_older_release_are_refused_with_advice() -> None:
     """`helm upgrade --reuse-values` renders this chart without the defaults that are new in it."""
     kept = settings("admissionPolicy=null", "networkPolicy=null")
     done = helm.run("template", "kingbus", CHART, *kept)
@@ -161,7 +161,7 @@ def test_values_that_are_kept_from_an_earlier_release_are_refused_with_advice() 
     assert "upgrade with --reset-then-reuse-values" in done.stderr
 
 
-def test_the_defaults_satisfy_their_own_schema_and_it_is_a_schema() -> None:
+def test_default_values_satisfy_strict_schema() -> None:
     schema = json.loads((CHART / "values.schema.json").read_text())
     assert schema["additionalProperties"] is False
     assert helm.run("lint", CHART).returncode == 0

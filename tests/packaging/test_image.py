@@ -1,4 +1,4 @@
-"""`make test-image`: the image of the Dockerfile, run as Kubernetes runs it: not root, on a read-only file system."""
+"""`make test-image`: run the Dockerfile's image as Kubernetes does, as non-root on a read-only file system."""
 
 from __future__ import annotations
 
@@ -35,20 +35,20 @@ def said(buildah: Buildah, *command: str) -> str:
         return output.strip()
 
 
-def test_both_programs_are_there_and_no_compiler_and_no_pip(buildah: Buildah) -> None:
+def test_image_has_both_programs_and_no_build_tools(buildah: Buildah) -> None:
     assert VERSION in said(buildah, "kingbus", "--version")
     assert "--namespaces" in said(buildah, "kingbus-operator", "run", "--help")
     assert said(buildah, "sh", "-c", "command -v gcc cc c++ pip make || echo none") == "none"
 
 
-def test_it_is_not_root_and_cannot_write_but_where_it_must(buildah: Buildah) -> None:
+def test_image_runs_as_non_root_and_writes_only_to_tmp_and_data(buildah: Buildah) -> None:
     assert said(buildah, "id", "-u") == "10001"
     tries = "for f in / /opt/kingbus /etc /tmp /var/lib/kingbus; do touch $f/x 2>/dev/null && echo $f; done; true"
     assert said(buildah, "sh", "-c", tries).split() == ["/tmp", "/var/lib/kingbus"]
 
 
-def test_the_operator_carries_its_data(buildah: Buildah) -> None:
-    """Files that are not Python are forgotten easily when a wheel is made."""
+def test_image_includes_operator_data_files(buildah: Buildah) -> None:
+    """Non-Python files are easily left out of a wheel."""
     code = (
         "from importlib.resources import files; print(files('kingbus_operator.build').joinpath('rules.yaml').is_file())"
     )
@@ -72,11 +72,11 @@ asyncio.run(ask())
 """
 
 
-def test_the_operator_needs_nothing_of_its_client_that_was_left_out(buildah: Buildah) -> None:
+def test_operator_works_with_trimmed_kubernetes_client(buildah: Buildah) -> None:
     assert said(buildah, "python", "-c", ASKS) == "Unreachable"
 
 
-def test_a_node_runs_in_it_and_ends_when_told_to(buildah: Buildah, tmp_path: Path) -> None:
+def test_node_starts_in_image_and_stops_on_sigterm(buildah: Buildah, tmp_path: Path) -> None:
     serve, admin, nothing = ReservedPort(), ReservedPort(), ReservedPort()
     settings = {
         "serve": {"listen": f"127.0.0.1:{serve.number}"},
@@ -107,15 +107,15 @@ def test_a_node_runs_in_it_and_ends_when_told_to(buildah: Buildah, tmp_path: Pat
     assert process.returncode == 0
 
 
-def test_the_same_sources_make_the_same_image_and_its_bill_says_what_is_in_it(buildah: Buildah, tmp_path: Path) -> None:
-    """With nothing of the first build left for the second, and another mode of a file, as another clone may have it."""
+def test_image_is_reproducible_and_sbom_lists_its_packages(buildah: Buildah, tmp_path: Path) -> None:
+    """The second build uses no cache, and one file has a different mode, as it may in another clone."""
     digests = []
     file = ROOT / "LICENSE"
     mode = file.stat().st_mode
     try:
         for name in ("once", "again"):
             buildah.layout(tmp_path / name, "kingbus:any")
-            digests.append((tmp_path / name / "index.json").read_text())  # which has the sum of all
+            digests.append((tmp_path / name / "index.json").read_text())  # its digest covers the whole image
             if name == "once":
                 file.chmod(0o600)
                 buildah.build(None, "--no-cache")
@@ -131,7 +131,7 @@ def test_the_same_sources_make_the_same_image_and_its_bill_says_what_is_in_it(bu
     assert {"libc6", "libssl3t64"} <= {one["name"] for one in components}
 
 
-def test_labels_and_user_are_said(buildah: Buildah) -> None:
+def test_image_config_has_user_entrypoint_and_labels(buildah: Buildah) -> None:
     config = buildah.inspect()["config"]
     assert isinstance(config, dict)
     assert config["User"] == "10001:10001"
@@ -141,11 +141,11 @@ def test_labels_and_user_are_said(buildah: Buildah) -> None:
 
 
 def _tell(unshare: int, number: signal.Signals) -> None:
-    """Signal the program below `unshare`, which is the first process of a namespace of its own."""
+    """Signal the child of `unshare`, which is PID 1 in its own namespace."""
     for status in Path("/proc").glob("[0-9]*/status"):
         try:
             lines = status.read_text().splitlines()
-        except OSError:  # it ended meanwhile
+        except OSError:  # the process has exited
             continue
         if f"PPid:\t{unshare}" in lines:
             os.kill(int(status.parent.name), number)

@@ -19,7 +19,7 @@ UNIT = ROOT / "deploy/systemd/kingbus.service"
 
 
 @pytest.mark.timeout(900)
-def test_the_wheel_brings_a_node_that_runs_as_the_unit_says(tmp_path: Path) -> None:
+def test_installed_wheel_runs_node_with_systemd_unit_command(tmp_path: Path) -> None:
     places = {"/opt/kingbus": f"{tmp_path}/opt", "/usr/local/bin": f"{tmp_path}/bin", "/etc/kingbus": f"{tmp_path}/etc"}
 
     def here(text: str) -> str:
@@ -28,7 +28,7 @@ def test_the_wheel_brings_a_node_that_runs_as_the_unit_says(tmp_path: Path) -> N
         return text
 
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("KINGBUS_", "PYTHON", "MAKE"))}
-    environment = {**kept, "PATH": f"{tmp_path}/bin:{kept['PATH']}", "PIP_NO_COMPILE": "1"}  # half of the time
+    environment = {**kept, "PATH": f"{tmp_path}/bin:{kept['PATH']}", "PIP_NO_COMPILE": "1"}  # halves the install time
 
     def run(command: list[str], directory: Path) -> str:
         done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
@@ -60,7 +60,7 @@ def test_the_wheel_brings_a_node_that_runs_as_the_unit_says(tmp_path: Path) -> N
         f"source: {{endpoints: ['127.0.0.1:{nobody.number}'], user: kingbus}}\n"
     )
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
-        manager.bind("")  # any name
+        manager.bind("")  # autobind to any free name
         name = manager.getsockname().decode().replace("\0", "@")
         manager.settimeout(120)
         command = service["ExecStart"].split()

@@ -1,4 +1,4 @@
-"""deploy/kustomize and what else is made by scripts/manifests: up to date, safe, with the rights that it takes."""
+"""deploy/kustomize and the other output of scripts/manifests are up to date, safe, and grant the needed RBAC."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ def operator() -> list[Object]:
     return [item for item in yaml.safe_load_all((KUSTOMIZE / "operator.yaml").read_text()) if item]
 
 
-def test_copies_are_up_to_date() -> None:
-    """Those that helm makes are looked at by `make test-deploy`."""
+def test_generated_copies_are_up_to_date() -> None:
+    """`make test-deploy` checks those that helm renders."""
     command = [sys.executable, str(ROOT / "scripts" / "manifests"), "--check", "--no-helm"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
 
 
-def test_the_kustomization_names_what_is_there() -> None:
+def test_kustomization_lists_exactly_the_existing_files() -> None:
     document = yaml.safe_load((KUSTOMIZE / "kustomization.yaml").read_text())
     assert [name for name in document["resources"] if not (KUSTOMIZE / name).is_file()] == []
     files = {str(path.relative_to(KUSTOMIZE)) for path in KUSTOMIZE.rglob("*.yaml")} - {"kustomization.yaml"}
@@ -53,27 +53,27 @@ def test_the_version_is_the_same_everywhere() -> None:
         assert {*re.findall(r"\bkingbus[:-](\d+\.\d+\.\d+)", file.read_text())} <= {version}, file
 
 
-def test_the_operators_pod_fits_the_restricted_standard() -> None:
+def test_operator_pod_meets_restricted_pod_security_standard() -> None:
     assert list(violations(pod_spec(find(operator(), "Deployment", "kingbus-operator")))) == []
     namespace = yaml.safe_load((KUSTOMIZE / "namespace.yaml").read_text())
     assert namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] == "restricted"
 
 
-def test_no_right_is_a_wildcard_or_a_way_to_more() -> None:
+def test_rbac_has_no_wildcard_or_privilege_escalation() -> None:
     for item in operator():
         for rule in mappings(item.get("rules")):
             words = strings(rule["apiGroups"]) + strings(rule["resources"]) + strings(rule["verbs"])
             assert not {"*", "escalate", "bind", "impersonate", "pods/exec", "nodes"} & set(words), rule
 
 
-def test_the_operator_may_make_the_role_of_a_clusters_pods() -> None:
-    """The API server refuses a Role with rights that its maker lacks."""
+def test_operator_holds_the_permissions_it_grants_to_pods() -> None:
+    """The API server refuses a Role with permissions that its creator lacks."""
     held = grants(mappings(find(operator(), "ClusterRole", "kingbus-operator")["rules"]))
     assert {("", "services", "get"), ("", "services", "patch")} <= held
 
 
-def test_the_operator_may_make_and_change_whatever_it_builds() -> None:
-    """By server-side apply: `create` for what is new, `patch`; `get` to look. Optional objects are taken away too."""
+def test_operator_rbac_covers_every_object_it_builds() -> None:
+    """Server-side apply needs `create` and `patch`, and reading needs `get`. Optional objects also need `delete`."""
     held = grants(mappings(find(operator(), "ClusterRole", "kingbus-operator")["rules"]))
     body: Object = {
         "metadata": {"namespace": "shop", "name": "orders", "uid": "u"},
@@ -94,14 +94,14 @@ def test_the_operator_may_make_and_change_whatever_it_builds() -> None:
         assert {verb for verb in verbs if (group, RESOURCES[kind].rpartition("/")[2], verb) not in held} == set(), kind
 
 
-def test_values_and_their_schema_know_the_same_keys() -> None:
+def test_values_and_schema_have_the_same_keys() -> None:
     values = mapping(yaml.safe_load((CHART / "values.yaml").read_text()))
     schema = mapping(json.loads((CHART / "values.schema.json").read_text()))
     assert list(_unlike(values, schema, "")) == []
 
 
 def _unlike(values: Object, schema: Object, path: str) -> list[str]:
-    """Keys of one that the other lacks; free maps (labels, a pod's structures) are not compared."""
+    """Return the keys that are in only one of the two. Free-form maps, such as labels, are not compared."""
     known = mapping(schema.get("properties", {}))
     if not known or schema.get("additionalProperties") is not False:
         return []

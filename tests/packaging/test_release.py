@@ -1,4 +1,4 @@
-"""What `make release` makes, but for the image, which `make test-image` looks at."""
+"""The artifacts of `make release`, except the image, which `make test-image` checks."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from support.tools import helm
 IMAGE = f"registry.example.com/team/kingbus:{VERSION}"
 
 
-def test_the_same_sources_make_the_same_bytes_and_manifests_that_pull_the_image(tmp_path: Path) -> None:
+def test_release_is_reproducible_and_manifests_use_its_image(tmp_path: Path) -> None:
     made = [tmp_path / "once", tmp_path / "again"]
     for directory, mask in zip(made, (0o022, 0o077), strict=True):
         directory.mkdir()
@@ -45,7 +45,7 @@ def test_the_same_sources_make_the_same_bytes_and_manifests_that_pull_the_image(
 
 
 def layer(directory: Path, files: dict[str, str]) -> str:
-    """A blob with these files; its digest."""
+    """Write a layer blob with these files and return its digest."""
     digest = f"{len(list(directory.iterdir())):064}"
     content = directory.parent / "content"
     with tarfile.open(directory / digest, "w:gz") as archive:
@@ -55,7 +55,7 @@ def layer(directory: Path, files: dict[str, str]) -> str:
     return f"sha256:{digest}"
 
 
-def test_the_bill_of_materials_is_what_the_uppermost_layers_say(tmp_path: Path) -> None:
+def test_sbom_reflects_the_topmost_layers(tmp_path: Path) -> None:
     blobs = tmp_path / "blobs" / "sha256"
     blobs.mkdir(parents=True)
     packages = "opt/kingbus/lib/python3.13/site-packages"
