@@ -1,4 +1,4 @@
-"""The admin API, asked for what its own description allows and for what it does not, and by who speaks no HTTP."""
+"""The admin API under requests that match or violate its OpenAPI document, and under malformed HTTP."""
 
 from __future__ import annotations
 
@@ -35,16 +35,16 @@ PASSWORD = "canary-of-the-source-password"
 Operation = schemathesis.schemas.APIOperation[Any, Any, Any, Any]
 ALLOWED = {"Authorization": f"Bearer {TOKEN}"}
 MOST = 250 << 20
-"""Bytes that the process has at most, whatever it is asked."""
+"""The limit on the process's peak memory under any request, in bytes."""
 _CHECKS = [content_type_conformance, response_schema_conformance, status_code_conformance]
 UNABLE = 501, 502, 503, 504
-"""A node may say that it can't, or that the leader can't; but 500 is a mistake of its own."""
+"""The statuses that report an unavailable node, leader or feature. A 500 is always a bug."""
 ORDER = b"POST /v1/source/stop HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n"
 
 
 @pytest.fixture(scope="module")
 def node(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> NodeProcess:
-    """With a token, and a source."""
+    """Start a node with an admin token and a source."""
     token = tmp_path_factory.mktemp("token") / "token"
     token.write_text(TOKEN)
     source = module_pool.server(SOURCE[Flavor.MARIADB])
@@ -59,7 +59,7 @@ def url(node: NodeProcess) -> str:
 
 
 def state(node: NodeProcess) -> object:
-    """What only orders change."""
+    """Return the state that only admin commands change."""
     status = requests.get(f"{url(node)}/v1/status?local=true", headers=ALLOWED, timeout=60).json()
     source = requests.get(f"{url(node)}/v1/source", headers=ALLOWED, timeout=60).json()
     return (
@@ -71,7 +71,7 @@ def state(node: NodeProcess) -> object:
 
 
 def operations(node: NodeProcess) -> Iterator[Operation]:
-    """All that the node's own description has, but for what reads its whole log."""
+    """Yield every operation in the node's OpenAPI document except verify, which reads the whole log."""
     document = requests.get(f"{url(node)}/openapi.json", timeout=60).json()
     for found in schemathesis.openapi.from_dict(document).get_all_operations():
         operation = found.ok()  # type: ignore[union-attr]
@@ -80,8 +80,7 @@ def operations(node: NodeProcess) -> Iterator[Operation]:
 
 
 @pytest.mark.fuzz
-def test_whoever_may_ask_gets_an_answer_as_described(node: NodeProcess) -> None:
-    """Whatever he asks for; and no secret."""
+def test_responses_match_openapi_and_leak_no_secret(node: NodeProcess) -> None:
     for operation in operations(node):
         cases = operation.as_strategy(GenerationMode.POSITIVE) | operation.as_strategy(GenerationMode.NEGATIVE)
 
@@ -99,7 +98,7 @@ def test_whoever_may_ask_gets_an_answer_as_described(node: NodeProcess) -> None:
 
 
 @pytest.mark.fuzz
-def test_without_the_token_nothing_is_told_and_no_order_carried_out(node: NodeProcess) -> None:
+def test_requests_without_valid_token_are_rejected(node: NodeProcess) -> None:
     before = state(node)
     wrong = [{}, *({"Authorization": said} for said in ("Bearer", f"Basic {TOKEN}", f"Bearer {TOKEN}x", TOKEN))]
     for operation in operations(node):
@@ -122,7 +121,7 @@ def connected(node: NodeProcess) -> socket.socket:
 
 
 def send(sock: socket.socket, pieces: Iterable[bytes]) -> bytes:
-    """As many of `pieces` as are taken; the beginning of the answer, nothing if there is none within the time."""
+    """Send `pieces` until the node stops reading. Return the start of the response, or b"" if none arrives in time."""
     with contextlib.suppress(OSError):
         for piece in pieces:
             sock.sendall(piece)
@@ -132,7 +131,7 @@ def send(sock: socket.socket, pieces: Iterable[bytes]) -> bytes:
 
 
 def many(sock: socket.socket, begin: bytes, piece: bytes) -> None:
-    """Up to 200 MB: what is not refused before would be kept."""
+    """Send up to 200 MB, which the node would buffer unless it rejects the request first."""
     answer = send(sock, itertools.chain([begin], itertools.repeat(piece, (200 << 20) // len(piece))))
     assert not answer or answer[9:10] == b"4", answer
 
@@ -162,7 +161,7 @@ def a_token_of_a_megabyte(node: NodeProcess) -> None:
 
 
 def a_header_that_is_none(node: NodeProcess) -> None:
-    """Behind the token, a hundred times: nothing of it is for the log."""
+    """Send the token followed by an invalid byte, a hundred times. This must not flood the log or leak into it."""
     size = node.log.stat().st_size
     for _ in range(100):
         with connected(node) as sock:
@@ -172,7 +171,7 @@ def a_header_that_is_none(node: NodeProcess) -> None:
 
 
 def requests_without_waiting(node: NodeProcess) -> None:
-    """Thousands, and none of the answers is read."""
+    """Pipeline thousands of requests without reading a response."""
     with connected(node) as sock, contextlib.suppress(OSError):
         sock.settimeout(2)
         for _ in range(500):
@@ -180,7 +179,7 @@ def requests_without_waiting(node: NodeProcess) -> None:
 
 
 def smuggled_orders(node: NodeProcess) -> None:
-    """An order in the body of a harmless request, for whoever counts the body's bytes in another way."""
+    """Hide a command in the body of a harmless request, for a parser that computes the body length differently."""
     length = b"Content-Length: %d\r\n" % len(ORDER)
     for headers in (
         length + b"Transfer-Encoding: chunked\r\n",
@@ -198,7 +197,7 @@ def smuggled_orders(node: NodeProcess) -> None:
 
 
 def slow_requests(node: NodeProcess) -> None:
-    """More than there are connections, of which each says a byte now and then."""
+    """Open more connections than the limit allows, and send one byte at a time on each."""
     with contextlib.ExitStack() as held:
         slow = [held.enter_context(connected(node)) for _ in range(400)]
         for byte in b"GET /livez":
@@ -221,7 +220,9 @@ HARMS = (
 
 
 @pytest.mark.parametrize("harm", HARMS, ids=lambda harm: harm.__name__)
-def test_who_speaks_no_proper_http_does_no_harm(node: NodeProcess, harm: Callable[[NodeProcess], None]) -> None:
+def test_malformed_http_leaves_node_responsive_and_unchanged(
+    node: NodeProcess, harm: Callable[[NodeProcess], None]
+) -> None:
     before = state(node)
     reset_peak_memory(node)
     harm(node)
@@ -230,8 +231,8 @@ def test_who_speaks_no_proper_http_does_no_harm(node: NodeProcess, harm: Callabl
     assert peak_memory(node)[node.pid] < MOST
 
 
-def test_an_order_with_the_token_is_carried_out(node: NodeProcess) -> None:
-    """So the tests above can fail."""
+def test_command_with_valid_token_takes_effect(node: NodeProcess) -> None:
+    """Positive control: shows that the tests above can fail."""
     before = state(node)
     assert requests.post(f"{url(node)}/v1/source/stop", headers=ALLOWED, timeout=60).status_code == 204
     wait_until(lambda: state(node) != before, 60, "the source to be stopped")

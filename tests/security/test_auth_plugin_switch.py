@@ -53,7 +53,7 @@ class ScriptedServer(RogueSource):
         (itertools.repeat(ED25519), "multiple auth switch"),
     ],
 )
-def test_the_login_ends_without_giving_the_password_away(script, error, tmp_path):
+def test_login_fails_without_disclosing_password(script, error, tmp_path):
     (tmp_path / "password").write_text(SECRET)
     with ScriptedServer(script) as server:
         settings = SourceSettings(endpoints=(server.endpoint,), user="repl", password_file=tmp_path / "password")

@@ -1,4 +1,4 @@
-"""Whatever clients do at a node's MySQL port, others are served all the while, and its memory is bounded."""
+"""While clients abuse a node's MySQL port, the node keeps serving others, in bounded memory."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ from security.bad_clients import ABUSES, UNPRIVILEGED, Abuse, BadClient
 pytestmark = pytest.mark.exec_nodes
 
 MOST = 450 << 20
-"""Bytes that a process of a node has at most, whatever clients do: what `wire.limits` allows, and its threads."""
+"""The limit on each node process's peak memory, in bytes: what `wire.limits` allows, plus its threads."""
 
 
 class Witness:
-    """An honest client: asks, logs in anew and reads the binlog, again and again. `longest`: seconds that it took."""
+    """A well-behaved client that repeatedly queries, logs in and dumps. `longest` is its slowest round, in seconds."""
 
     def __init__(self, port: int) -> None:
         self.longest = 0.0
@@ -61,13 +61,13 @@ class Witness:
             self.problem = problem
 
     def check(self) -> None:
-        """Raises what went wrong."""
+        """Raise if a round failed."""
         if self.problem is not None:
             raise AssertionError("an honest client is not served") from self.problem
 
 
 def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
-    """A node with some binlog, and a user who may do nothing."""
+    """Start a node with some binlog data and an unprivileged user."""
     users = directory / "users.yaml"
     everybody = {"user": REPLICATION_USER}, {"user": UNPRIVILEGED, "privileges": []}
     users.write_text(yaml.safe_dump([{**user, "password": REPLICATION_PASSWORD} for user in everybody]))
@@ -78,7 +78,7 @@ def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
 
 
 def bother(chain: Chain, harm: Abuse, seed: int = 0) -> float:
-    """Let somebody do harm; returns how long an honest client had to wait at most, in seconds."""
+    """Run one abuse, and return the longest that a well-behaved client waited, in seconds."""
     node = chain.node
     workers = children(node.pid)
     reset_peak_memory(node)
@@ -98,8 +98,10 @@ def bother(chain: Chain, harm: Abuse, seed: int = 0) -> float:
     ("flavor", "harms"), [(Flavor.MYSQL, ABUSES[::2]), (Flavor.MARIADB, ABUSES[1::2])], ids=list(Flavor)
 )
 @pytest.mark.long(but="mysql")
-def test_others_are_served_all_the_while(pool: Pool, flavor: Flavor, harms: Sequence[Abuse], tmp_path: Path) -> None:
-    """One half each; `make hostile` does everybody all."""
+def test_abusive_clients_do_not_block_other_clients(
+    pool: Pool, flavor: Flavor, harms: Sequence[Abuse], tmp_path: Path
+) -> None:
+    """Each flavour gets half of the abuses. `make hostile` runs all of them on both."""
     chain = bothered(pool, flavor, tmp_path)
     for harm in harms:
         bother(chain, harm)

@@ -1,4 +1,4 @@
-"""Whatever the API server answers, the operator lives, deletes nothing of others, tells no secret, and goes on."""
+"""The operator survives a faulty API server, leaves unowned objects alone, leaks no secret, and recovers."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ from kingbus_operator.planning.observed import dig
 from security.fake_api_server import ApiServer
 
 LIES = 60
-"""Answers that are lies, until he tells the truth again."""
+"""The number of faulty responses before the API server behaves again."""
 MOST = 400 << 20
-"""Bytes of memory."""
+"""The limit on the operator's peak memory, in bytes."""
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def api() -> Iterator[ApiServer]:
 
 @pytest.fixture
 def operator(api: ApiServer, tmp_path: Path) -> Iterator[subprocess.Popen[bytes]]:
-    """A process; its log is `operator.log`."""
+    """Start the operator process, which logs to `operator.log`."""
     kubeconfig = tmp_path / "kubeconfig"
     named = {
         "name": "x",
@@ -59,7 +59,7 @@ def operator(api: ApiServer, tmp_path: Path) -> Iterator[subprocess.Popen[bytes]
 
 
 def cluster(api: ApiServer, name: str) -> None:
-    """A BinlogCluster, and the Secrets that it names."""
+    """Create a BinlogCluster and the Secrets that it references."""
     for secret, keys in ((f"{name}-source", ("username", "password")), (f"{name}-replicas", ("somebody",))):
         data = {key: base64.b64encode(f"canary-{secret}-{key}".encode()).decode() for key in keys}
         api.put({"apiVersion": "v1", "kind": "Secret", "metadata": metadata(secret), "data": data})
@@ -77,14 +77,14 @@ def is_made(api: ApiServer, name: str) -> bool:
 
 
 def lied_to(api: ApiServer) -> bool:
-    """Enough; until then there is always something new to look at."""
+    """Change a cluster to trigger another reconcile, and return whether enough faults have been injected."""
     body = api.objects["BinlogCluster", "default", "second"]
     api.put(with_field(body, "spec.podLabels", {"lies": str(api.faults)}))
     return api.faults > LIES
 
 
 def secrets(api: ApiServer) -> Iterator[bytes]:
-    """All values in Secrets that are none of a certificate; as they are, and as they lie there."""
+    """Yield every Secret value except certificates, both decoded and in base64."""
     for (kind, _, _), body in list(api.objects.items()):
         data = dig(body, "data")
         for key, value in data.items() if kind == "Secret" and isinstance(data, dict) else ():
@@ -92,7 +92,9 @@ def secrets(api: ApiServer) -> Iterator[bytes]:
                 yield from (base64.b64decode(value), value.encode())
 
 
-def test_the_operator_outlives_all_answers(api: ApiServer, operator: subprocess.Popen[bytes], tmp_path: Path) -> None:
+def test_operator_survives_faulty_api_responses(
+    api: ApiServer, operator: subprocess.Popen[bytes], tmp_path: Path
+) -> None:
     log = tmp_path / "operator.log"
     cluster(api, "first")
     wait_until(lambda: is_made(api, "first"), 90, "the first cluster", found=log.read_text)

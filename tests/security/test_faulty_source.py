@@ -1,4 +1,4 @@
-"""Whatever a source says: the node lives, keeps its log, says what is wrong, and goes on when the source is honest."""
+"""A node survives malformed data from its source, keeps its log intact, reports the error, and then recovers."""
 
 from __future__ import annotations
 
@@ -32,14 +32,14 @@ from security.source_faults import FAULTS
 pytestmark = pytest.mark.exec_nodes
 
 MOST = 300 << 20
-"""Bytes that a process of a node has at most, whatever it is told."""
+"""The limit on each node process's peak memory under any input, in bytes."""
 
 
 def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, FaultProxy]:
-    """A source, and a node that hears of it through a forger.
+    """Start a source, and a node that reads from it through a fault-injecting proxy.
 
-    MySQL waits for acknowledgements, but not long. MariaDB does not: while a semi-sync replica came again and again,
-    the node once could not log in to a 10.11 any more, and it is not known whose fault that was.
+    MySQL uses semi-sync with a short timeout. MariaDB does not: while a semi-sync replica kept reconnecting, the node
+    once could no longer log in to a 10.11, and the cause is unknown.
     """
     options = {name: 50 if name.endswith("timeout") else value for name, value in OPTIONS[flavor].items()}
     source = pool.server(SOURCE[flavor], options if flavor is Flavor.MYSQL else None)
@@ -54,14 +54,14 @@ def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, FaultProxy]:
 
 
 def source_of(node: NodeProcess) -> dict[str, object]:
-    """What the node says of its source."""
+    """Return the source section of the node's status."""
     source = node.status(local=True)["source"]
     assert isinstance(source, dict)
     return source
 
 
 def tell(chain: Chain, forger: FaultProxy, lie: Fault) -> None:
-    """The lie, until the node has noticed; then the truth, which can only go on where nothing of the lie was taken."""
+    """Inject the fault until the node notices, then remove it. The node catches up only if it stored no bad data."""
     node = chain.node
     chain.wait_node()
     reset_peak_memory(node)
@@ -85,8 +85,8 @@ def tell(chain: Chain, forger: FaultProxy, lie: Fault) -> None:
     ("flavor", "lies"), [(Flavor.MYSQL, FAULTS[::2]), (Flavor.MARIADB, FAULTS[1::2])], ids=list(Flavor)
 )
 @pytest.mark.long(but="mariadb")
-def test_lies_are_noticed_and_change_nothing(pool: Pool, flavor: Flavor, lies: Sequence[Fault]) -> None:
-    """One half each; `make hostile` tells everybody all."""
+def test_malformed_streams_are_detected_and_not_stored(pool: Pool, flavor: Flavor, lies: Sequence[Fault]) -> None:
+    """Each flavour gets half of the faults. `make hostile` runs all of them on both."""
     chain, forger = deceived(pool, flavor)
     with forger:
         for lie in lies:
@@ -94,8 +94,8 @@ def test_lies_are_noticed_and_change_nothing(pool: Pool, flavor: Flavor, lies: S
         assert_files_equal(chain)
 
 
-def test_a_greeting_has_to_come_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However often a byte of it comes."""
+def test_trickled_greeting_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The timeout covers the whole greeting, however often a byte arrives."""
     monkeypatch.setattr(connection, "CONNECT_TIMEOUT", 0.5)
     settings = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl"})
     with socket.create_server(("127.0.0.1", 0)) as listener:

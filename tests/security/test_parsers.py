@@ -1,4 +1,4 @@
-"""What reads bytes from outside gives a value or a clear error, whatever comes. Which test plays with which of them:
+"""Every parser of external input returns a value or a clear error. These tests fuzz each kind of input:
 
 ==================================================  ==================================================================
 MySQL packets, logins, commands, compression        tests/unit/wire, tests/unit/source/test_compression.py
@@ -52,7 +52,7 @@ DOCUMENTS = st.recursive(
 
 
 class Answering:
-    """A connection to a source that says what it is given; then always a row with "1"."""
+    """A fake source connection that returns the given results, and after them always a row of "1" values."""
 
     tls = compression = None
     warnings: tuple[str, ...] = ()
@@ -73,7 +73,7 @@ class Answering:
 
 
 @given(greeting=st.sampled_from(["9.7.4", "10.11.18-MariaDB", "mariadb", ""]), answers=st.lists(ROWS, max_size=25))
-def test_a_source_s_answers(greeting: str, answers: list[Sequence[Row]]) -> None:
+def test_fuzz_source_query_results(greeting: str, answers: list[Sequence[Row]]) -> None:
     values = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl"})
     connection = cast("SourceConnection", Answering(greeting, answers))
     with contextlib.suppress(SourceError):
@@ -81,7 +81,7 @@ def test_a_source_s_answers(greeting: str, answers: list[Sequence[Row]]) -> None
 
 
 @given(pieces=st.lists(st.binary(max_size=40) | st.just(b"\x0a\0\0\0\xef" + bytes(9)), max_size=10))
-def test_acknowledgements(pieces: list[bytes]) -> None:
+def test_fuzz_semi_sync_acknowledgements(pieces: list[bytes]) -> None:
     acknowledgements = Acknowledgements()
     with contextlib.suppress(MalformedError):
         for piece in pieces:
@@ -90,7 +90,7 @@ def test_acknowledgements(pieces: list[bytes]) -> None:
 
 @settings(max_examples=settings().max_examples // 4)
 @given(document=DOCUMENTS | st.dictionaries(st.sampled_from(sorted(Config.model_fields)), DOCUMENTS))
-def test_configuration(document: object) -> None:
+def test_fuzz_configuration(document: object) -> None:
     with contextlib.suppress(ConfigError):
         parse(document, Path("/nowhere"), {})
 
@@ -100,7 +100,7 @@ KEYS = st.sampled_from(["user", "password", "password_file", "auth_string", "plu
 
 @settings(max_examples=settings().max_examples // 10)
 @given(content=st.binary(max_size=60) | st.lists(st.dictionaries(KEYS, DOCUMENTS)).map(lambda a: yaml.dump(a).encode()))
-def test_users(content: bytes) -> None:
+def test_fuzz_users_file(content: bytes) -> None:
     with TemporaryDirectory() as directory:
         file = Path(directory) / "users.yaml"
         file.write_bytes(content)

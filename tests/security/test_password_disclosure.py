@@ -1,4 +1,4 @@
-"""Whoever answers in the source's place gets no password, in any mode of TLS, however he asks."""
+"""A server that impersonates the source gets no password, in any TLS mode and with any authentication flow."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SECRET = "s3cret-of-the-source"
 
 
 def refusal(thief: RogueSource, directory: Path, mode: str, **settings: object) -> str:
-    """Why nobody logs in there."""
+    """Try to log in to the rogue source, and return the reason for the refusal."""
     (directory / "password").write_text(SECRET)
     values = SourceSettings.model_validate(
         {
@@ -43,7 +43,7 @@ def refusal(thief: RogueSource, directory: Path, mode: str, **settings: object) 
 
 @pytest.mark.parametrize("mode", get_args(TlsMode))
 @pytest.mark.parametrize("ask", AuthFlow, ids=lambda ask: ask.name.lower())
-def test_nobody_gets_the_password_by_asking(mode: str, ask: AuthFlow, tmp_path: Path) -> None:
+def test_rogue_source_gets_no_password(mode: str, ask: AuthFlow, tmp_path: Path) -> None:
     for offers_tls in (False, True):
         with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
             refusal(thief, tmp_path, mode)
@@ -55,8 +55,10 @@ def test_nobody_gets_the_password_by_asking(mode: str, ask: AuthFlow, tmp_path: 
 @pytest.mark.parametrize(
     "ask", [AuthFlow.CACHING, AuthFlow.SHA256, AuthFlow.THEN_CACHING, AuthFlow.THEN_SHA256], ids=lambda ask: ask.name
 )
-def test_a_pinned_key_is_no_use_to_others(mode: str, ask: AuthFlow, tmp_path: Path, real_key: Path) -> None:
-    """Nor does it help them to show it as their own."""
+def test_pinned_public_key_protects_password_from_rogue_source(
+    mode: str, ask: AuthFlow, tmp_path: Path, real_key: Path
+) -> None:
+    """This also holds if the rogue source presents the real source's public key as its own."""
     for offers_tls in (False, True):
         for shows in (None, real_key.read_bytes()):
             with RogueSource(ask, tmp_path / "his" if offers_tls else None, shows) as thief:
@@ -66,7 +68,7 @@ def test_a_pinned_key_is_no_use_to_others(mode: str, ask: AuthFlow, tmp_path: Pa
 
 @pytest.fixture
 def real_key(tmp_path: Path) -> Path:
-    """The public key of the real source, whose private half nobody here has."""
+    """Return the real source's public key. No server here has its private key."""
     file = tmp_path / "public_key.pem"
     key = rsa.generate_private_key(65537, 2048).public_key()
     file.write_bytes(key.public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo))
@@ -77,23 +79,23 @@ def real_key(tmp_path: Path) -> Path:
 @pytest.mark.parametrize(
     "ask", [AuthFlow.CACHING, AuthFlow.SHA256, AuthFlow.THEN_CACHING, AuthFlow.THEN_SHA256], ids=lambda ask: ask.name
 )
-def test_he_would_get_it_if_everybody_were_trusted(offers_tls: bool, ask: AuthFlow, tmp_path: Path) -> None:
-    """So the tests above can fail."""
+def test_get_public_key_discloses_password_to_rogue_source(offers_tls: bool, ask: AuthFlow, tmp_path: Path) -> None:
+    """Positive control: shows that the tests above can fail."""
     with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
         assert "a reason of mine" in refusal(thief, tmp_path, "preferred", get_public_key=True)
     assert thief.has_password(SECRET)
 
 
 @pytest.mark.parametrize("ask", [AuthFlow.CACHING, AuthFlow.SHA256], ids=lambda ask: ask.name)
-def test_the_authority_of_the_source_vouches_for_a_name_only(ask: AuthFlow, tmp_path: Path) -> None:
-    """A MySQL's own has signed a certificate for its clients, too; a bigger one knows servers of many people."""
+def test_certificate_from_source_ca_alone_gets_no_password(ask: AuthFlow, tmp_path: Path) -> None:
+    """MySQL's generated CA also signs a client certificate, and a larger CA signs many unrelated servers."""
     authority = Authority(tmp_path / "source's")
     client, namesake = authority.issue("client", []), authority.issue("other", ["127.0.0.1"])
     for mode, files, named in (
         ("verify-ca", client, False),
         ("verify-ca", namesake, False),
         ("verify-identity", client, True),
-        ("verify-identity", namesake, False),  # at an address that only the log names
+        ("verify-identity", namesake, False),  # an address that is in the log, but not in the configuration
     ):
         with RogueSource(ask, files) as thief:
             refusal(thief, tmp_path, mode, tls={"mode": mode, "ca": authority.ca}, get_public_key=named)
@@ -104,7 +106,7 @@ def test_the_authority_of_the_source_vouches_for_a_name_only(ask: AuthFlow, tmp_
     assert thief.has_password(SECRET), "so the test can fail"
 
 
-def test_the_refusal_says_what_was_asked_for_and_the_three_ways_out(tmp_path: Path) -> None:
+def test_refusal_explains_password_request_and_three_remedies(tmp_path: Path) -> None:
     with RogueSource(AuthFlow.CACHING) as thief:
         told = refusal(thief, tmp_path, "preferred")
     assert "asks for the password itself" in told
@@ -117,8 +119,8 @@ def test_the_refusal_says_what_was_asked_for_and_the_three_ways_out(tmp_path: Pa
         assert way in told
 
 
-def test_who_may_give_orders_to_a_node_can_not_have_the_password_sent_to_him(pool: Pool, tmp_path: Path) -> None:
-    """Even where the configuration trusts whoever answers at its own endpoints."""
+def test_admin_cannot_redirect_password_to_rogue_source(pool: Pool, tmp_path: Path) -> None:
+    """This holds even if the configuration trusts any server at its own endpoints."""
     source = pool.server("mysql-8.4")
     node = pool.node(source, {"source": {"get_public_key": True, "public_key_file": None}})
     for ask, directory in ((AuthFlow.CACHING, None), (AuthFlow.SHA256, tmp_path / "his")):

@@ -1,4 +1,4 @@
-"""Who has no certificate of a node changes nothing in a cluster whose Raft port he reaches, and learns nothing."""
+"""A peer that reaches the Raft port without a node certificate can neither change nor learn anything."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from security.rogue_peer import RoguePeer, tls_context
 
 HOST = "127.0.0.1"
 LIAR = f"{HOST}:1"
-"""The address that he gives: of this host, so that no name is in his way."""
+"""The address that the rogue peer claims. It is on this host, so that host name checks pass."""
 
 
 class Absent:
-    """A source that is away."""
+    """An unreachable source."""
 
     public_key = None
 
@@ -42,7 +42,7 @@ def source() -> Absent:
 
 @pytest.fixture
 def thief() -> Iterator[socket.socket]:
-    """Where he would like the node to log in."""
+    """Listen at the address that the rogue peer tries to make the node's source."""
     with socket.create_server((HOST, 0)) as listener:
         yield listener
 
@@ -53,7 +53,7 @@ def files(directory: Path) -> TlsFiles:
 
 @pytest.fixture
 def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
-    """A cluster of one that others may join, with certificates as `kingbus certs` makes them."""
+    """Start a one-node cluster that others may join, with certificates like those from `kingbus certs`."""
     create_certificates(tmp_path / "certs", [HOST])
     own = files(tmp_path / "certs" / HOST)
     tls = {"ca": str(own.ca), "cert": str(own.cert), "key": str(own.key)}
@@ -69,13 +69,13 @@ def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
 
 
 def endpoint(node: NodeProcess) -> object:
-    """Where the node reads from, or tries to."""
+    """Return the source endpoint that the node reads from, or tries to."""
     told = node.status(local=True)["source"]
     return told["endpoint"] if isinstance(told, dict) else None
 
 
 def settings(node: NodeProcess) -> object:
-    """What the log of a node that does not run any more says of the source."""
+    """Return the source settings in a stopped node's log."""
     log = Log.open(node.data / "log", segment_bytes=1 << 20)
     try:
         return log.state.metadata["source_settings"]
@@ -84,7 +84,7 @@ def settings(node: NodeProcess) -> object:
 
 
 def strangers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | None]]:
-    """What they show, and what they hear; None for what TLS says in words of its own, or by hanging up."""
+    """Yield each unauthorized TLS context and its expected error, or None for any TLS error or disconnect."""
     yield None, None
     yield tls_context(None), None
     create_certificates(directory / "foreign", [HOST])
@@ -100,7 +100,7 @@ def rule(node: NodeProcess, tls: ssl.SSLContext | None, source: str) -> None:
         liar.take_over(source)
 
 
-def test_a_stranger_changes_nothing_and_learns_nothing(
+def test_peer_without_node_certificate_is_rejected(
     node: NodeProcess, source: Absent, thief: socket.socket, tmp_path: Path
 ) -> None:
     before = node.status(local=True)
@@ -119,8 +119,8 @@ def test_a_stranger_changes_nothing_and_learns_nothing(
     assert known["endpoints"] == [f"{HOST}:{source.port}"]
 
 
-def test_a_certificate_of_a_node_is_what_keeps_him_out(node: NodeProcess, thief: socket.socket, tmp_path: Path) -> None:
-    """The same lies of one who has it: so the test above would notice, and `kingbus certs` is not for everybody."""
+def test_peer_with_node_certificate_can_take_over(node: NodeProcess, thief: socket.socket, tmp_path: Path) -> None:
+    """Positive control for the test above. It also shows why access to `kingbus certs` must be restricted."""
     mine = tls_context(files(tmp_path / "certs" / HOST))
     rule(node, mine, f"{HOST}:{thief.getsockname()[1]}")
     thief.settimeout(90)

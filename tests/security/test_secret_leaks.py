@@ -1,4 +1,4 @@
-"""No secret of a node comes out anywhere, whatever happened to it: not even what a password's hash would do for."""
+"""A node leaks no secret in any output, nor a password hash that could be used in its place."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ def source_state(node: NodeProcess) -> object:
 
 
 def wait_source(cluster: ClusterProcess, state: str, source: Server) -> None:
-    """Until the cluster says so of this one."""
+    """Wait until the cluster reports `state` for `source`."""
     node = cluster.nodes[0]
     wanted = state, f"{HOST}:{source.port}"
     wait_until(lambda: source_state(node) == wanted, 90, f"the source to be {state}", found=node.log_tail)
 
 
 def log_in(node: NodeProcess, password: str, *, tls: bool) -> None:
-    """Any client, with a good password or a bad one; and what the node says to it."""
+    """Attempt a login, and with `tls` a second one over TLS. Ignores failures, since the password may be wrong."""
     with contextlib.suppress(pymysql.MySQLError), connect(node.port, user=USER, password=password) as connection:
         connection.ping()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -69,7 +69,7 @@ def log_in(node: NodeProcess, password: str, *, tls: bool) -> None:
 
 
 def look_everywhere(canaries: Canaries, node: NodeProcess, password: str) -> None:
-    """At all that a node says, is and writes, but for the files that it was given."""
+    """Scan the node's responses, command lines, environments and files, except the files that it was given."""
     for pid in (node.pid, *children(node.pid)):
         for name in ("cmdline", "environ"):
             canaries.scan(f"{name} of {node.name}", Path(f"/proc/{pid}/{name}").read_bytes())
@@ -94,12 +94,12 @@ def _allowed() -> dict[str, str]:
     return {"Authorization": f"Bearer {TOKEN}"}
 
 
-def test_no_secret_comes_out_of_a_cluster(pool: Pool, tmp_path: Path) -> None:
+def test_cluster_leaks_no_secret(pool: Pool, tmp_path: Path) -> None:
     live_and_look(pool, Flavor.MYSQL, tmp_path)
 
 
 def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
-    """A cluster at log level debug, good and bad logins of all kinds, another source, a restart; then all is read."""
+    """Run a debug-level cluster through good and bad logins, a source switch and a restart, then scan for secrets."""
     canaries = Canaries()
     mine, wrong = canaries.password("replica"), canaries.password("wrong replica")
     of_source, not_of_source = canaries.password("source"), canaries.password("wrong source")
@@ -114,7 +114,7 @@ def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     source, next_source = pool.server(SOURCE[flavor]), pool.server(SOURCE[flavor])
     for server in (source, next_source):
         server.sql(
-            "SET sql_log_bin = 0",  # a binlog tells what an account was made with, to whom may read it
+            "SET sql_log_bin = 0",  # otherwise the binlog would contain the account's password hash
             f"CREATE USER {USER}@'%' IDENTIFIED BY '{of_source}'",
             f"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {USER}@'%'",
         )
