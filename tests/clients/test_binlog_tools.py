@@ -151,19 +151,19 @@ def test_stop_never_prints_new_events_across_files(
     command = [*remote(chain.source.binaries, chain.node.port, gtid="GTIDs" in mode), "--stop-never"]
     command += ["--compression-algorithms=zstd"] if "zstd" in mode else []
     word = "--connection-server-id" if chain.source.flavor is Flavor.MYSQL else "--stop-never-slave-server-id"
-    said, complaints = tmp_path / "said", tmp_path / "complaints"
+    output, errors = tmp_path / "said", tmp_path / "complaints"
     first = chain.source.binary_logs()[-1]
-    with said.open("wb") as out, complaints.open("wb") as err:
+    with output.open("wb") as out, errors.open("wb") as err:
         process = subprocess.Popen([*command, f"{word}=7778", first], env=environment(), stdout=out, stderr=err)
     try:
         for name in ("seen_at_once", "seen_in_the_next_file"):
             chain.source.sql(f"CREATE TABLE IF NOT EXISTS w.{name} (id INT PRIMARY KEY)", f"DROP TABLE w.{name}")
 
             def printed(name: str = name) -> bool:
-                assert process.poll() is None, complaints.read_text()
-                return said.read_bytes().count(name.encode()) >= 2
+                assert process.poll() is None, errors.read_text()
+                return output.read_bytes().count(name.encode()) >= 2
 
-            wait_until(printed, 120, f"{name} to be printed", found=complaints.read_text)
+            wait_until(printed, 120, f"{name} to be printed", found=errors.read_text)
             chain.workload.flush_logs()
     finally:
         process.kill()

@@ -33,7 +33,7 @@ def read_to_the_end(sock: Socket) -> int:
     pytest.fail(f"the dump has ended after {events} events: {packet!r}")
 
 
-def last_words(port: int, command: bytes, statements: Sequence[str]) -> tuple[int, bytes | None]:
+def dump_twice(port: int, command: bytes, statements: Sequence[str]) -> tuple[int, bytes | None]:
     """Start the same dump twice. Return the first one's event count and final packet, or None if it has none."""
     with dumping(port, command, statements) as first:
         events = read_to_the_end(first)
@@ -71,8 +71,8 @@ def test_older_connection_is_closed_with_same_error_as_source(release: str, by: 
     if "GTID" in by:
         command = gtid_command(NO_GTIDS, flags=0, server_id=4711)
     statements = [EVERY_SECOND, CRC32, *([SAME_UUID] if "UUID" in by else ["SET @mariadb_slave_capability = 4"])]
-    theirs = last_words(chain.source.port, command, statements)
-    ours = last_words(chain.node.port, command, statements)
+    theirs = dump_twice(chain.source.port, command, statements)
+    ours = dump_twice(chain.node.port, command, statements)
     assert ours == theirs
     assert ours[1] is not None
     assert b"same server_uuid/server_id" in ours[1]

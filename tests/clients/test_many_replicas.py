@@ -47,21 +47,21 @@ class Client:
     """
 
     sock: socket.socket
-    take: Callable[[], bytes]
+    receive: Callable[[], bytes]
     kind: str
     tail: bytes = b""
     received: int = 0
 
     def read(self) -> bool:
         """Read the available data and return whether it contains the marker."""
-        data = self.take()
+        data = self.receive()
         self.received += len(data)
         found = MARKER in self.tail + data
         self.tail = (self.tail + data)[-len(MARKER) :]
         return found
 
 
-def begin(chain: Chain, number: int, stack: ExitStack) -> Client:
+def start_dump(chain: Chain, number: int, stack: ExitStack) -> Client:
     """Start a dump whose options depend on `number`: by file or GTID, with or without heartbeats and semi-sync, and
     plain, over TLS, or compressed with zlib or zstd.
     """
@@ -125,7 +125,7 @@ def test_two_hundred_replicas_get_everything(release: str, pool: Pool, works: Wo
     chain.wait_node()
     replicas = [chain.replica(), chain.replica()]
     with ExitStack() as stack, selectors.DefaultSelector() as selector:
-        clients = [begin(chain, number, stack) for number in range(CLIENTS)]
+        clients = [start_dump(chain, number, stack) for number in range(CLIENTS)]
         kinds = Counter(client.kind for client in clients)
         assert min(kinds.values()) >= CLIENTS // 7, kinds
         for client in clients:

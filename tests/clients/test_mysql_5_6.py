@@ -98,7 +98,7 @@ def test_5_6_replica_follows_5_6_source(gtid: bool, pool: Pool, tmp_path: Path, 
     reads(source, "old event formats, with a kill")
 
 
-def fate(source: Server, replica: Mysql56) -> str:
+def wait_outcome(source: Server, replica: Mysql56) -> str:
     """Wait for the outcome, and return "equal" or the error that stopped the replica."""
     found: list[str] = []
 
@@ -124,7 +124,7 @@ def test_5_6_replica_applies_everything_before_tagged_gtid_and_stops(gtid: bool,
         write(source, 1)
         converge(source, node, replica)
         source.sql("SET gtid_next = 'AUTOMATIC:tag'", "INSERT INTO old.t (id) VALUES (1)")
-        assert fate(source, replica).startswith("Relay log read failure: Could not parse relay log event entry")
+        assert wait_outcome(source, replica).startswith("Relay log read failure: Could not parse relay log event entry")
         assert replica.sql("SELECT COUNT(*) FROM old.t WHERE id = 1") == [(0,)]
         source.sql("DELETE FROM old.t WHERE id = 1")
         assert differences(source, replica) == []

@@ -116,8 +116,8 @@ def test_every_statement_is_allowed_or_refused_as_on_a_real_server(user: str, pa
         ):
             for statement in statements:
                 number = other.thread_id()  # type: ignore[no-untyped-call]
-                said = outcome(connection, statement.format(oldest=oldest, other=number))
-                answers[statement] = said.replace(f"thread {number}", "thread N")
+                result = outcome(connection, statement.format(oldest=oldest, other=number))
+                answers[statement] = result.replace(f"thread {number}", "thread N")
             assert outcome(connection, "SELECT 1") == "OK"
         found.append(answers)
     theirs, ours = found

@@ -251,9 +251,9 @@ def both(chains: Chains, release: str, statement: str) -> tuple[SqlResponse, Sql
     """Return the responses of the source and the node."""
     chain = chains(release)
     chain.wait_node()
-    asked = statement.format(file=chain.source.binary_logs()[0])
-    theirs = run_statements(chain.source.port, "root", "", asked)
-    ours = run_statements(chain.node.port, REPLICATION_USER, REPLICATION_PASSWORD, asked)
+    sql = statement.format(file=chain.source.binary_logs()[0])
+    theirs = run_statements(chain.source.port, "root", "", sql)
+    ours = run_statements(chain.node.port, REPLICATION_USER, REPLICATION_PASSWORD, sql)
     return theirs, ours
 
 
@@ -297,7 +297,7 @@ def test_driver_login_statements_match_real_server(release: str, driver: str, ch
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 def test_collations_have_the_ids_of_a_real_server(release: str, chains: Chains) -> None:
     """Connector/NET runs SHOW COLLATION at login."""
-    theirs, ours = ({row[:5] for row in told.rows} for told in both(chains, release, "SHOW COLLATION"))
+    theirs, ours = ({row[:5] for row in response.rows} for response in both(chains, release, "SHOW COLLATION"))
     assert ours <= theirs
     assert {row[2] for row in ours} >= {8, 33, 45, 63, 224}
 
@@ -320,6 +320,6 @@ def test_master_slave_and_source_replica_syntax_are_equivalent(
     chain.wait_node()
     file = chain.source.binary_logs()[0]
     user = (REPLICATION_USER, REPLICATION_PASSWORD)
-    old, new = (run_statements(chain.node.port, *user, asked.format(file=file)) for asked in (statement, same))
+    old, new = (run_statements(chain.node.port, *user, sql.format(file=file)) for sql in (statement, same))
     assert (old.error, new.error) == ("", "")
     assert [column[1:] for column in old.columns] == [column[1:] for column in new.columns]

@@ -27,8 +27,8 @@ def mixed(module_pool: Pool) -> MixedCluster:
 def test_every_forwarded_command_has_a_scenario() -> None:
     config = MagicMock()
     config.admin.token_file = None
-    orders = AdminCommands(config, *(MagicMock() for _ in range(6)))
-    forwarders = [value for value in vars(orders).values() if isinstance(value, LeaderForwarder)]
+    commands = AdminCommands(config, *(MagicMock() for _ in range(6)))
+    forwarders = [value for value in vars(commands).values() if isinstance(value, LeaderForwarder)]
     forwarded = {f"{forwarder._stream}/{name}" for forwarder in forwarders for name in forwarder._commands}
     assert forwarded == {command for scenario in SCENARIOS.values() for command in scenario.commands}
 

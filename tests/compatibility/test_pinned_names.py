@@ -11,7 +11,7 @@ import json
 from pathlib import Path
 
 import pytest
-from unit.admin.fakes import FakeNode, FakeOrders
+from unit.admin.fakes import FakeCommands, FakeNode
 
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.openapi import document
@@ -37,7 +37,7 @@ def schema_fields(value):
 
 
 def test_openapi_schemas_keep_their_names_and_fields():
-    server = AdminServer(AdminSettings(), "node-1", FakeNode(), FakeOrders(), Metrics("1"))
+    server = AdminServer(AdminSettings(), "node-1", FakeNode(), FakeCommands(), Metrics("1"))
     openapi = document(server.routes(), secured=True)
     served = dict(schema_fields(openapi))
     pinned = {name: set(fields) for name, *fields in map(str.split, SCHEMAS.read_text().splitlines())}
@@ -70,11 +70,11 @@ def test_dataclasses_that_become_json_keep_their_fields(kind, fields):
 
 def test_archive_object_keeps_its_stored_keys():
     file = FileInfo(id=1, name="a.1", source_name="b.1", start_index=2, end_pos=300, closed=True, skipped=4)
-    about = archive_format.ObjectMetadata(
+    metadata = archive_format.ObjectMetadata(
         5, 6, 7, 8, [(5, 1000)], {"a": 1}, [file], cancelled=True, number=9, offset=10
     )
     keys = archive_format.Keys()
-    data = archive_format.pack(about, b"", keys, "name")
+    data = archive_format.pack(metadata, b"", keys, "name")
     layout = archive_format.parse_layout(data, "name")
     assert json.loads(archive_format.zstd.decompress(data[archive_format.HEAD_SIZE : layout.metadata_end])) == {
         "first": 5,
@@ -88,7 +88,7 @@ def test_archive_object_keeps_its_stored_keys():
         "number": 9,
         "offset": 10,
     }
-    assert archive_format.read_metadata(data, layout, keys, "name") == dataclasses.replace(about, length=len(data))
+    assert archive_format.read_metadata(data, layout, keys, "name") == dataclasses.replace(metadata, length=len(data))
 
 
 @pytest.mark.parametrize("module", ["kube.prestop", "cli.__main__"])

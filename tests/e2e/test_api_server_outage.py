@@ -9,7 +9,7 @@ from e2e.helpers import Machine, Sandbox, timed
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-AWAY = 30.0
+OUTAGE_SECONDS = 30.0
 
 
 def test_leader_election_during_api_server_outage(running: Sandbox, machine: Machine) -> None:
@@ -19,11 +19,11 @@ def test_leader_election_during_api_server_outage(running: Sandbox, machine: Mac
 
     with running.load():
         with machine.without_api_server():
-            back = time.monotonic() + AWAY
+            back = time.monotonic() + OUTAGE_SECONDS
             machine.signal(pod, signal.SIGKILL)
             # The nodes elect a leader and keep serving; only the update of the leader Service has to wait.
-            wait_caught_up(running.source, anywhere, AWAY)
-            wait_until(lambda: time.monotonic() >= back, 2 * AWAY, "the end of the outage", interval=0.5)
+            wait_caught_up(running.source, anywhere, OUTAGE_SECONDS)
+            wait_until(lambda: time.monotonic() >= back, 2 * OUTAGE_SECONDS, "the end of the outage", interval=0.5)
         late = timed(lambda: running.wait(lambda: running.term() > term, "the Service to name the new leader"))
         running.wait_settled(3)
 

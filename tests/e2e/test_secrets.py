@@ -94,13 +94,13 @@ def test_missing_secret_and_missing_key_are_reported(stage: Sandbox) -> None:
 
 
 def test_replica_with_wrong_password_is_denied(running: Sandbox) -> None:
-    stranger = running.add_replica()
-    stranger.sql("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = 'wrong'", "START REPLICA")
+    replica = running.add_replica()
+    replica.sql("STOP REPLICA", "CHANGE REPLICATION SOURCE TO SOURCE_PASSWORD = 'wrong'", "START REPLICA")
 
     def refused() -> bool:
-        now = status(stranger)
+        now = status(replica)
         return now is not None and "Access denied" in now.io_error
 
     wait_until(refused, 60, "the refusal")
-    running.replicas.remove(stranger)
+    running.replicas.remove(replica)
     running.assert_converges()

@@ -41,7 +41,7 @@ exec {server} --defaults-file=/data/my.cnf --user=root --datadir=/data --socket=
   --server-id=$((1 + ${{HOSTNAME##*-}})) --gtid-mode=ON --enforce-gtid-consistency=ON --mysqlx=OFF \\
   --performance-schema=OFF --innodb-buffer-pool-size=64M --innodb-use-native-aio=OFF --skip-name-resolve {options}
 """
-CLOSE = "SET GLOBAL offline_mode = ON"
+FENCE = "SET GLOBAL offline_mode = ON"
 
 
 class Databases:
@@ -62,14 +62,14 @@ class Databases:
         labels = {"app": "mysql"}
         ports = [{"name": "mysql", "port": 3306}]
         service = {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": labels, "ports": ports}
-        closing = [str(self._client), "-h127.0.0.1", "-uroot", "-e", CLOSE]
+        fence_command = [str(self._client), "-h127.0.0.1", "-uroot", "-e", FENCE]
         container = {
             "name": "mysql",
             "image": environment("E2E_IMAGE"),
             "command": ["sh", "-c", script],
             "securityContext": {"runAsUser": 0},
             "readinessProbe": {"exec": {"command": self.probe}, "periodSeconds": 2, "timeoutSeconds": 10},
-            "lifecycle": {"preStop": {"exec": {"command": closing}}},
+            "lifecycle": {"preStop": {"exec": {"command": fence_command}}},
             "volumeMounts": [
                 {"name": "data", "mountPath": "/data"},
                 {"name": "programs", "mountPath": str(programs), "readOnly": True},
@@ -176,7 +176,7 @@ def restart_behind_a_service_that_hides_fenced_servers(stage: Sandbox, databases
     kubectl("patch", "service", "mysql", "-n", databases.where, "-p", hide)
     databases.run(0, "touch", "/data/hold")  # or the server is back before its name has left the DNS cache
     with suppress(KubectlError):  # the client ends with the container
-        databases.sql(0, CLOSE, "SHUTDOWN")
+        databases.sql(0, FENCE, "SHUTDOWN")
     stage.wait(lambda: not databases.resolves(0), "the server to lose its name")
 
     def released() -> bool:

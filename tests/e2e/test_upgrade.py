@@ -39,7 +39,7 @@ def former(release: Release, neighbour: Release, image: str, next_image: str) ->
         neighbour.install(next_image)
 
 
-def _type(commands: str) -> None:
+def _run_shell(commands: str) -> None:
     """Run shell commands with helm on the PATH."""
     path = f"{helm.ensure().parent}:{os.environ['PATH']}"
     subprocess.run(["sh", "-exc", commands], cwd=ROOT, env={**os.environ, "PATH": path}, check=True, timeout=180)
@@ -64,16 +64,16 @@ def test_upgrade_from_previous_release(former: None, stage: Sandbox, image: str)
 
     with stage.load():
         for commands in blocks("docs/kubernetes.md", "## Upgrade"):
-            _type(commands)
+            _run_shell(commands)
         stage.wait(lambda: stage.images() == {image}, "every pod to run this release")
         stage.wait_settled(3)
 
     stage.add_replica()
     stage.assert_converges()
-    _give_the_key(stage)
+    _add_public_key(stage)
 
 
-def _give_the_key(stage: Sandbox) -> None:
+def _add_public_key(stage: Sandbox) -> None:
     """Follow the status's advice to add the source's public key, needed once a restart clears its login cache."""
     stage.wait(lambda: "as publicKey" in str(stage.condition("SourceConnected").get("message")), "the advice")
     pods = set(stage.restarts())

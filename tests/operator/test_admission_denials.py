@@ -50,7 +50,7 @@ async def refuse(it: Harness, operation: str, expression: str) -> None:
     await eventually(refused)
 
 
-async def go_on(it: Harness, rounds: int) -> None:
+async def run_rounds(it: Harness, rounds: int) -> None:
     budget: Json = {"status": {**HEALTHY_PDB, "observedGeneration": 9, "disruptionsAllowed": 1}}
     for _ in range(rounds):
         it.now += timedelta(seconds=30)
@@ -62,7 +62,7 @@ async def go_on(it: Harness, rounds: int) -> None:
 
 
 def test_denied_volume_expansion_does_not_block_replacement(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             RESOURCES["StorageClass"] = "storage.k8s.io/v1/storageclasses"
@@ -79,26 +79,26 @@ def test_denied_volume_expansion_does_not_block_replacement(namespace: Namespace
             await it.admin.merge_patch("PersistentVolumeClaim", namespace.name, "data-orders-1", free)
             await set_phase(it.admin, namespace.name, "data-orders-1", "Lost")
             await delete_now(it.admin, namespace.name, "orders-1")
-            await go_on(it, 12)
+            await run_rounds(it, 12)
             after = await it.get("PersistentVolumeClaim", "data-orders-1")
             assert dig(after, "metadata", "uid") != dig(before, "metadata", "uid")
             assert (await it.status())["ready"] == "3/3"
             assert "says no" in str((await it.condition("Degraded"))["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_denied_volume_deletion_does_not_block_other_changes(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         body = with_field(minimal_cluster(replicas=5), "spec.storage.reclaim", "Delete")
         async with new_harness(namespace, body=body) as it:
             await it.settle(16)
             await refuse(it, "DELETE", "false")
             other = with_field(with_field(body, "spec.replicas", 3), "spec.image", "kingbus:fixed")
             await it.admin.apply(namespace.scoped(other), manager="a-person")
-            await go_on(it, 25)
+            await run_rounds(it, 25)
             images = [dig(pod, "spec", "containers", 0, "image") for pod in await it.admin.list("Pod", namespace.name)]
             assert images == ["kingbus:fixed"] * 3
             assert "says no" in str((await it.condition("Degraded"))["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())

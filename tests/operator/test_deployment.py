@@ -67,9 +67,9 @@ def test_deployed_operator_creates_cluster_with_its_own_rights(operator: Operato
     wait_until(lambda: dig(namespace.get("BinlogCluster", "orders"), "status", "phase"), 90, what, interval=0.2)
     image = dig(namespace.get("StatefulSet", "orders"), "spec", "template", "spec", "containers", 0, "image")
     assert image == operator_container()["image"]
-    told = operator.log.read_text()
-    assert "forbidden" not in told.lower()
-    assert '"level": "error"' not in told
+    log = operator.log.read_text()
+    assert "forbidden" not in log.lower()
+    assert '"level": "error"' not in log
     metrics = operator.text("/metrics")
     read = set(re.findall(r"kingbus_operator_\w+", (MONITORING / "operator-rules.yaml").read_text()))
     assert {name for name in read if f"\n{name}" not in metrics} == set(), "metrics that alerts read"
@@ -87,9 +87,9 @@ def test_unfinished_requests_do_not_inflate_operator_memory(operator: OperatorPr
     head = b"GET /healthz HTTP/1.1\r\n" + b"".join(b"X-%d: %s\r\n" % (n, b"y" * 7000) for n in range(60))
     with ExitStack() as held:
         for _ in range(300):
-            visitor = held.enter_context(socket.create_connection(("127.0.0.1", operator.port), 60))
+            client = held.enter_context(socket.create_connection(("127.0.0.1", operator.port), 60))
             with suppress(ConnectionError):
-                visitor.sendall(head)
+                client.sendall(head)
         wait_until(lambda: operator.status("/healthz") == 200, 60, "a probe's answer", found=operator.log.read_text)
         assert resident(operator.process.pid) - before < 64
 

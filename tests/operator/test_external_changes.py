@@ -77,16 +77,16 @@ async def until_mirrored(it: Harness, *, wanted: bool) -> None:
 
 
 def test_image_rewritten_on_admission_does_not_block_scaling(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, 1) as it:
             policy = [await it.admin.apply(manifest, manager="a-person") for manifest in mirror(namespace.name)]
             await until_mirrored(it, wanted=True)
             await it.settle()
             assert await image(it) == "mirror/kingbus:1"
             assert (await it.condition("Progressing"))["reason"] == "Converged"
-            told = [event for event in await it.events() if event.startswith("ChangedOnAdmission")]
-            assert len(told) == 1
-            assert "containers[0].image" in told[0]
+            events = [event for event in await it.events() if event.startswith("ChangedOnAdmission")]
+            assert len(events) == 1
+            assert "containers[0].image" in events[0]
             before = await it.versions()
             for _ in range(3):
                 it.now += timedelta(seconds=1000)
@@ -105,13 +105,13 @@ def test_image_rewritten_on_admission_does_not_block_scaling(namespace: Namespac
             await it.reconcile()
             assert await image(it) == "kingbus:1"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_container_added_by_another_writer_is_reported(namespace: Namespace) -> None:
     """Server-side apply does not remove the container."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, 1) as it:
             await it.settle()
             containers = dig(await it.get("StatefulSet", "orders"), "spec", "template", "spec", "containers")
@@ -124,13 +124,13 @@ def test_container_added_by_another_writer_is_reported(namespace: Namespace) -> 
                 await it.reconcile()
             assert (await it.condition("Degraded"))["reason"] == "Contested"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_added_env_variable_is_reported_and_scaling_continues(namespace: Namespace) -> None:
     """`kubectl set env` adds variables, and so do tools that restart pods when a Secret changes."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             live = await it.get("StatefulSet", "orders")
@@ -144,13 +144,13 @@ def test_added_env_variable_is_reported_and_scaling_continues(namespace: Namespa
             assert len(it.nodes.raft.voters) == 5
             assert "added by kubectl-set" in str((await it.condition("Degraded"))["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_conflicting_operators_back_off_and_are_reported(namespace: Namespace) -> None:
     """Two Helm releases with different images both watch all namespaces."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, 1) as it:
             await it.settle()
             settings = Settings("kingbus:2", "operator-2")
@@ -166,13 +166,13 @@ def test_conflicting_operators_back_off_and_are_reported(namespace: Namespace) -
             assert degraded["reason"] == "Contested"
             assert "another Kingbus operator" in str(degraded["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_mutated_objects_are_not_reapplied_while_paused(namespace: Namespace) -> None:
     """A paused cluster may have been scaled to zero on purpose."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             for manifest in mirror(namespace.name):
                 await it.admin.apply(manifest, manager="a-person")
@@ -186,13 +186,13 @@ def test_mutated_objects_are_not_reapplied_while_paused(namespace: Namespace) ->
                 await it.reconcile()
             assert dig(await it.get("StatefulSet", "orders"), "spec", "replicas") == 0
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_repeatedly_removed_annotation_is_reported(namespace: Namespace) -> None:
     """Some tools strip annotations that they do not know."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             bare: Json = {"metadata": {"annotations": {"kingbus.io/cluster-id": None}}}
@@ -202,20 +202,20 @@ def test_repeatedly_removed_annotation_is_reported(namespace: Namespace) -> None
                 await it.reconcile()
             assert "PersistentVolumeClaim data-orders-1 keep being reverted" in str(await it.condition("Degraded"))
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_api_server_outage_is_not_reported_as_contested(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def away(*_: object) -> None:
+    async def unavailable(*_: object) -> None:
         raise ApiError(503, "ServiceUnavailable", "etcdserver: no leader")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             bare: Json = {"metadata": {"labels": {"kingbus.io/role": None}}}
             await it.admin.merge_patch("Pod", namespace.name, "orders-1", bare)
             with monkeypatch.context() as outage:
-                outage.setattr(it.reconciler._api, "merge_patch", away)
+                outage.setattr(it.reconciler._api, "merge_patch", unavailable)
                 for _ in range(8):
                     it.now += timedelta(seconds=50)
                     with pytest.raises(ApiError, match="no leader"):
@@ -223,17 +223,17 @@ def test_api_server_outage_is_not_reported_as_contested(namespace: Namespace, mo
             await it.reconcile()
             assert (await it.condition("Degraded"))["status"] == "False"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_source_switch_connection_error_is_reported(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def silent(*_: object) -> None:
+    async def unreachable(*_: object) -> None:
         raise NodeError("the server cannot be asked: db2:3306: Connection refused")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
-            monkeypatch.setattr(type(it.nodes), "switch_source", silent)
+            monkeypatch.setattr(type(it.nodes), "switch_source", unreachable)
             other: Json = {"spec": {"source": {"endpoints": [{"host": "db2"}]}}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", other)
             for _ in range(8):
@@ -241,13 +241,13 @@ def test_source_switch_connection_error_is_reported(namespace: Namespace, monkey
                 await it.reconcile()
             assert "Connection refused" in str((await it.condition("Degraded"))["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_config_change_waits_for_contested_statefulset(namespace: Namespace) -> None:
     """Pods recreated in the meantime would lack the files that the new configuration names."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             theirs: Json = {"spec": {"template": {"spec": {"terminationGracePeriodSeconds": 30}}}}
@@ -265,4 +265,4 @@ def test_config_change_waits_for_contested_statefulset(namespace: Namespace) -> 
             await it.reconcile()
             assert await it.get("ConfigMap", "orders-config") == before
 
-    asyncio.run(story())
+    asyncio.run(scenario())

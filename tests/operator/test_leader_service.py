@@ -26,7 +26,7 @@ from kingbus_operator.planning.observed import dig
 _DEADLINE = 60.0
 
 
-def reign(term: int) -> FakeLeaderTerm:
+def leader_term(term: int) -> FakeLeaderTerm:
     return FakeLeaderTerm(MemoryLog(), term)
 
 
@@ -34,7 +34,7 @@ def reign(term: int) -> FakeLeaderTerm:
 def pod_api(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ServiceApi:
     """Let the operator create the cluster `orders`, and return a client with its pods' service account token."""
 
-    async def story() -> str:
+    async def scenario() -> str:
         async with new_harness(namespace, 1) as it:
             await it.settle(2)
             request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
@@ -46,12 +46,12 @@ def pod_api(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
     # A node retries after a timeout, but most tests here send one request, and the machine may be busy.
     monkeypatch.setattr("kingbus_node.kube.api._TIMEOUT", _DEADLINE)
-    (tmp_path / "token").write_text(asyncio.run(story()))
+    (tmp_path / "token").write_text(asyncio.run(scenario()))
     admin = namespace.plane.admin
     return ServiceApi(admin.host, namespace.name, tmp_path / "token", Path(admin.ssl_ca_cert or ""))
 
 
-def names(api: ServiceApi) -> tuple[object, object]:
+def selected(api: ServiceApi) -> tuple[object, object]:
     """Return the pod that the leader Service selects, and its term."""
     service = api.get("orders")
     return (
@@ -66,68 +66,68 @@ class Paused:
 
     api: ServiceApi
     has_read: threading.Event
-    go_on: threading.Event
+    resume: threading.Event
 
     def get(self, name: str) -> Json:
         return self.api.get(name)
 
     def patch(self, name: str, operations: Sequence[Json], manager: str) -> Json:
         self.has_read.set()
-        assert self.go_on.wait(_DEADLINE)
+        assert self.resume.wait(_DEADLINE)
         return self.api.patch(name, operations, manager)
 
 
 def test_leader_selects_itself_with_pod_account(pod_api: ServiceApi) -> None:
     assert select_pod(pod_api, "orders", "orders-1", 1000)
-    assert names(pod_api) == ("orders-1", "1000")
+    assert selected(pod_api) == ("orders-1", "1000")
     assert select_pod(pod_api, "orders", "orders-1", 1000), "nothing to write, and no error"
 
 
 def test_stale_leader_cannot_overwrite_successor(pod_api: ServiceApi) -> None:
     paused = Paused(pod_api, threading.Event(), threading.Event())
-    told: list[ApiError] = []
+    errors: list[ApiError] = []
 
     def old_leader() -> None:
         try:
             select_pod(paused, "orders", "orders-0", 1001)
         except ApiError as error:
-            told.append(error)
+            errors.append(error)
 
     thread = threading.Thread(target=old_leader)
     thread.start()
     assert paused.has_read.wait(_DEADLINE)
     assert select_pod(pod_api, "orders", "orders-2", 1002)
-    paused.go_on.set()
+    paused.resume.set()
     thread.join(_DEADLINE)
 
-    assert [error.conflict for error in told] == [True]
-    assert names(pod_api) == ("orders-2", "1002")
+    assert [error.conflict for error in errors] == [True]
+    assert selected(pod_api) == ("orders-2", "1002")
     assert not select_pod(pod_api, "orders", "orders-0", 1001)
-    assert names(pod_api) == ("orders-2", "1002")
+    assert selected(pod_api) == ("orders-2", "1002")
 
 
 def test_highest_term_wins_among_concurrent_leaders(pod_api: ServiceApi) -> None:
     leaders = [LeaderService(pod_api, "orders", f"orders-{number}") for number in range(6)]
     try:
         for number, leader in enumerate(leaders):
-            leader.set_leader_term(reign(2000 + number))
+            leader.set_leader_term(leader_term(2000 + number))
         done = threading.Event()
         for _ in range(600):
-            if names(pod_api) == ("orders-5", "2005"):
+            if selected(pod_api) == ("orders-5", "2005"):
                 done.set()
                 break
             done.wait(0.1)
-        assert done.is_set(), names(pod_api)
+        assert done.is_set(), selected(pod_api)
     finally:
         for leader in leaders:
             leader.close()
-    assert names(pod_api) == ("orders-5", "2005"), "nobody came after"
+    assert selected(pod_api) == ("orders-5", "2005"), "nobody came after"
 
 
 def test_selector_is_owned_by_leader_field_manager(namespace: Namespace, pod_api: ServiceApi) -> None:
     select_pod(pod_api, "orders", "orders-0", 3000)
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with Api(namespace.plane.admin) as api:
             service = await api.get("Service", namespace.name, "orders")
             assert service is not None
@@ -136,7 +136,7 @@ def test_selector_is_owned_by_leader_field_manager(namespace: Namespace, pod_api
             owners = {entry["manager"] for entry in fields if "f:selector" in json.dumps(entry)}
             assert owners == {"kingbus-leader"}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_pod_may_change_only_selector_and_term(pod_api: ServiceApi) -> None:
@@ -162,7 +162,7 @@ def test_pod_may_change_only_selector_and_term(pod_api: ServiceApi) -> None:
         assert "may change only the annotation kingbus.io/term" in refusal(where, "y")
     assert "may change only the annotation kingbus.io/term" in refusal("/metadata/ownerReferences", [])
     assert select_pod(pod_api, "orders", "orders-1", 5001)
-    assert names(pod_api) == ("orders-1", "5001")
+    assert selected(pod_api) == ("orders-1", "5001")
 
 
 def test_invalid_token_raises_api_error_without_leaking_it(pod_api: ServiceApi) -> None:

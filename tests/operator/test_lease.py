@@ -22,7 +22,7 @@ class Clock:
 
 
 def test_standby_takes_over_when_lease_expires(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         clock = Clock()
         async with Api(namespace.plane.admin) as api:
             one, two = (Lease(api, namespace.name, name, monotonic=clock) for name in ("one", "two"))
@@ -45,11 +45,11 @@ def test_standby_takes_over_when_lease_expires(namespace: Namespace) -> None:
             assert dig(lease, "spec", "holderIdentity") == "two"
             assert dig(lease, "spec", "leaseTransitions") == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_one_of_many_concurrent_candidates_gets_lease(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with AsyncExitStack() as stack:
             apis = [await stack.enter_async_context(Api(namespace.plane.admin)) for _ in range(5)]
             leases = [Lease(api, namespace.name, f"operator-{number}") for number, api in enumerate(apis)]
@@ -57,11 +57,11 @@ def test_one_of_many_concurrent_candidates_gets_lease(namespace: Namespace) -> N
                 await asyncio.gather(*(lease.attempt() for lease in leases))
                 assert sum(lease.held for lease in leases) == 1
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_lease_is_released_on_shutdown(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with Api(namespace.plane.admin) as api:
             one, two = Lease(api, namespace.name, "one", period=0.05), Lease(api, namespace.name, "two")
             gained, lost = asyncio.Event(), asyncio.Event()
@@ -78,4 +78,4 @@ def test_lease_is_released_on_shutdown(namespace: Namespace) -> None:
             await two.attempt()
             assert two.held, "without waiting"
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -22,7 +22,7 @@ from kingbus_operator.planning.observed import dig
 _SOURCE: Json = {"endpoints": [{"host": "a"}], "credentialsSecretRef": {"name": "s"}}
 _UUID = "3E11FA47-71CA-11E1-9E33-C80AA9429562"
 
-ODD: dict[str, Sequence[object]] = {
+UNUSUAL_VALUES: dict[str, Sequence[object]] = {
     "metadata.name": ["a" * 40, "a-0", "a--b"],
     "spec.replicas": [3.0],
     "spec.operatorClass": ["Mine and yours", "x" * 64],
@@ -138,7 +138,7 @@ async def faults(api: Api, body: Json) -> list[str]:
 
 def manifests(namespace: str) -> Iterator[tuple[str, Json]]:
     """Yield a description and a complete manifest for each unusual value."""
-    for number, (field, values) in enumerate(ODD.items()):
+    for number, (field, values) in enumerate(UNUSUAL_VALUES.items()):
         for second, value in enumerate(values):
             body = with_field(
                 with_field(minimal_cluster(f"c{number}-{second}x"), "metadata.namespace", namespace), field, value
@@ -147,16 +147,16 @@ def manifests(namespace: str) -> Iterator[tuple[str, Json]]:
 
 
 def test_unusual_values_are_rejected_with_advice_or_work(namespace: Namespace) -> None:
-    async def story(api: Api) -> list[str]:
-        told = []
+    async def scenario(api: Api) -> list[str]:
+        problems = []
         for what, body in manifests(namespace.name):
             try:
-                taken = await api.create(body)
+                accepted = await api.create(body)
             except ApiError as error:
                 print(f"{what}: {error.message}")
                 continue
-            told += [f"{what}: {fault}" for fault in await faults(api, taken)]
-        return told
+            problems += [f"{what}: {fault}" for fault in await faults(api, accepted)]
+        return problems
 
-    told = namespace.run(story)
-    assert not told, "\n".join(told)
+    problems = namespace.run(scenario)
+    assert not problems, "\n".join(problems)

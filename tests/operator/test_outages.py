@@ -56,9 +56,9 @@ def operators(own_plane: ControlPlane, tmp_path: Path) -> Iterator[dict[str, sub
         print({name: (tmp_path / f"{name}.log").read_text()[-4000:] for name in running}, codes)
 
 
-def _quietly(question: Callable[[], Json | None]) -> Json | None:
+def _quietly(call: Callable[[], Json | None]) -> Json | None:
     try:
-        return question()
+        return call()
     except ApiError:
         return None
 

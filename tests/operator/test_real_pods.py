@@ -27,7 +27,7 @@ from kingbus_operator.planning.observed import dig
 
 pytestmark = pytest.mark.on_request
 
-PATIENCE = 240.0
+TIMEOUT = 240.0
 
 
 def secret(name: str, **values: str) -> Json:
@@ -41,7 +41,7 @@ def pods(namespace: Namespace, tmp_path: Path) -> Iterator[Pods]:
         yield made
 
 
-class Story:
+class ClusterView:
     """A view of the cluster, for the checks between a scenario's steps."""
 
     def __init__(self, namespace: Namespace, pods: Pods, operator: OperatorProcess) -> None:
@@ -51,12 +51,12 @@ class Story:
         found = dig(self.namespace.get("BinlogCluster", NAME), "status")
         return found if isinstance(found, dict) else {}
 
-    def told(self) -> str:
+    def diagnostics(self) -> str:
         """Return the status and logs, for a failure message."""
         return f"{self.status()}\n{self.operator.log.read_text()[-4000:]}\n{self.pods.logs()}\n{self.pods.failure!r}"
 
     def running(self, size: int) -> bool:
-        assert self.pods.failure is None, self.told()
+        assert self.pods.failure is None, self.diagnostics()
         status = self.status()
         members = status.get("members")
         roles = [dig(member, "role") for member in members] if isinstance(members, list) else []
@@ -64,7 +64,7 @@ class Story:
 
     def wait_running(self, size: int) -> str:
         """Wait until `size` members are running, and return the leader's pod."""
-        wait_until(lambda: self.running(size), PATIENCE, f"{size} pods to run", interval=0.3, found=self.told)
+        wait_until(lambda: self.running(size), TIMEOUT, f"{size} pods to run", interval=0.3, found=self.diagnostics)
         return str(self.status()["leader"])
 
     def conditions(self) -> list[Json]:
@@ -73,7 +73,7 @@ class Story:
 
     def restarted(self, size: int) -> bool:
         """Return whether all pods have the `restart` annotation."""
-        assert self.pods.failure is None, self.told()
+        assert self.pods.failure is None, self.diagnostics()
         bodies = self.namespace.run(lambda api: api.list("Pod", self.namespace.name))
         return len(bodies) == size and all(dig(body, "metadata", "annotations", "restart") == "yes" for body in bodies)
 
@@ -99,24 +99,29 @@ def test_cluster_lifecycle_with_failover_scaling_and_restart(
 
     def converges() -> None:
         source.sql("INSERT INTO shop.t VALUES ()")
-        wait_caught_up(source, replica, PATIENCE)
+        wait_caught_up(source, replica, TIMEOUT)
         assert differences(source, replica) == []
         assert executed(replica) == executed(source), "each transaction once"
 
     with run_operator(account, tmp_path / "first") as operator:
-        story = Story(namespace, pods, operator)
+        view = ClusterView(namespace, pods, operator)
         namespace.post(body)
         wait_until(
-            lambda: story.status().get("phase") == "Degraded", 60, "the missing Secret to be told", found=story.told
+            lambda: view.status().get("phase") == "Degraded",
+            60,
+            "the missing Secret to be told",
+            found=view.diagnostics,
         )
-        (degraded,) = [one for one in story.conditions() if one["type"] == "Degraded"]
+        (degraded,) = [one for one in view.conditions() if one["type"] == "Degraded"]
         assert "orders-source" in str(degraded["message"])
         namespace.post(secret("orders-source", **credentials(source)))
         namespace.post(secret("orders-replicas", reader="reading"))
-        leader = story.wait_running(3)
-        wait_until(lambda: story.served() == leader, 60, "the leader Service", found=story.told)
+        leader = view.wait_running(3)
+        wait_until(lambda: view.served() == leader, 60, "the leader Service", found=view.diagnostics)
         # The phase "Running" describes the pods; the leader may still be connecting to the source.
-        wait_until(lambda: dig(story.status(), "source", "state") == "Connected", 60, "the source", found=story.told)
+        wait_until(
+            lambda: dig(view.status(), "source", "state") == "Connected", 60, "the source", found=view.diagnostics
+        )
         follow(leader)
         converges()
         operator.process.terminate()
@@ -124,26 +129,26 @@ def test_cluster_lifecycle_with_failover_scaling_and_restart(
 
     # The leader dies while no operator runs, so the new leader updates the Service itself.
     pods.kill(leader)
-    wait_until(lambda: story.served() not in (None, leader), PATIENCE, "the Service to follow", found=story.told)
-    follow(str(story.served()))
+    wait_until(lambda: view.served() not in (None, leader), TIMEOUT, "the Service to follow", found=view.diagnostics)
+    follow(str(view.served()))
     converges()
 
     with run_operator(account, tmp_path / "second") as operator:
-        story = Story(namespace, pods, operator)
-        story.wait_running(3)
+        view = ClusterView(namespace, pods, operator)
+        view.wait_running(3)
         namespace.update(with_field(body, "spec.replicas", 5))
-        story.wait_running(5)
+        view.wait_running(5)
         converges()
         pods.fewest_ready = 5
         namespace.update(with_field(with_field(body, "spec.replicas", 5), "spec.podAnnotations", {"restart": "yes"}))
-        wait_until(lambda: story.restarted(5), PATIENCE, "all pods to be new", interval=0.3, found=story.told)
-        leader = story.wait_running(5)
+        wait_until(lambda: view.restarted(5), TIMEOUT, "all pods to be new", interval=0.3, found=view.diagnostics)
+        leader = view.wait_running(5)
         assert pods.fewest_ready >= 3, "a rolling change leaves a quorum"
         follow(leader)
         converges()
         namespace.update(with_field(with_field(body, "spec.replicas", 3), "spec.podAnnotations", {"restart": "yes"}))
-        leader = story.wait_running(3)
-        wait_until(lambda: story.served() == leader, 60, "the leader Service", found=story.told)
+        leader = view.wait_running(3)
+        wait_until(lambda: view.served() == leader, 60, "the leader Service", found=view.diagnostics)
         follow(leader)
         converges()
         assert '"level": "error"' not in operator.log.read_text()
@@ -169,23 +174,23 @@ def test_cluster_survives_volume_loss_and_recreation(
         host = f", SOURCE_HOST = '{pods.ip(pod)}'"
         replicate(replica, Upstream(3306, "reader", "reading"), options=host)
         source.sql("INSERT INTO shop.t VALUES ()")
-        wait_caught_up(source, replica, PATIENCE)
+        wait_caught_up(source, replica, TIMEOUT)
         assert differences(source, replica) == []
 
     with run_operator(account, tmp_path / "operator") as operator:
-        story = Story(namespace, pods, operator)
+        view = ClusterView(namespace, pods, operator)
         namespace.post(body)
-        story.wait_running(1)
+        view.wait_running(1)
         converges("orders-0")
-        cluster = story.status()["clusterId"]
+        cluster = view.status()["clusterId"]
         namespace.update(with_field(body, "spec.replicas", 3))
-        story.wait_running(3)
+        view.wait_running(3)
 
         # Lose the volume on which the cluster was bootstrapped.
         namespace.run(lambda api: delete_claim(api, where, "data-orders-0"))
         namespace.run(lambda api: delete_now(api, where, "orders-0"))
-        wait_until(lambda: story.status().get("ready") != "3/3", PATIENCE, "the loss to be seen", found=story.told)
-        story.wait_running(3)
+        wait_until(lambda: view.status().get("ready") != "3/3", TIMEOUT, "the loss to be seen", found=view.diagnostics)
+        view.wait_running(3)
         converges("orders-0")
 
         # Delete the BinlogCluster and that volume, purge the source's binlogs, and recreate it with one pod.
@@ -197,6 +202,6 @@ def test_cluster_survives_volume_loss_and_recreation(
         source.sql(f"PURGE BINARY LOGS TO '{source.binary_logs()[-2]}'")
         for size in (1, 3):
             namespace.update(with_field(body, "spec.replicas", size))
-            story.wait_running(size)
+            view.wait_running(size)
             converges("orders-0")
-        assert story.status()["clusterId"] == cluster
+        assert view.status()["clusterId"] == cluster

@@ -23,30 +23,30 @@ from kingbus_operator.planning.observed import dig
 from kingbus_operator.shell.observe import values
 from kingbus_operator.shell.reconcile import LeaseLost
 
-WRONG: Json = {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}
+INVALID_RESOURCES: Json = {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}
 """Resources that pass the CRD's schema but fail the validation of the StatefulSet."""
 
 
 def test_all_objects_are_created_and_converged_cluster_gets_no_writes(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             for kind, name in OWNED_OBJECTS:
                 body = await it.get(kind, name)
                 assert dig(body, "metadata", "ownerReferences", 0, "name") == "orders"
             before = await it.versions()
-            told = await it.events()
+            events = await it.events()
             for _ in range(5):
                 it.now += timedelta(seconds=1000)
                 await it.reconcile()
             assert await it.versions() == before
-            assert await it.events() == told
+            assert await it.events() == events
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_operator_upgrade_waits_for_approval_but_scaling_does_not(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(
             namespace, body=with_field(minimal_cluster(), "spec.updates", {"approval": "Manual"})
         ) as it:
@@ -69,8 +69,8 @@ def test_operator_upgrade_waits_for_approval_but_scaling_does_not(namespace: Nam
             pods = await it.admin.list("Pod", namespace.name)
             assert {dig(pod, "spec", "containers", 0, "image") for pod in pods} == {"kingbus:1"}
 
-            order = str((await it.condition("Progressing"))["message"]).split("`")[1]
-            key, _, value = order.split()[-1].partition("=")
+            command = str((await it.condition("Progressing"))["message"]).split("`")[1]
+            key, _, value = command.split()[-1].partition("=")
             metadata["annotations"] = {key: value}
             await it.admin.apply({**grown, "spec": {"replicas": 5}}, manager="a-person")
             await it.settle(1)
@@ -78,7 +78,7 @@ def test_operator_upgrade_waits_for_approval_but_scaling_does_not(namespace: Nam
             assert dig(template, "spec", "containers", 0, "image") == "kingbus:2"
             assert "restarting pod" in str((await it.condition("Progressing"))["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("pinned", [None, "registry.example.com/kingbus:0.2.0"])
@@ -94,7 +94,7 @@ def test_pods_are_not_restarted_while_update_awaits_approval(
     async def pods(it: Harness) -> set[object]:
         return {dig(pod, "metadata", "uid") for pod in await it.admin.list("Pod", namespace.name)}
 
-    async def story() -> None:
+    async def scenario() -> None:
         body = with_field(with_field(minimal_cluster(), "spec.updates", {"approval": "Manual"}), "spec.image", pinned)
         async with new_harness(namespace, body=body) as it:
             await it.settle()
@@ -115,19 +115,22 @@ def test_pods_are_not_restarted_while_update_awaits_approval(
             assert "your approval" in str((await it.condition("Progressing"))["message"])
             assert await pods(it) == before
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_rejected_statefulset_change_leaves_config_unchanged(namespace: Namespace) -> None:
     """Otherwise pods recreated after a drain would not start: their configuration would name unmounted files."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         body = with_field(minimal_cluster(), "spec.access.users", [{"name": "replica"}])
         async with new_harness(namespace, body=body) as it:
             await it.settle()
             before = await it.get("ConfigMap", "orders-config")
             await apply_secret(it.admin, namespace.name, "mine", **{"tls.crt": "x", "tls.key": "x"})
-            new: Json = {"access": {"users": None, "tls": {"secretRef": {"name": "mine"}}}, "resources": WRONG}
+            new: Json = {
+                "access": {"users": None, "tls": {"secretRef": {"name": "mine"}}},
+                "resources": INVALID_RESOURCES,
+            }
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": new})
             with pytest.raises(ApiError, match="must be less than or equal to cpu limit"):
                 await it.reconcile()
@@ -135,28 +138,30 @@ def test_rejected_statefulset_change_leaves_config_unchanged(namespace: Namespac
             assert "users.yaml" in values(await it.get("Secret", "orders-admin")), "their volume wants it"
             assert "cpu limit" in str((await it.condition("Degraded"))["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_configmap_is_recreated_while_statefulset_is_rejected(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
-            await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"resources": WRONG}})
+            await it.admin.merge_patch(
+                "BinlogCluster", namespace.name, "orders", {"spec": {"resources": INVALID_RESOURCES}}
+            )
             found = await it.get("ConfigMap", "orders-config")
             await it.admin.delete("ConfigMap", namespace.name, "orders-config", str(dig(found, "metadata", "uid")))
             with pytest.raises(ApiError, match="cpu limit"):
                 await it.reconcile()
             assert await it.get("ConfigMap", "orders-config") != found
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_repeated_api_timeouts_are_reported_as_degraded(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
     async def slow(*_: object, **__: object) -> None:
         raise ApiError(0, "Unreachable", "no answer within 15 s")
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             monkeypatch.setattr(it.reconciler._api, "list", slow)
@@ -166,18 +171,18 @@ def test_repeated_api_timeouts_are_reported_as_degraded(namespace: Namespace, mo
                     await it.reconcile()
             assert "no answer within 15 s" in str((await it.condition("Degraded"))["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_rejected_statefulset_does_not_block_certificates_or_users(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         users = [{"name": "dba", "privileges": ["BINLOG ADMIN"]}]
         body = with_field(minimal_cluster(), "spec.access.users", users)
         async with new_harness(namespace, body=body) as it:
             await it.settle()
             shown = values(await it.get("Secret", "orders-tls"))["tls.crt"]
             less: Json = {"users": [{"name": "dba", "privileges": ["PROCESS"]}]}
-            new: Json = {"spec": {"resources": WRONG, "access": less}}
+            new: Json = {"spec": {"resources": INVALID_RESOURCES, "access": less}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", new)
             it.now += timedelta(days=360)
             with pytest.raises(ApiError, match="cpu limit"):
@@ -185,17 +190,17 @@ def test_rejected_statefulset_does_not_block_certificates_or_users(namespace: Na
             assert values(await it.get("Secret", "orders-tls"))["tls.crt"] != shown
             assert "BINLOG ADMIN" not in values(await it.get("Secret", "orders-admin"))["users.yaml"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_recreated_cluster_does_not_reuse_orphaned_secrets(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle(3)
             names = ("orders-admin", "orders-ca", "orders-tls")
             known = {name: values(await it.get("Secret", name)) for name in names}
-            his = await it.get("BinlogCluster", "orders")
-            await it.admin.delete("BinlogCluster", namespace.name, "orders", str(dig(his, "metadata", "uid")))
+            previous = await it.get("BinlogCluster", "orders")
+            await it.admin.delete("BinlogCluster", namespace.name, "orders", str(dig(previous, "metadata", "uid")))
             for kind, name in OWNED_OBJECTS:  # as --cascade=orphan leaves them
                 await it.admin.merge_patch(kind, namespace.name, name, {"metadata": {"ownerReferences": None}})
             await it.admin.create(namespace.scoped(minimal_cluster()))
@@ -204,7 +209,7 @@ def test_recreated_cluster_does_not_reuse_orphaned_secrets(namespace: Namespace)
             for name in names:
                 assert not (set(known[name].values()) & set(now[name].values())) - {"[]\n"}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_claims_are_owned_by_cluster_and_not_by_statefulset(namespace: Namespace) -> None:
@@ -214,7 +219,7 @@ def test_claims_are_owned_by_cluster_and_not_by_statefulset(namespace: Namespace
         claims = await it.admin.list("PersistentVolumeClaim", namespace.name)
         return {dig(claim, "metadata", "ownerReferences", 0, "kind") for claim in claims}
 
-    async def story() -> None:
+    async def scenario() -> None:
         body = with_field(minimal_cluster(), "spec.storage.reclaim", "Delete")
         async with new_harness(namespace, body=body) as it:
             await it.settle()
@@ -228,11 +233,11 @@ def test_claims_are_owned_by_cluster_and_not_by_statefulset(namespace: Namespace
             await it.settle(3)
             assert await owners(it) == {None}
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_service_type_and_node_port_change_together(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             leader: Json = {"type": "NodePort", "nodePort": 30333, "port": 3307}
@@ -243,11 +248,11 @@ def test_service_type_and_node_port_change_together(namespace: Namespace) -> Non
                 spec = (await it.get("Service", "orders"))["spec"]
                 assert (dig(spec, "type"), dig(spec, "ports", 0, "nodePort")) == (kind, port)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_replace_annotation_replaces_volume(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             old = await it.get("PersistentVolumeClaim", "data-orders-0")  # the leader's
@@ -260,13 +265,13 @@ def test_replace_annotation_replaces_volume(namespace: Namespace) -> None:
             assert (status["ready"], status["phase"]) == ("3/3", "Running")
             assert status["leader"] != "orders-0"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_internal_error_is_shown_in_status_until_reconcile_succeeds(
     namespace: Namespace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             with monkeypatch.context() as broken:
@@ -282,13 +287,13 @@ def test_internal_error_is_shown_in_status_until_reconcile_succeeds(
             await it.settle(1)
             assert (await it.status())["phase"] == "Running"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_lack_of_progress_is_reported_as_standstill(namespace: Namespace) -> None:
     """No StatefulSet controller runs here, so no pods appear, as when a quota forbids them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             for _ in range(3):
                 await it.reconcile()
@@ -301,11 +306,11 @@ def test_lack_of_progress_is_reported_as_standstill(namespace: Namespace) -> Non
             await it.settle()
             assert (await it.status())["phase"] == "Running"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_status_of_new_and_running_cluster(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.reconcile()
             assert (await it.condition("Ready"))["status"] == "False"
@@ -332,11 +337,11 @@ def test_status_of_new_and_running_cluster(namespace: Namespace) -> None:
             assert dig(scale, "status", "replicas") == 3
             assert "app.kubernetes.io/instance=orders" in str(dig(scale, "status", "selector"))
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_condition_transition_sets_time_and_emits_one_event(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             since = (await it.condition("Ready"))["lastTransitionTime"]
@@ -355,11 +360,11 @@ def test_condition_transition_sets_time_and_emits_one_event(namespace: Namespace
             await it.reconcile()
             assert (await it.condition("Ready"))["status"] == "True"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_scaling_from_1_to_3_to_5_to_3(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, 1) as it:
             await it.settle()
             it.nodes.commands.clear()
@@ -376,11 +381,11 @@ def test_scaling_from_1_to_3_to_5_to_3(namespace: Namespace) -> None:
             ]
             assert any("MemberAdded" in event for event in await it.events())
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_rolling_update_evicts_leader_last(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
@@ -397,11 +402,11 @@ def test_rolling_update_evicts_leader_last(namespace: Namespace) -> None:
             assert it.nodes.commands == ["transfer orders-1"]
             assert (await it.status())["currentImage"] == "kingbus:2"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_disruption_budget_blocks_eviction(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             before = await it.admin.list("Pod", namespace.name)
@@ -412,13 +417,13 @@ def test_disruption_budget_blocks_eviction(namespace: Namespace) -> None:
             assert {dig(p, "metadata", "uid") for p in before} == {dig(p, "metadata", "uid") for p in after}
             assert (await it.condition("Progressing"))["status"] == "True"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_unready_pods_are_updated_despite_disruption_budget(namespace: Namespace) -> None:
     """The API server evicts no running pod while too few are healthy, but the new template may be the fix."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
@@ -435,25 +440,25 @@ def test_unready_pods_are_updated_despite_disruption_budget(namespace: Namespace
             assert {dig(pod, "spec", "containers", 0, "image") for pod in pods} == {"kingbus:2"}
             assert it.nodes.commands == ["transfer orders-1"], "one at a time, the leader last"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_delayed_requests_of_paused_operator_conflict(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
     """An operator may pause for minutes between checking its Lease and sending a request, while another takes over."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, 1) as it:
             api, sent = it.reconciler._api, list[tuple[Json, partial[Coroutine[Any, Any, Json]]]]()
             apply = api.apply
 
-            async def noted(
+            async def record(
                 manifest: Json, *, manager: str = MANAGER, subresource: str | None = None, dry: bool = False
             ) -> Json:
-                order = partial(apply, manifest, manager=manager, subresource=subresource, dry_run=dry)
-                sent.append((manifest, order))
-                return await order()
+                command = partial(apply, manifest, manager=manager, subresource=subresource, dry_run=dry)
+                sent.append((manifest, command))
+                return await command()
 
-            monkeypatch.setattr(api, "apply", noted)
+            monkeypatch.setattr(api, "apply", record)
             await it.settle()
             await it.admin.apply(namespace.scoped(minimal_cluster(replicas=3)), manager="a-person")
             await it.settle()
@@ -461,13 +466,13 @@ def test_delayed_requests_of_paused_operator_conflict(namespace: Namespace, monk
             assert {(str(manifest["kind"]), str(dig(manifest, "metadata", "name"))) for manifest, _ in sent} >= {
                 *OWNED_OBJECTS
             }
-            for manifest, order in sent:
+            for manifest, command in sent:
                 with pytest.raises(ApiError) as refused:
-                    await order()
+                    await command()
                 assert refused.value.conflict, manifest["kind"]
             assert await it.versions() == before
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_outdated_crd_is_reported(namespace: Namespace) -> None:
@@ -482,7 +487,7 @@ def test_outdated_crd_is_reported(namespace: Namespace) -> None:
             return False
         return True
 
-    async def story() -> None:
+    async def scenario() -> None:
         old = definition()
         fields = dig(old, "spec", "versions", 0, "schema", "openAPIV3Schema", "properties", "status", "properties")
         assert isinstance(fields, dict)
@@ -498,19 +503,19 @@ def test_outdated_crd_is_reported(namespace: Namespace) -> None:
                 for _ in range(2):
                     with pytest.raises(ApiError, match="clusterId"):
                         await it.settle()
-                (told,) = [event for event in await it.events() if event.startswith("OldDefinition")]
-                assert "apply the CRDs of this release first" in told
+                (message,) = [event for event in await it.events() if event.startswith("OldDefinition")]
+                assert "apply the CRDs of this release first" in message
             finally:
                 await it.admin.apply(definition())
                 await eventually(lambda: knows_the_id(it.admin))
             await it.settle()
             assert (await it.status())["phase"] == "Running"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_foreign_service_is_left_alone_and_reported(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             ports = [{"name": "mysql", "port": 3306, "protocol": "TCP", "targetPort": 3306}]
             theirs: Json = {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "orders"}}
@@ -523,13 +528,13 @@ def test_foreign_service_is_left_alone_and_reported(namespace: Namespace) -> Non
             assert (degraded["status"], degraded["reason"]) == ("True", "NameTaken")
             assert "Service orders already exists and belongs to another application" in str(degraded["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_pod_monitor_is_created_without_prometheus_rule_crd(namespace: Namespace) -> None:
     """Collectors other than Prometheus often install the PodMonitor CRD alone."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(
             namespace, body=with_field(minimal_cluster(), "spec.monitoring.labels", {"release": "stack"})
         ) as it:
@@ -547,7 +552,7 @@ def test_pod_monitor_is_created_without_prometheus_rule_crd(namespace: Namespace
                 uid: Json = {"preconditions": {"uid": dig(found, "metadata", "uid")}}
                 await it.admin._call("DELETE", path("CustomResourceDefinition", None, name), {}, uid)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 MONITORS: Json = {
@@ -598,7 +603,7 @@ def test_rejected_statefulset_is_reported_and_routing_continues(
 ) -> None:
     """The CRD passes some fields through unchecked, and only the StatefulSet's validation rejects them."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             wrong = with_field(minimal_cluster(), "spec.resources", wrong_resources)
@@ -625,14 +630,14 @@ def test_rejected_statefulset_is_reported_and_routing_continues(
             await it.settle(2)
             assert (await it.condition("Degraded"))["status"] == "False"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_rejected_service_does_not_block_pods(namespace: Namespace) -> None:
     """An invalid annotation stands in for causes such as a load balancer quota."""
     wrong = with_field(minimal_cluster(), "spec.services", {"replicas": {"annotations": {"not a name": "x"}}})
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, body=with_field(wrong, "spec.replicas", 1)) as it:
             await it.settle()
             assert (await it.status())["ready"] == "1/1"
@@ -640,11 +645,11 @@ def test_rejected_service_does_not_block_pods(namespace: Namespace) -> None:
             assert (degraded["status"], degraded["reason"]) == ("True", "ApiServerRefused")
             assert "Service orders-replicas" in str(degraded["message"])
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_operator_restores_own_fields_and_keeps_those_of_others(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             theirs: Json = {"metadata": {"annotations": {"team": "data"}}, "spec": {"sessionAffinity": "ClientIP"}}
@@ -665,14 +670,14 @@ def test_operator_restores_own_fields_and_keeps_those_of_others(namespace: Names
             assert "f:selector" not in owned["kingbus-operator", "Apply"]
             assert "f:ports" in owned["kingbus-operator", "Apply"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("kind", ["ClusterIP", "NodePort"])
 def test_foreign_ips_and_ports_are_removed_from_leader_service(namespace: Namespace, kind: str) -> None:
     """Anyone who may patch the Service could use them to intercept other applications' traffic."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, 1) as it:
             leader: Json = {"spec": {"services": {"leader": {"type": kind}}}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", leader)
@@ -690,7 +695,7 @@ def test_foreign_ips_and_ports_are_removed_from_leader_service(namespace: Namesp
             await it.reconcile()
             assert (await it.versions())["Service", "orders"] == before["Service", "orders"]
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize(
@@ -704,7 +709,7 @@ def test_foreign_ips_and_ports_are_removed_from_leader_service(namespace: Namesp
 def test_degraded_condition_names_missing_secret_or_key(
     namespace: Namespace, content: dict[str, str] | None, reason: str, words: str
 ) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, secrets=False) as it:
             await apply_secret(it.admin, namespace.name, "orders-replicas", replica="pw")
             if content is not None:
@@ -717,11 +722,11 @@ def test_degraded_condition_names_missing_secret_or_key(
             await it.settle()
             assert (await it.condition("Degraded"))["status"] == "False"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_switch_to_source_missing_transactions_is_reported_and_retried(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             it.nodes.commands.clear()
@@ -740,11 +745,11 @@ def test_switch_to_source_missing_transactions_is_reported_and_retried(namespace
             assert it.nodes.endpoints == ("other:3306",)
             assert (await it.condition("Degraded"))["status"] == "False"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_paused_cluster_gets_only_status_updates(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             body = with_field(with_field(minimal_cluster(), "spec.paused", value=True), "spec.image", "kingbus:2")
@@ -756,22 +761,22 @@ def test_paused_cluster_gets_only_status_updates(namespace: Namespace) -> None:
             assert written == {("BinlogCluster", "orders")}
             assert (await it.status())["phase"] == "Paused"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_operator_without_lease_writes_nothing(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             it.is_active = False
             with pytest.raises(LeaseLost):
                 await it.reconcile()
             assert await it.admin.list("StatefulSet", namespace.name) == []
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_cluster_deletion_needs_no_finalizer(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             body = await it.get("BinlogCluster", "orders")
@@ -780,11 +785,11 @@ def test_cluster_deletion_needs_no_finalizer(namespace: Namespace) -> None:
             assert await it.admin.get("BinlogCluster", namespace.name, "orders") is None
             assert await it.reconciler.reconcile(namespace.name, "orders") is None
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_pods_meet_restricted_pod_security_standard(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             label: Json = {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}}
             where = path("Namespace", None, namespace.name)
@@ -792,11 +797,11 @@ def test_pods_meet_restricted_pod_security_standard(namespace: Namespace) -> Non
             await it.settle(2)  # pods that violate the standard would be rejected
             assert len(await it.admin.list("Pod", namespace.name)) == 3
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_pod_account_can_access_only_its_leader_service(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle(2)
             request: Json = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
@@ -821,11 +826,11 @@ def test_pod_account_can_access_only_its_leader_service(namespace: Namespace) ->
                 with pytest.raises(ApiError, match="orbidden"):
                     await pod.merge_patch("BinlogCluster", namespace.name, "orders", {"spec": {"replicas": 5}})
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_operator_account_has_no_excess_rights(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle(1)
             async with Api(await operator_account(namespace.plane)) as api:
@@ -843,11 +848,11 @@ def test_operator_account_has_no_excess_rights(namespace: Namespace) -> None:
                 with pytest.raises(ApiError, match="attempting to grant RBAC permissions not currently held"):
                     await api.apply(role)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_pods_mount_tls_secret_but_not_ca_key(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle(1)
             tls = values(await it.get("Secret", "orders-tls"))
@@ -856,4 +861,4 @@ def test_pods_mount_tls_secret_but_not_ca_key(namespace: Namespace) -> None:
             assert "orders-tls" in mounted
             assert "orders-ca'" not in mounted, "the CA's key is for the operator alone"
 
-    asyncio.run(story())
+    asyncio.run(scenario())

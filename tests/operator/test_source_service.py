@@ -31,7 +31,7 @@ DB1, DB2 = Address("db1.test", 3306), Address("db2.test", 3306)
 def slices(namespace, tmp_path, monkeypatch):
     """Return a node's client for EndpointSlices, with the rights that the operator gives it."""
 
-    async def story():
+    async def scenario():
         async with new_harness(namespace, body=FAILS_OVER) as it:
             await it.settle(2)
             request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}}
@@ -42,7 +42,7 @@ def slices(namespace, tmp_path, monkeypatch):
             return token
 
     monkeypatch.setattr("kingbus_node.kube.api._TIMEOUT", 60)
-    (tmp_path / "token").write_text(asyncio.run(story()))
+    (tmp_path / "token").write_text(asyncio.run(scenario()))
     admin = namespace.plane.admin
     return ServiceApi(admin.host, namespace.name, tmp_path / "token", Path(admin.ssl_ca_cert), "endpointslices")
 
@@ -128,7 +128,7 @@ def test_cluster_ip_candidate_is_reported_until_service_is_headless(namespace):
         spec |= {"selector": {"app": "mysql"}, "ports": [{"port": 3306}], "publishNotReadyAddresses": True}
         return namespace.scoped({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec})
 
-    async def story():
+    async def scenario():
         async with new_harness(namespace, body=FAILS_OVER) as it:
             await it.admin.create(service("mysql", clusterIP="None"))
             await it.admin.create(service("db2"))
@@ -142,4 +142,4 @@ def test_cluster_ip_candidate_is_reported_until_service_is_headless(namespace):
             await it.reconcile()
             assert (await it.condition("SourceRoutable"))["status"] == "True"
 
-    asyncio.run(story())
+    asyncio.run(scenario())

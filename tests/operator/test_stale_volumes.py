@@ -33,7 +33,7 @@ async def claim(it: Harness, name: str, labels: object = None) -> None:
 @pytest.mark.parametrize("from_backup", [False, True])
 @pytest.mark.long(but="True-data-orders-3")
 def test_unused_claim_with_matching_name_is_not_adopted(namespace: Namespace, name: str, from_backup: bool) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
             labels = dig(await it.get("PersistentVolumeClaim", "data-orders-0"), "metadata", "labels")
@@ -46,11 +46,11 @@ def test_unused_claim_with_matching_name_is_not_adopted(namespace: Namespace, na
             assert dig(found, "metadata", "deletionTimestamp") is None
             assert (await it.condition("Progressing"))["reason"] == "Converged"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_claim_of_pod_that_never_ran_is_not_adopted(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
             await claim(it, "data-orders-3")
@@ -61,11 +61,11 @@ def test_claim_of_pod_that_never_ran_is_not_adopted(namespace: Namespace) -> Non
             assert "orders-3" not in it.nodes.running
             assert dig(await it.get("PersistentVolumeClaim", "data-orders-3"), "metadata", "ownerReferences") is None
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reclaim_delete_covers_member_claims_without_labels(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle()
             bare: Json = {"metadata": {"labels": None}}
@@ -75,24 +75,24 @@ def test_reclaim_delete_covers_member_claims_without_labels(namespace: Namespace
             for found in await it.admin.list("PersistentVolumeClaim", namespace.name):
                 assert dig(found, "metadata", "ownerReferences", 0, "kind") == "BinlogCluster"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_claim_with_huge_ordinal_does_not_add_pods(namespace: Namespace) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace) as it:
             await claim(it, "data-orders-20261224")
             await it.settle()
             assert dig(await it.get("StatefulSet", "orders"), "spec", "replicas") == 3
             assert (await it.status())["ready"] == "3/3"
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_reclaim_retain_works_after_field_manager_change(namespace: Namespace) -> None:
     """Reapplying a claim with `kubectl apply --server-side --force-conflicts` shares ownership of its fields."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         async with new_harness(namespace, body=DELETING) as it:
             await it.settle()
             for ordinal in range(3):
@@ -108,4 +108,4 @@ def test_reclaim_retain_works_after_field_manager_change(namespace: Namespace) -
             for found in await it.admin.list("PersistentVolumeClaim", namespace.name):
                 assert not dig(found, "metadata", "ownerReferences")
 
-    asyncio.run(story())
+    asyncio.run(scenario())

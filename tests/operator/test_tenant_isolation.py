@@ -14,7 +14,7 @@ from kingbus_operator.kube.resources import path
 from kingbus_operator.planning.observed import dig
 
 _RBAC = "rbac.authorization.k8s.io"
-_HIS = ["orders-source", "orders-replicas", "mine"]
+_TENANT_SECRETS = ["orders-source", "orders-replicas", "mine"]
 """The Secrets that `minimal_cluster` names, and one more."""
 
 
@@ -22,7 +22,7 @@ _HIS = ["orders-source", "orders-replicas", "mine"]
 def tenant(plane: ControlPlane, namespace: Namespace) -> Configuration:
     """Install the operator's manifests, and return an account that has rights on BinlogClusters only."""
 
-    async def story(api: Api) -> Configuration:
+    async def scenario(api: Api) -> Configuration:
         await operator_account(plane)
         await api.create({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": meta(namespace)})
         await grant(api, namespace, {"apiGroups": ["kingbus.io"], "resources": ["binlogclusters"], "verbs": ["*"]})
@@ -34,7 +34,7 @@ def tenant(plane: ControlPlane, namespace: Namespace) -> Configuration:
         made = await api._call("POST", path("ServiceAccount", namespace.name, "tenant", "token"), {}, request)
         return plane.as_token(str(dig(made, "status", "token")))
 
-    return namespace.run(story)
+    return namespace.run(scenario)
 
 
 def meta(namespace: Namespace) -> Json:
@@ -51,21 +51,21 @@ async def refusal(api: Api, body: Json) -> str:
     """Apply the manifest as a dry run. Return the API server's error message, or "" if it is accepted."""
     where = path(str(body["kind"]), str(dig(body, "metadata", "namespace")), str(dig(body, "metadata", "name")))
     query = {"fieldManager": "tenant", "force": "true", "dryRun": "All"}
-    said: str | None = None
+    message: str | None = None
 
     async def answered() -> bool:
-        nonlocal said
+        nonlocal message
         try:
             await api._call("PATCH", where, query, body, "application/apply-patch+yaml")
         except ApiError as error:
-            said = error.message if error.status else None  # a busy machine may take too long
+            message = error.message if error.status else None  # a busy machine may take too long
         else:
-            said = ""
-        return said is not None
+            message = ""
+        return message is not None
 
     await eventually(answered)
-    assert said is not None
-    return said
+    assert message is not None
+    return message
 
 
 def test_referencing_secret_requires_permission_to_get_it(tenant: Configuration, namespace: Namespace) -> None:
@@ -73,28 +73,33 @@ def test_referencing_secret_requires_permission_to_get_it(tenant: Configuration,
     theirs = with_field(mine, "metadata.name", "theirs")
     elsewhere = with_field(theirs, "spec.source.endpoints", [{"host": "mine.example", "port": 3306}])
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         await wait_allowed(api, ("BinlogCluster", namespace.name, "orders"))
-        said = ""
+        message = ""
 
-        async def told() -> bool:  # a new policy takes effect after a short delay
-            nonlocal said
-            said = await refusal(api, mine)
-            return "this change requires permission to get Secret orders-source," in said
+        async def enforced() -> bool:  # a new policy takes effect after a short delay
+            nonlocal message
+            message = await refusal(api, mine)
+            return "this change requires permission to get Secret orders-source," in message
 
-        await eventually(told)
+        await eventually(enforced)
         async with Api(namespace.plane.admin) as admin:
             await admin.apply(theirs, manager="a-person")
             assert "to get Secret" in await refusal(api, elsewhere)
             assert "to get Secret" in await refusal(api, with_field(theirs, "spec.image", "mine.example/any:1"))
             assert not await refusal(api, with_field(theirs, "spec.replicas", 5)), "which shows him nothing"
-            his = with_field(theirs, "spec.source.credentialsSecretRef.name", "mine")
-            his = with_field(his, "spec.access.usersSecretRef.name", "mine")
-            reads: Json = {"apiGroups": [""], "resources": ["secrets"], "resourceNames": _HIS, "verbs": ["get"]}
+            own_secrets = with_field(theirs, "spec.source.credentialsSecretRef.name", "mine")
+            own_secrets = with_field(own_secrets, "spec.access.usersSecretRef.name", "mine")
+            reads: Json = {
+                "apiGroups": [""],
+                "resources": ["secrets"],
+                "resourceNames": _TENANT_SECRETS,
+                "verbs": ["get"],
+            }
             clusters: Json = {"apiGroups": ["kingbus.io"], "resources": ["binlogclusters"], "verbs": ["*"]}
             await grant(admin, namespace, clusters, reads)
 
-        assert "theirs-admin" in await refusal(api, his), "he would log in to what is there"
+        assert "theirs-admin" in await refusal(api, own_secrets), "he would log in to what is there"
         elsewhere_too = with_field(theirs, "spec.archive", {"url": "s3://mine/all"})
         assert "theirs-admin" in await refusal(api, elsewhere_too), "he would get all of it there"
         secret = {"url": "s3://mine/all", "credentialsSecretRef": {"name": "theirs"}}
@@ -116,7 +121,7 @@ def test_referencing_secret_requires_permission_to_get_it(tenant: Configuration,
         own = with_field(theirs, "spec.image", "mine.example/any:1")
         assert "theirs-tls" in await refusal(api, own), "which his image would see"
 
-    namespace.run(story, tenant)
+    namespace.run(scenario, tenant)
 
 
 def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namespace: Namespace) -> None:
@@ -143,9 +148,14 @@ def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namesp
         users = [{"name": f"u{n}", "queryAs": {"user": "cdc", "passwordSecretRef": s}} for n, s in enumerate(secrets)]
         return with_field(cluster, "spec.access.users", [{"name": "reader"}, *users])
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         async with Api(namespace.plane.admin) as admin:
-            reads: Json = {"apiGroups": [""], "resources": ["secrets"], "resourceNames": _HIS, "verbs": ["get"]}
+            reads: Json = {
+                "apiGroups": [""],
+                "resources": ["secrets"],
+                "resourceNames": _TENANT_SECRETS,
+                "verbs": ["get"],
+            }
             clusters: Json = {"apiGroups": ["kingbus.io"], "resources": ["binlogclusters"], "verbs": ["*"]}
             await grant(admin, namespace, clusters, reads)
 
@@ -158,7 +168,7 @@ def test_query_as_needs_get_on_each_of_its_secrets(tenant: Configuration, namesp
         assert await refusal(api, naming(None)) == ""
         assert await refusal(api, cluster) == ""
 
-    namespace.run(story, tenant)
+    namespace.run(scenario, tenant)
 
 
 @pytest.mark.parametrize(
@@ -179,7 +189,7 @@ def test_privileged_pod_settings_require_permission_to_create_pods(
     secrets: Json = {"apiGroups": [""], "resources": ["secrets"], "verbs": ["get"]}
     clusters: Json = {"apiGroups": ["kingbus.io"], "resources": ["binlogclusters"], "verbs": ["*"]}
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         async with Api(namespace.plane.admin) as admin:
             await grant(admin, namespace, clusters, secrets)
             await wait_allowed(
@@ -187,12 +197,12 @@ def test_privileged_pod_settings_require_permission_to_create_pods(
             )
             said = ""
 
-            async def told() -> bool:
+            async def enforced() -> bool:
                 nonlocal said
                 said = await refusal(api, with_field(mine, f"spec.{field}", value))
                 return "requires permission to create pods" in said
 
-            await eventually(told)
+            await eventually(enforced)
             assert not await refusal(api, mine)
             await admin.apply(with_field(mine, f"spec.{field}", value), manager="a-person")
             kept = with_field(mine, f"spec.{field}", value)
@@ -206,7 +216,7 @@ def test_privileged_pod_settings_require_permission_to_create_pods(
 
             await eventually(allowed)
 
-    namespace.run(story, tenant)
+    namespace.run(scenario, tenant)
 
 
 def test_oversized_spec_is_rejected_and_unknown_nesting_is_pruned(namespace: Namespace) -> None:
@@ -218,18 +228,18 @@ def test_oversized_spec_is_rejected_and_unknown_nesting_is_pruned(namespace: Nam
 
     many = among([{}] * 200_000)
 
-    async def story(api: Api) -> None:
+    async def scenario(api: Api) -> None:
         await operator_account(namespace.plane)
         for much in (with_field(mine, "spec.affinity", many), with_field(mine, "spec.podTemplate.spec.affinity", many)):
-            said = ""
+            message = ""
 
             async def refused(body: Json = much) -> bool:
-                nonlocal said
-                said = await refusal(api, body)
-                return bool(said)
+                nonlocal message
+                message = await refusal(api, body)
+                return bool(message)
 
             await eventually(refused)
-            assert "put long texts into ConfigMaps" in said or "cost" in said
+            assert "put long texts into ConfigMaps" in message or "cost" in message
         assert not await refusal(api, with_field(mine, "spec.affinity", among([term] * 5)))
         deep: object = []
         for _ in range(100):
@@ -237,4 +247,4 @@ def test_oversized_spec_is_rejected_and_unknown_nesting_is_pruned(namespace: Nam
         made = await api.create(with_field(mine, "spec.affinity", {"x": deep, "podAffinity": {"x": deep}}))
         assert dig(made, "spec", "affinity") == {"podAffinity": {}}
 
-    namespace.run(story)
+    namespace.run(scenario)

@@ -32,8 +32,8 @@ def test_unrelated_services_do_not_inflate_operator_memory(
     namespace.run(make)
     namespace.post(minimal_cluster())
     with run_operator(account, tmp_path / "operator") as operator:
-        made, told = (lambda: namespace.get("StatefulSet", "orders")), operator.log.read_text
-        wait_until(made, 90, "the StatefulSet", interval=0.2, found=told)
+        made, read_log = (lambda: namespace.get("StatefulSet", "orders")), operator.log.read_text
+        wait_until(made, 90, "the StatefulSet", interval=0.2, found=read_log)
         status = Path(f"/proc/{operator.process.pid}/status").read_text()
     limit = quantity(str(dig(operator_container(), "resources", "limits", "memory")))
     assert int(status.partition("VmHWM:")[2].split()[0]) * 1024 < limit / 2
@@ -42,7 +42,7 @@ def test_unrelated_services_do_not_inflate_operator_memory(
 def test_list_is_paginated_and_filtered_by_prefix(namespace: Namespace, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "_PAGE_SIZE", "2")
 
-    async def story(api: Api) -> list[list[object]]:
+    async def scenario(api: Api) -> list[list[object]]:
         names = ["ours-0", "ours-1", "theirs-0", "theirs-1", "ours-2"]
         for name in names:
             await api.create({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": where}})
@@ -50,6 +50,6 @@ def test_list_is_paginated_and_filtered_by_prefix(namespace: Namespace, monkeypa
         return [[dig(body, "metadata", "name") for body in found] for found in lists]
 
     where = namespace.name
-    everything, ours = namespace.run(story)
+    everything, ours = namespace.run(scenario)
     assert everything == ["ours-0", "ours-1", "ours-2", "theirs-0", "theirs-1"]
     assert ours == ["ours-0", "ours-1", "ours-2"]

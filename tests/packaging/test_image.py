@@ -28,7 +28,7 @@ def buildah() -> Iterator[Buildah]:
     made.remove_containers()
 
 
-def said(buildah: Buildah, *command: str) -> str:
+def run(buildah: Buildah, *command: str) -> str:
     with buildah.start(command) as process:
         output = process.communicate(timeout=120)[0]
         assert process.returncode == 0, output
@@ -36,15 +36,15 @@ def said(buildah: Buildah, *command: str) -> str:
 
 
 def test_image_has_both_programs_and_no_build_tools(buildah: Buildah) -> None:
-    assert VERSION in said(buildah, "kingbus", "--version")
-    assert "--namespaces" in said(buildah, "kingbus-operator", "run", "--help")
-    assert said(buildah, "sh", "-c", "command -v gcc cc c++ pip make || echo none") == "none"
+    assert VERSION in run(buildah, "kingbus", "--version")
+    assert "--namespaces" in run(buildah, "kingbus-operator", "run", "--help")
+    assert run(buildah, "sh", "-c", "command -v gcc cc c++ pip make || echo none") == "none"
 
 
 def test_image_runs_as_non_root_and_writes_only_to_tmp_and_data(buildah: Buildah) -> None:
-    assert said(buildah, "id", "-u") == "10001"
+    assert run(buildah, "id", "-u") == "10001"
     tries = "for f in / /opt/kingbus /etc /tmp /var/lib/kingbus; do touch $f/x 2>/dev/null && echo $f; done; true"
-    assert said(buildah, "sh", "-c", tries).split() == ["/tmp", "/var/lib/kingbus"]
+    assert run(buildah, "sh", "-c", tries).split() == ["/tmp", "/var/lib/kingbus"]
 
 
 def test_image_includes_operator_data_files(buildah: Buildah) -> None:
@@ -52,11 +52,11 @@ def test_image_includes_operator_data_files(buildah: Buildah) -> None:
     code = (
         "from importlib.resources import files; print(files('kingbus_operator.build').joinpath('rules.yaml').is_file())"
     )
-    assert said(buildah, "python", "-c", code) == "True"
-    assert "binlogclusters.kingbus.io" in said(buildah, "kingbus-operator", "crd")
+    assert run(buildah, "python", "-c", code) == "True"
+    assert "binlogclusters.kingbus.io" in run(buildah, "kingbus-operator", "crd")
 
 
-ASKS = """
+CLIENT_SCRIPT = """
 import asyncio, kopf
 from kubernetes.aio.client import Configuration
 from kingbus_operator.kube.client import Api, ApiError
@@ -73,7 +73,7 @@ asyncio.run(ask())
 
 
 def test_operator_works_with_trimmed_kubernetes_client(buildah: Buildah) -> None:
-    assert said(buildah, "python", "-c", ASKS) == "Unreachable"
+    assert run(buildah, "python", "-c", CLIENT_SCRIPT) == "Unreachable"
 
 
 def test_node_starts_in_image_and_stops_on_sigterm(buildah: Buildah, tmp_path: Path) -> None:
@@ -101,7 +101,7 @@ def test_node_starts_in_image_and_stops_on_sigterm(buildah: Buildah, tmp_path: P
         try:
             wait_until(alive, 120, "the node to answer")
         finally:
-            _tell(process.pid, signal.SIGTERM)
+            _signal_child(process.pid, signal.SIGTERM)
         output = process.communicate(timeout=60)[0]
     assert "stopped" in output
     assert process.returncode == 0
@@ -140,7 +140,7 @@ def test_image_config_has_user_entrypoint_and_labels(buildah: Buildah) -> None:
     assert config["Labels"]["org.opencontainers.image.licenses"] == "Apache-2.0"
 
 
-def _tell(unshare: int, number: signal.Signals) -> None:
+def _signal_child(unshare: int, number: signal.Signals) -> None:
     """Signal the child of `unshare`, which is PID 1 in its own namespace."""
     for status in Path("/proc").glob("[0-9]*/status"):
         try:

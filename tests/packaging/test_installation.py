@@ -52,12 +52,12 @@ def test_installed_wheel_runs_node_with_systemd_unit_command(tmp_path: Path) -> 
     if shutil.which("systemd-analyze"):
         run(["systemd-analyze", "verify", str(tmp_path / UNIT.name)], tmp_path)
 
-    serve, admin, nobody = ReservedPort(), ReservedPort(), ReservedPort()
+    serve, admin, closed = ReservedPort(), ReservedPort(), ReservedPort()
     (tmp_path / "etc/users.yaml").write_text("[]")
     (tmp_path / "etc/kingbus.yaml").write_text(
         f"node: {{name: installed, data_dir: {tmp_path}/data}}\n"
         f"serve: {{listen: '127.0.0.1:{serve.number}'}}\nadmin: {{listen: '127.0.0.1:{admin.number}'}}\n"
-        f"source: {{endpoints: ['127.0.0.1:{nobody.number}'], user: kingbus}}\n"
+        f"source: {{endpoints: ['127.0.0.1:{closed.number}'], user: kingbus}}\n"
     )
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind("")  # autobind to any free name

@@ -97,10 +97,10 @@ def test_operator_rbac_covers_every_object_it_builds() -> None:
 def test_values_and_schema_have_the_same_keys() -> None:
     values = mapping(yaml.safe_load((CHART / "values.yaml").read_text()))
     schema = mapping(json.loads((CHART / "values.schema.json").read_text()))
-    assert list(_unlike(values, schema, "")) == []
+    assert list(_key_differences(values, schema, "")) == []
 
 
-def _unlike(values: Object, schema: Object, path: str) -> list[str]:
+def _key_differences(values: Object, schema: Object, path: str) -> list[str]:
     """Return the keys that are in only one of the two. Free-form maps, such as labels, are not compared."""
     known = mapping(schema.get("properties", {}))
     if not known or schema.get("additionalProperties") is not False:
@@ -108,5 +108,5 @@ def _unlike(values: Object, schema: Object, path: str) -> list[str]:
     found = [f"{path}{key}: only in one" for key in set(values) ^ (set(known) - {"global"})]
     for key in set(values) & set(known):
         if isinstance(values[key], dict):
-            found += _unlike(mapping(values[key]), mapping(known[key]), f"{path}{key}.")
+            found += _key_differences(mapping(values[key]), mapping(known[key]), f"{path}{key}.")
     return found

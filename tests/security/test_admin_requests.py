@@ -33,13 +33,13 @@ pytestmark = pytest.mark.exec_nodes
 TOKEN = "canary-of-the-admin-token"
 PASSWORD = "canary-of-the-source-password"
 Operation = schemathesis.schemas.APIOperation[Any, Any, Any, Any]
-ALLOWED = {"Authorization": f"Bearer {TOKEN}"}
-MOST = 250 << 20
+AUTH_HEADERS = {"Authorization": f"Bearer {TOKEN}"}
+MAX_MEMORY = 250 << 20
 """The limit on the process's peak memory under any request, in bytes."""
 _CHECKS = [content_type_conformance, response_schema_conformance, status_code_conformance]
-UNABLE = 501, 502, 503, 504
+UNAVAILABLE = 501, 502, 503, 504
 """The statuses that report an unavailable node, leader or feature. A 500 is always a bug."""
-ORDER = b"POST /v1/source/stop HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n"
+STOP_REQUEST = b"POST /v1/source/stop HTTP/1.1\r\nHost: localhost\r\nContent-Length: 0\r\n\r\n"
 
 
 @pytest.fixture(scope="module")
@@ -60,8 +60,8 @@ def url(node: NodeProcess) -> str:
 
 def state(node: NodeProcess) -> object:
     """Return the state that only admin commands change."""
-    status = requests.get(f"{url(node)}/v1/status?local=true", headers=ALLOWED, timeout=60).json()
-    source = requests.get(f"{url(node)}/v1/source", headers=ALLOWED, timeout=60).json()
+    status = requests.get(f"{url(node)}/v1/status?local=true", headers=AUTH_HEADERS, timeout=60).json()
+    source = requests.get(f"{url(node)}/v1/source", headers=AUTH_HEADERS, timeout=60).json()
     return (
         status["cluster_id"],
         status["members"][0]["name"],
@@ -87,8 +87,8 @@ def test_responses_match_openapi_and_leak_no_secret(node: NodeProcess) -> None:
         @settings(max_examples=settings().max_examples // 10)
         @given(case=cases)
         def ask(case: Case[Operation]) -> None:
-            answer = case.call(base_url=url(node), headers=ALLOWED, timeout=60)
-            assert answer.status_code < 500 or answer.status_code in UNABLE, answer.text
+            answer = case.call(base_url=url(node), headers=AUTH_HEADERS, timeout=60)
+            assert answer.status_code < 500 or answer.status_code in UNAVAILABLE, answer.text
             assert TOKEN not in answer.text
             assert PASSWORD not in answer.text
             if answer.status_code < 500:
@@ -100,7 +100,7 @@ def test_responses_match_openapi_and_leak_no_secret(node: NodeProcess) -> None:
 @pytest.mark.fuzz
 def test_requests_without_valid_token_are_rejected(node: NodeProcess) -> None:
     before = state(node)
-    wrong = [{}, *({"Authorization": said} for said in ("Bearer", f"Basic {TOKEN}", f"Bearer {TOKEN}x", TOKEN))]
+    wrong = [{}, *({"Authorization": value} for value in ("Bearer", f"Basic {TOKEN}", f"Bearer {TOKEN}x", TOKEN))]
     for operation in operations(node):
         if not operation.path.startswith("/v1/"):
             continue
@@ -130,7 +130,7 @@ def send(sock: socket.socket, pieces: Iterable[bytes]) -> bytes:
     return b""
 
 
-def many(sock: socket.socket, begin: bytes, piece: bytes) -> None:
+def flood(sock: socket.socket, begin: bytes, piece: bytes) -> None:
     """Send up to 200 MB, which the node would buffer unless it rejects the request first."""
     answer = send(sock, itertools.chain([begin], itertools.repeat(piece, (200 << 20) // len(piece))))
     assert not answer or answer[9:10] == b"4", answer
@@ -138,12 +138,12 @@ def many(sock: socket.socket, begin: bytes, piece: bytes) -> None:
 
 def headers_without_end(node: NodeProcess) -> None:
     with connected(node) as sock:
-        many(sock, b"GET /livez HTTP/1.1\r\n", b"".join(b"X-%d: %s\r\n" % (i, b"y" * 1000) for i in range(64)))
+        flood(sock, b"GET /livez HTTP/1.1\r\n", b"".join(b"X-%d: %s\r\n" % (i, b"y" * 1000) for i in range(64)))
 
 
 def a_header_without_end(node: NodeProcess) -> None:
     with connected(node) as sock:
-        many(sock, b"GET /livez HTTP/1.1\r\nX: ", b"x" * 65536)
+        flood(sock, b"GET /livez HTTP/1.1\r\nX: ", b"x" * 65536)
 
 
 def a_body_without_end(node: NodeProcess) -> None:
@@ -151,7 +151,7 @@ def a_body_without_end(node: NodeProcess) -> None:
     chunked = b"Transfer-Encoding: chunked\r\n\r\n"
     for allowed in (b"", f"Authorization: Bearer {TOKEN}\r\n".encode()):
         with connected(node) as sock:
-            many(sock, head % allowed + chunked, b"10000\r\n" + b" " * 65536 + b"\r\n")
+            flood(sock, head % allowed + chunked, b"10000\r\n" + b" " * 65536 + b"\r\n")
 
 
 def a_token_of_a_megabyte(node: NodeProcess) -> None:
@@ -180,7 +180,7 @@ def requests_without_waiting(node: NodeProcess) -> None:
 
 def smuggled_orders(node: NodeProcess) -> None:
     """Hide a command in the body of a harmless request, for a parser that computes the body length differently."""
-    length = b"Content-Length: %d\r\n" % len(ORDER)
+    length = b"Content-Length: %d\r\n" % len(STOP_REQUEST)
     for headers in (
         length + b"Transfer-Encoding: chunked\r\n",
         b"Content-Length: 0\r\n" + length,
@@ -193,7 +193,7 @@ def smuggled_orders(node: NodeProcess) -> None:
     ):
         with connected(node) as sock:
             sock.settimeout(1)
-            send(sock, [b"POST /livez HTTP/1.1\r\nHost: localhost\r\n" + headers + b"\r\n0\r\n\r\n" + ORDER])
+            send(sock, [b"POST /livez HTTP/1.1\r\nHost: localhost\r\n" + headers + b"\r\n0\r\n\r\n" + STOP_REQUEST])
 
 
 def slow_requests(node: NodeProcess) -> None:
@@ -207,7 +207,7 @@ def slow_requests(node: NodeProcess) -> None:
         assert requests.get(f"{url(node)}/livez", timeout=60).status_code == 200
 
 
-HARMS = (
+ABUSES = (
     headers_without_end,
     a_header_without_end,
     a_body_without_end,
@@ -219,7 +219,7 @@ HARMS = (
 )
 
 
-@pytest.mark.parametrize("harm", HARMS, ids=lambda harm: harm.__name__)
+@pytest.mark.parametrize("harm", ABUSES, ids=lambda harm: harm.__name__)
 def test_malformed_http_leaves_node_responsive_and_unchanged(
     node: NodeProcess, harm: Callable[[NodeProcess], None]
 ) -> None:
@@ -228,11 +228,11 @@ def test_malformed_http_leaves_node_responsive_and_unchanged(
     harm(node)
     assert requests.get(f"{url(node)}/livez", timeout=60).status_code == 200
     assert state(node) == before
-    assert peak_memory(node)[node.pid] < MOST
+    assert peak_memory(node)[node.pid] < MAX_MEMORY
 
 
 def test_command_with_valid_token_takes_effect(node: NodeProcess) -> None:
     """Positive control: shows that the tests above can fail."""
     before = state(node)
-    assert requests.post(f"{url(node)}/v1/source/stop", headers=ALLOWED, timeout=60).status_code == 204
+    assert requests.post(f"{url(node)}/v1/source/stop", headers=AUTH_HEADERS, timeout=60).status_code == 204
     wait_until(lambda: state(node) != before, 60, "the source to be stopped")

@@ -23,11 +23,11 @@ from security.bad_clients import ABUSES, UNPRIVILEGED, Abuse, BadClient
 
 pytestmark = pytest.mark.exec_nodes
 
-MOST = 450 << 20
+MAX_MEMORY = 450 << 20
 """The limit on each node process's peak memory, in bytes: what `wire.limits` allows, plus its threads."""
 
 
-class Witness:
+class HonestClient:
     """A well-behaved client that repeatedly queries, logs in and dumps. `longest` is its slowest round, in seconds."""
 
     def __init__(self, port: int) -> None:
@@ -38,7 +38,7 @@ class Witness:
         self._end = threading.Event()
         self._thread = threading.Thread(target=self._run)
 
-    def __enter__(self) -> Witness:
+    def __enter__(self) -> HonestClient:
         self._thread.start()
         return self
 
@@ -66,7 +66,7 @@ class Witness:
             raise AssertionError("an honest client is not served") from self.problem
 
 
-def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
+def start_chain(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
     """Start a node with some binlog data and an unprivileged user."""
     users = directory / "users.yaml"
     everybody = {"user": REPLICATION_USER}, {"user": UNPRIVILEGED, "privileges": []}
@@ -77,21 +77,21 @@ def bothered(pool: Pool, flavor: Flavor, directory: Path) -> Chain:
     return chain
 
 
-def bother(chain: Chain, harm: Abuse, seed: int = 0) -> float:
+def run_abuse(chain: Chain, abuse: Abuse, seed: int = 0) -> float:
     """Run one abuse, and return the longest that a well-behaved client waited, in seconds."""
     node = chain.node
     workers = children(node.pid)
     reset_peak_memory(node)
-    with Witness(node.port) as witness:
-        wait_until(lambda: witness.rounds or witness.problem, 90, "an honest client")
-        with BadClient(node.port, seed) as visitor:
-            harm(visitor)
-            rounds = witness.rounds
-            wait_until(lambda: witness.rounds > rounds + 1 or witness.problem, 90, "an honest client, meanwhile")
-        witness.check()
+    with HonestClient(node.port) as honest:
+        wait_until(lambda: honest.rounds or honest.problem, 90, "an honest client")
+        with BadClient(node.port, seed) as client:
+            abuse(client)
+            rounds = honest.rounds
+            wait_until(lambda: honest.rounds > rounds + 1 or honest.problem, 90, "an honest client, meanwhile")
+        honest.check()
     assert children(node.pid) == workers, "a serve process has ended"
-    assert max(peak_memory(node).values()) < MOST
-    return witness.longest
+    assert max(peak_memory(node).values()) < MAX_MEMORY
+    return honest.longest
 
 
 @pytest.mark.parametrize(
@@ -102,8 +102,8 @@ def test_abusive_clients_do_not_block_other_clients(
     pool: Pool, flavor: Flavor, harms: Sequence[Abuse], tmp_path: Path
 ) -> None:
     """Each flavour gets half of the abuses. `make hostile` runs all of them on both."""
-    chain = bothered(pool, flavor, tmp_path)
-    for harm in harms:
-        bother(chain, harm)
+    chain = start_chain(pool, flavor, tmp_path)
+    for abuse in harms:
+        run_abuse(chain, abuse)
     chain.workload.small(3)
     chain.wait_node()

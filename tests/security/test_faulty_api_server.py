@@ -21,9 +21,9 @@ from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
 from security.fake_api_server import ApiServer
 
-LIES = 60
+FAULT_COUNT = 60
 """The number of faulty responses before the API server behaves again."""
-MOST = 400 << 20
+MAX_MEMORY = 400 << 20
 """The limit on the operator's peak memory, in bytes."""
 
 
@@ -76,11 +76,11 @@ def is_made(api: ApiServer, name: str) -> bool:
     return ("StatefulSet", "default", name) in api.objects
 
 
-def lied_to(api: ApiServer) -> bool:
+def has_enough_faults(api: ApiServer) -> bool:
     """Change a cluster to trigger another reconcile, and return whether enough faults have been injected."""
     body = api.objects["BinlogCluster", "default", "second"]
     api.put(with_field(body, "spec.podLabels", {"lies": str(api.faults)}))
-    return api.faults > LIES
+    return api.faults > FAULT_COUNT
 
 
 def secrets(api: ApiServer) -> Iterator[bytes]:
@@ -99,17 +99,22 @@ def test_operator_survives_faulty_api_responses(
     cluster(api, "first")
     wait_until(lambda: is_made(api, "first"), 90, "the first cluster", found=log.read_text)
 
-    of_others = [with_field(copy.deepcopy(body), "metadata", metadata(name.replace("first", "taken")))
+    unowned = [with_field(copy.deepcopy(body), "metadata", metadata(name.replace("first", "taken")))
                  for (kind, _, name), body in list(api.objects.items())
                  if kind in ("Service", "ConfigMap", "StatefulSet")]  # fmt: skip
-    for body in of_others:
+    for body in unowned:
         api.put(body)
-    before = copy.deepcopy(of_others)
+    before = copy.deepcopy(unowned)
     cluster(api, "taken")
 
     api.fault_rate = 0.3
     cluster(api, "second")
-    wait_until(lambda: lied_to(api) or operator.poll() is not None, 240, f"{LIES} lies", found=lambda: str(api.faults))
+    wait_until(
+        lambda: has_enough_faults(api) or operator.poll() is not None,
+        240,
+        f"{FAULT_COUNT} lies",
+        found=lambda: str(api.faults),
+    )
     api.fault_rate = 0.0
     cluster(api, "third")
     for name in ("second", "third"):
@@ -117,10 +122,10 @@ def test_operator_survives_faulty_api_responses(
 
     assert operator.poll() is None, log.read_text()[-4000:]
     status = Path(f"/proc/{operator.pid}/status").read_text()
-    assert int(status.partition("VmHWM:")[2].split()[0]) * 1024 < MOST
-    assert of_others == before
+    assert int(status.partition("VmHWM:")[2].split()[0]) * 1024 < MAX_MEMORY
+    assert unowned == before
     assert api.deleted == []
-    told = (
+    output = (
         log.read_bytes() + json.dumps([body for (kind, _, _), body in api.objects.items() if kind != "Secret"]).encode()
     )
-    assert [secret for secret in secrets(api) if secret in told] == []
+    assert [secret for secret in secrets(api) if secret in output] == []

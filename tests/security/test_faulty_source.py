@@ -31,11 +31,11 @@ from security.source_faults import FAULTS
 
 pytestmark = pytest.mark.exec_nodes
 
-MOST = 300 << 20
+MAX_MEMORY = 300 << 20
 """The limit on each node process's peak memory under any input, in bytes."""
 
 
-def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, FaultProxy]:
+def start_proxied_chain(pool: Pool, flavor: Flavor) -> tuple[Chain, FaultProxy]:
     """Start a source, and a node that reads from it through a fault-injecting proxy.
 
     MySQL uses semi-sync with a short timeout. MariaDB does not: while a semi-sync replica kept reconnecting, the node
@@ -44,13 +44,13 @@ def deceived(pool: Pool, flavor: Flavor) -> tuple[Chain, FaultProxy]:
     options = {name: 50 if name.endswith("timeout") else value for name, value in OPTIONS[flavor].items()}
     source = pool.server(SOURCE[flavor], options if flavor is Flavor.MYSQL else None)
     work = Workload(source).create()
-    forger = FaultProxy(source.port)
-    settings = {"source": {"endpoints": [f"127.0.0.1:{forger.port}"], "tls": {"mode": "disabled"}}}
+    proxy = FaultProxy(source.port)
+    settings = {"source": {"endpoints": [f"127.0.0.1:{proxy.port}"], "tls": {"mode": "disabled"}}}
     with contextlib.ExitStack() as undo:
-        undo.enter_context(forger)
+        undo.enter_context(proxy)
         chain = Chain(pool, work, pool.node(source, settings))
         undo.pop_all()
-    return chain, forger
+    return chain, proxy
 
 
 def source_of(node: NodeProcess) -> dict[str, object]:
@@ -60,24 +60,24 @@ def source_of(node: NodeProcess) -> dict[str, object]:
     return source
 
 
-def tell(chain: Chain, forger: FaultProxy, lie: Fault) -> None:
+def inject_fault(chain: Chain, proxy: FaultProxy, fault: Fault) -> None:
     """Inject the fault until the node notices, then remove it. The node catches up only if it stored no bad data."""
     node = chain.node
     chain.wait_node()
     reset_peak_memory(node)
-    forger.set_fault(lie, int(str(source_of(node)["position"])))
+    proxy.set_fault(fault, int(str(source_of(node)["position"])))
     try:
         chain.workload.small(3)
-        wait_until(lambda: forger.injections, 90, "the node to come back", found=node.log_tail)
-        if lie.error is None:
+        wait_until(lambda: proxy.injections, 90, "the node to come back", found=node.log_tail)
+        if fault.error is None:
             chain.wait_node()
         else:
-            pattern = re.compile(lie.error)
-            what = f"{lie.error!r} in the status"
+            pattern = re.compile(fault.error)
+            what = f"{fault.error!r} in the status"
             wait_until(lambda: pattern.search(str(source_of(node)["error"])), 90, what, found=node.log_tail)
-        assert max(peak_memory(node).values()) < MOST
+        assert max(peak_memory(node).values()) < MAX_MEMORY
     finally:
-        forger.set_fault(None)
+        proxy.set_fault(None)
     chain.wait_node()
 
 
@@ -87,10 +87,10 @@ def tell(chain: Chain, forger: FaultProxy, lie: Fault) -> None:
 @pytest.mark.long(but="mariadb")
 def test_malformed_streams_are_detected_and_not_stored(pool: Pool, flavor: Flavor, lies: Sequence[Fault]) -> None:
     """Each flavour gets half of the faults. `make hostile` runs all of them on both."""
-    chain, forger = deceived(pool, flavor)
-    with forger:
-        for lie in lies:
-            tell(chain, forger, lie)
+    chain, proxy = start_proxied_chain(pool, flavor)
+    with proxy:
+        for fault in lies:
+            inject_fault(chain, proxy, fault)
         assert_files_equal(chain)
 
 

@@ -51,7 +51,7 @@ DOCUMENTS = st.recursive(
 )
 
 
-class Answering:
+class ScriptedConnection:
     """A fake source connection that returns the given results, and after them always a row of "1" values."""
 
     tls = compression = None
@@ -75,7 +75,7 @@ class Answering:
 @given(greeting=st.sampled_from(["9.7.4", "10.11.18-MariaDB", "mariadb", ""]), answers=st.lists(ROWS, max_size=25))
 def test_fuzz_source_query_results(greeting: str, answers: list[Sequence[Row]]) -> None:
     values = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl"})
-    connection = cast("SourceConnection", Answering(greeting, answers))
+    connection = cast("SourceConnection", ScriptedConnection(greeting, answers))
     with contextlib.suppress(SourceError):
         check_and_register(connection, values, ReplicaIdentity(100, "77777777-e697-11f1-8268-02fc00000001"), 2.0, None)
 

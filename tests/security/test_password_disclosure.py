@@ -24,12 +24,12 @@ from security.rogue_source import AuthFlow, RogueSource
 SECRET = "s3cret-of-the-source"
 
 
-def refusal(thief: RogueSource, directory: Path, mode: str, **settings: object) -> str:
+def refusal(rogue: RogueSource, directory: Path, mode: str, **settings: object) -> str:
     """Try to log in to the rogue source, and return the reason for the refusal."""
     (directory / "password").write_text(SECRET)
     values = SourceSettings.model_validate(
         {
-            "endpoints": [thief.endpoint],
+            "endpoints": [rogue.endpoint],
             "user": "repl",
             "password_file": directory / "password",
             "tls": {"mode": mode, "ca": Authority(directory / "ours").ca},
@@ -37,7 +37,7 @@ def refusal(thief: RogueSource, directory: Path, mode: str, **settings: object) 
         }
     )
     with pytest.raises(Refused) as refused:
-        SourceConnection.open(thief.endpoint, values, Wakeup())
+        SourceConnection.open(rogue.endpoint, values, Wakeup())
     return str(refused.value)
 
 
@@ -45,10 +45,10 @@ def refusal(thief: RogueSource, directory: Path, mode: str, **settings: object) 
 @pytest.mark.parametrize("ask", AuthFlow, ids=lambda ask: ask.name.lower())
 def test_rogue_source_gets_no_password(mode: str, ask: AuthFlow, tmp_path: Path) -> None:
     for offers_tls in (False, True):
-        with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
-            refusal(thief, tmp_path, mode)
-        assert thief.logins
-        assert not thief.has_password(SECRET)
+        with RogueSource(ask, tmp_path / "his" if offers_tls else None) as rogue:
+            refusal(rogue, tmp_path, mode)
+        assert rogue.logins
+        assert not rogue.has_password(SECRET)
 
 
 @pytest.mark.parametrize("mode", get_args(TlsMode))
@@ -61,9 +61,9 @@ def test_pinned_public_key_protects_password_from_rogue_source(
     """This also holds if the rogue source presents the real source's public key as its own."""
     for offers_tls in (False, True):
         for shows in (None, real_key.read_bytes()):
-            with RogueSource(ask, tmp_path / "his" if offers_tls else None, shows) as thief:
-                refusal(thief, tmp_path, mode, public_key_file=real_key, get_public_key=True)
-            assert not thief.has_password(SECRET)
+            with RogueSource(ask, tmp_path / "his" if offers_tls else None, shows) as rogue:
+                refusal(rogue, tmp_path, mode, public_key_file=real_key, get_public_key=True)
+            assert not rogue.has_password(SECRET)
 
 
 @pytest.fixture
@@ -81,9 +81,9 @@ def real_key(tmp_path: Path) -> Path:
 )
 def test_get_public_key_discloses_password_to_rogue_source(offers_tls: bool, ask: AuthFlow, tmp_path: Path) -> None:
     """Positive control: shows that the tests above can fail."""
-    with RogueSource(ask, tmp_path / "his" if offers_tls else None) as thief:
-        assert "a reason of mine" in refusal(thief, tmp_path, "preferred", get_public_key=True)
-    assert thief.has_password(SECRET)
+    with RogueSource(ask, tmp_path / "his" if offers_tls else None) as rogue:
+        assert "a reason of mine" in refusal(rogue, tmp_path, "preferred", get_public_key=True)
+    assert rogue.has_password(SECRET)
 
 
 @pytest.mark.parametrize("ask", [AuthFlow.CACHING, AuthFlow.SHA256], ids=lambda ask: ask.name)
@@ -97,26 +97,26 @@ def test_certificate_from_source_ca_alone_gets_no_password(ask: AuthFlow, tmp_pa
         ("verify-identity", client, True),
         ("verify-identity", namesake, False),  # an address that is in the log, but not in the configuration
     ):
-        with RogueSource(ask, files) as thief:
-            refusal(thief, tmp_path, mode, tls={"mode": mode, "ca": authority.ca}, get_public_key=named)
-        assert thief.logins
-        assert not thief.has_password(SECRET)
-    with RogueSource(ask, namesake) as thief:
-        refusal(thief, tmp_path, mode, tls={"mode": "verify-identity", "ca": authority.ca}, get_public_key=True)
-    assert thief.has_password(SECRET), "so the test can fail"
+        with RogueSource(ask, files) as rogue:
+            refusal(rogue, tmp_path, mode, tls={"mode": mode, "ca": authority.ca}, get_public_key=named)
+        assert rogue.logins
+        assert not rogue.has_password(SECRET)
+    with RogueSource(ask, namesake) as rogue:
+        refusal(rogue, tmp_path, mode, tls={"mode": "verify-identity", "ca": authority.ca}, get_public_key=True)
+    assert rogue.has_password(SECRET), "so the test can fail"
 
 
 def test_refusal_explains_password_request_and_three_remedies(tmp_path: Path) -> None:
-    with RogueSource(AuthFlow.CACHING) as thief:
-        told = refusal(thief, tmp_path, "preferred")
-    assert "asks for the password itself" in told
+    with RogueSource(AuthFlow.CACHING) as rogue:
+        reason = refusal(rogue, tmp_path, "preferred")
+    assert "asks for the password itself" in reason
     for way in (
         "public_key.pem",
         "source.public_key_file",
         "source.tls.mode: verify-identity",
         "source.get_public_key: true",
     ):
-        assert way in told
+        assert way in reason
 
 
 def test_admin_cannot_redirect_password_to_rogue_source(pool: Pool, tmp_path: Path) -> None:
@@ -124,8 +124,8 @@ def test_admin_cannot_redirect_password_to_rogue_source(pool: Pool, tmp_path: Pa
     source = pool.server("mysql-8.4")
     node = pool.node(source, {"source": {"get_public_key": True, "public_key_file": None}})
     for ask, directory in ((AuthFlow.CACHING, None), (AuthFlow.SHA256, tmp_path / "his")):
-        with RogueSource(ask, directory) as thief:
-            address = str(thief.endpoint)
+        with RogueSource(ask, directory) as rogue:
+            address = str(rogue.endpoint)
             with pytest.raises(urllib.error.HTTPError) as refused:
                 node.command("POST", "/v1/source/switch", {"endpoints": [address], "force": True})
             with refused.value as answer:
@@ -133,9 +133,9 @@ def test_admin_cannot_redirect_password_to_rogue_source(pool: Pool, tmp_path: Pa
             node.command("PUT", "/v1/source", {"endpoints": [address], "tls": {"mode": "preferred"}})
             wait_until(lambda: refuses(node.status()), 60, "the source to be refused", found=lambda: str(node.status()))
             node.command("PUT", "/v1/source", {"endpoints": [f"127.0.0.1:{source.port}"]})
-        assert thief.logins > 1
-        assert thief.has_password(REPLICATION_USER)
-        assert not thief.has_password(REPLICATION_PASSWORD)
+        assert rogue.logins > 1
+        assert rogue.has_password(REPLICATION_USER)
+        assert not rogue.has_password(REPLICATION_PASSWORD)
 
 
 def refuses(status: dict[str, object]) -> bool:

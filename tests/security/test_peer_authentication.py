@@ -21,11 +21,11 @@ from kingbus_node.store.log import Log
 from security.rogue_peer import RoguePeer, tls_context
 
 HOST = "127.0.0.1"
-LIAR = f"{HOST}:1"
+ROGUE_ADDRESS = f"{HOST}:1"
 """The address that the rogue peer claims. It is on this host, so that host name checks pass."""
 
 
-class Absent:
+class UnreachableSource:
     """An unreachable source."""
 
     public_key = None
@@ -36,8 +36,8 @@ class Absent:
 
 
 @pytest.fixture
-def source() -> Absent:
-    return Absent()
+def source() -> UnreachableSource:
+    return UnreachableSource()
 
 
 @pytest.fixture
@@ -52,7 +52,7 @@ def files(directory: Path) -> TlsFiles:
 
 
 @pytest.fixture
-def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
+def node(source: UnreachableSource, tmp_path: Path) -> Iterator[NodeProcess]:
     """Start a one-node cluster that others may join, with certificates like those from `kingbus certs`."""
     create_certificates(tmp_path / "certs", [HOST])
     own = files(tmp_path / "certs" / HOST)
@@ -70,8 +70,8 @@ def node(source: Absent, tmp_path: Path) -> Iterator[NodeProcess]:
 
 def endpoint(node: NodeProcess) -> object:
     """Return the source endpoint that the node reads from, or tries to."""
-    told = node.status(local=True)["source"]
-    return told["endpoint"] if isinstance(told, dict) else None
+    source = node.status(local=True)["source"]
+    return source["endpoint"] if isinstance(source, dict) else None
 
 
 def settings(node: NodeProcess) -> object:
@@ -83,7 +83,7 @@ def settings(node: NodeProcess) -> object:
         log.close()
 
 
-def strangers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | None]]:
+def unauthorized_peers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | None]]:
     """Yield each unauthorized TLS context and its expected error, or None for any TLS error or disconnect."""
     yield None, None
     yield tls_context(None), None
@@ -95,18 +95,18 @@ def strangers(directory: Path) -> Iterator[tuple[ssl.SSLContext | None, str | No
         yield tls_context(ours.issue(who, [HOST], purposes)), "certificate is not a node certificate"
 
 
-def rule(node: NodeProcess, tls: ssl.SSLContext | None, source: str) -> None:
-    with RoguePeer(node.raft_address, LIAR, tls) as liar:
-        liar.take_over(source)
+def take_over(node: NodeProcess, tls: ssl.SSLContext | None, source: str) -> None:
+    with RoguePeer(node.raft_address, ROGUE_ADDRESS, tls) as rogue:
+        rogue.take_over(source)
 
 
 def test_peer_without_node_certificate_is_rejected(
-    node: NodeProcess, source: Absent, thief: socket.socket, tmp_path: Path
+    node: NodeProcess, source: UnreachableSource, thief: socket.socket, tmp_path: Path
 ) -> None:
     before = node.status(local=True)
-    for tls, told in strangers(tmp_path):
-        with pytest.raises((OSError, RaftError), match=told):
-            rule(node, tls, f"{HOST}:{thief.getsockname()[1]}")
+    for tls, error in unauthorized_peers(tmp_path):
+        with pytest.raises((OSError, RaftError), match=error):
+            take_over(node, tls, f"{HOST}:{thief.getsockname()[1]}")
     after = node.status(local=True)
     assert (after["term"], after["role"]) == (before["term"], "leader")
     assert endpoint(node) == f"{HOST}:{source.port}"
@@ -122,6 +122,6 @@ def test_peer_without_node_certificate_is_rejected(
 def test_peer_with_node_certificate_can_take_over(node: NodeProcess, thief: socket.socket, tmp_path: Path) -> None:
     """Positive control for the test above. It also shows why access to `kingbus certs` must be restricted."""
     mine = tls_context(files(tmp_path / "certs" / HOST))
-    rule(node, mine, f"{HOST}:{thief.getsockname()[1]}")
+    take_over(node, mine, f"{HOST}:{thief.getsockname()[1]}")
     thief.settimeout(90)
     thief.accept()[0].close()

@@ -31,7 +31,7 @@ pytestmark = pytest.mark.exec_nodes
 
 HOST = "127.0.0.1"
 USER = "canary"
-ASKED = (
+STATEMENTS = (
     "SHOW PROCESSLIST",
     "SHOW GLOBAL VARIABLES",
     "SHOW GLOBAL STATUS",
@@ -68,21 +68,21 @@ def log_in(node: NodeProcess, password: str, *, tls: bool) -> None:
             pymysql.connect(host=HOST, port=node.port, user=USER, password=password, ssl=context).close()
 
 
-def look_everywhere(canaries: Canaries, node: NodeProcess, password: str) -> None:
+def scan_node(canaries: Canaries, node: NodeProcess, password: str) -> None:
     """Scan the node's responses, command lines, environments and files, except the files that it was given."""
     for pid in (node.pid, *children(node.pid)):
         for name in ("cmdline", "environ"):
             canaries.scan(f"{name} of {node.name}", Path(f"/proc/{pid}/{name}").read_bytes())
     url = f"http://{HOST}:{node.admin_port}"
-    names = [file["name"] for file in requests.get(f"{url}/v1/binlogs", headers=_allowed(), timeout=60).json()]
+    names = [file["name"] for file in requests.get(f"{url}/v1/binlogs", headers=_auth_headers(), timeout=60).json()]
     for path, operations in requests.get(f"{url}/openapi.json", timeout=60).json()["paths"].items():
         if "get" in operations:
-            for headers in ({}, _allowed()):
+            for headers in ({}, _auth_headers()):
                 place = path.format(name=names[-1], server=f"{HOST}:{node.port}")
                 answer = requests.get(url + place, headers=headers, timeout=60)
                 canaries.scan(f"{path} of {node.name}", answer.content + repr(answer.headers).encode())
     with connect(node.port, user=USER, password=password) as connection, connection.cursor() as cursor:
-        for statement in ASKED:
+        for statement in STATEMENTS:
             cursor.execute(statement)
             canaries.scan(f"{statement} at {node.name}", repr(cursor.fetchall()).encode())
     for file in node.directory.rglob("*"):
@@ -90,15 +90,15 @@ def look_everywhere(canaries: Canaries, node: NodeProcess, password: str) -> Non
             canaries.scan_file(file)
 
 
-def _allowed() -> dict[str, str]:
+def _auth_headers() -> dict[str, str]:
     return {"Authorization": f"Bearer {TOKEN}"}
 
 
 def test_cluster_leaks_no_secret(pool: Pool, tmp_path: Path) -> None:
-    live_and_look(pool, Flavor.MYSQL, tmp_path)
+    exercise_and_scan(pool, Flavor.MYSQL, tmp_path)
 
 
-def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
+def exercise_and_scan(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     """Run a debug-level cluster through good and bad logins, a source switch and a restart, then scan for secrets."""
     canaries = Canaries()
     mine, wrong = canaries.password("replica"), canaries.password("wrong replica")
@@ -162,7 +162,7 @@ def live_and_look(pool: Pool, flavor: Flavor, tmp_path: Path) -> None:
     wait_source(cluster, "connected", next_source)
 
     for node in cluster.nodes:
-        look_everywhere(canaries, node, mine)
+        scan_node(canaries, node, mine)
     assert not canaries.found
     assert canaries.scanned_bytes > 100_000
     canaries.scan_file(users_file)

@@ -16,9 +16,9 @@ from tempfile import TemporaryDirectory
 
 from security.bad_clients import ABUSES
 from security.source_faults import FAULTS, noise
-from security.test_bad_clients import bother, bothered
-from security.test_faulty_source import deceived, tell
-from security.test_secret_leaks import live_and_look
+from security.test_bad_clients import run_abuse, start_chain
+from security.test_faulty_source import inject_fault, start_proxied_chain
+from security.test_secret_leaks import exercise_and_scan
 from support.servers.compare_files import assert_files_equal
 from support.servers.long_runs import Report, progress_printer, temporary_pool
 from support.servers.processes import peak_memory
@@ -48,13 +48,13 @@ class Run:
         random = Random(seed)
         lies = [*FAULTS, *(noise(random.randrange(1 << 32)) for _ in range(_NOISES))]
         with temporary_pool("hostile") as pool:
-            chain, forger = deceived(pool, flavor)
+            chain, forger = start_proxied_chain(pool, flavor)
             with forger:
                 for lie in random.sample(lies, len(lies)):
                     if self.is_over:
                         break
                     try:
-                        tell(chain, forger, lie)
+                        inject_fault(chain, forger, lie)
                     except BaseException:
                         self._log(f"seed {seed}, {flavor}: {lie.name}")
                         raise
@@ -66,12 +66,12 @@ class Run:
         """Run every misbehaving client in `ABUSES` three times."""
         random = Random(seed)
         with temporary_pool("hostile") as pool, TemporaryDirectory() as directory:
-            chain = bothered(pool, flavor, Path(directory))
+            chain = start_chain(pool, flavor, Path(directory))
             for harm in random.sample(ABUSES, len(ABUSES)) * 3:
                 if self.is_over:
                     break
                 try:
-                    self.longest = max(self.longest, bother(chain, harm, random.randrange(1 << 32)))
+                    self.longest = max(self.longest, run_abuse(chain, harm, random.randrange(1 << 32)))
                 except BaseException:
                     self._log(f"seed {seed}, {flavor}: {harm.__name__}")
                     raise
@@ -79,9 +79,9 @@ class Run:
                 self.done["harms"] += 1
 
     def secrets(self, flavor: Flavor) -> None:
-        """Search a cluster for leaked secrets. See `live_and_look`."""
+        """Search a cluster for leaked secrets. See `exercise_and_scan`."""
         with temporary_pool("hostile") as pool, TemporaryDirectory() as directory:
-            live_and_look(pool, flavor, Path(directory))
+            exercise_and_scan(pool, flavor, Path(directory))
         self.done["searches for secrets"] += 1
 
     def summary(self) -> str:

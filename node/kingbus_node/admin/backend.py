@@ -175,7 +175,7 @@ class NodeBackend:
         if stored.recoverable is not None:
             until, lag = controller.recoverable, max(0.0, now - stored.recoverable - self.config.archive.interval)
         error, gap = controller.last_error, controller.gap
-        view = ArchiveStatus(self.config.archive.url, until, error, stored.parcels, stored.bytes, lag, gap)
+        view = ArchiveStatus(self.config.archive.url, until, error, stored.objects, stored.bytes, lag, gap)
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:

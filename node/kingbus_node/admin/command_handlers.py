@@ -72,7 +72,7 @@ class CommandHandlers:
                 created = self._commands.bootstrap_from_log()
             else:
                 created = self._commands.bootstrap(body.cluster_id, body.disk, body.voters)
-            return BootstrapResult(created.cluster_id, str(created.disk), warnings=created.warnings)
+            return BootstrapResult(created.cluster_id, str(created.incarnation), warnings=created.warnings)
 
         return json_response(BootstrapResult, await self._run(request, bootstrap))
 

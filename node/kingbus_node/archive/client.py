@@ -36,12 +36,12 @@ class ArchiveState:
 
     stored: int | None = None  # the index up to which the archive is complete; None if not known yet
     recoverable: float | None = None  # all that the cluster had committed by this time is archived; Unix seconds
-    trouble: str = ""  # why archiving has stopped
-    damaged: int | None = None  # the first entry of a corrupt local segment that cannot be archived
-    foreign: str = ""  # the part that holds a conflicting history
+    error: str = ""  # why archiving has stopped
+    corrupt: int | None = None  # the first entry of a corrupt local segment that cannot be archived
+    conflict: str = ""  # the part that holds a conflicting history
     skipped: int | None = None  # see `Uploader.skipped`
     unreadable: str = ""  # why this node cannot read the archive
-    parcels: int = 0  # the number of archive objects
+    objects: int = 0  # the number of archive objects
     bytes: int = 0  # their total size
     missing: int | None = None  # an entry that a reader requested and no object holds
     earliest: int | None = None  # for this field and the next two, see `admin.views.ArchiveStatus`

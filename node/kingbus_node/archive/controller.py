@@ -114,7 +114,7 @@ class ArchiveController:
             if time.monotonic() - self._progress_at > _STALL_TIMEOUT
             else ""
         )
-        return _conflict_message(url) if conflict else self._archive.state.trouble or stalled
+        return _conflict_message(url) if conflict else self._archive.state.error or stalled
 
     @property
     def gap(self) -> str:
@@ -155,7 +155,7 @@ class ArchiveController:
         if isinstance(value, dict):
             parts = Part.parse_list(value.get("parts"))
             writes = is_leader and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
-            if writes and report.foreign == parts[-1].name:
+            if writes and report.conflict == parts[-1].name:
                 found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
                 self._metadata.update(self._cluster.leader_term(), lambda _: found, time.monotonic() + _TIMEOUT)
                 logger.error("%s", _conflict_message(url))
@@ -163,7 +163,7 @@ class ArchiveController:
         if is_leader and report.skipped not in (None, self._skipped):
             self.record_gap(self.gap or "binlogs were purged before they were archived")
             self._skipped = report.skipped
-        if (corrupt := self._archive.state.damaged) is not None:
+        if (corrupt := self._archive.state.corrupt) is not None:
             self._cluster.repairer.report(corrupt)
 
     def _update_recoverable(self) -> None:

@@ -52,7 +52,7 @@ class Task:
 
     log: Path
     settings: ArchiveSettings
-    least: int  # ``storage.min_free_bytes``; the cache leaves twice as much free
+    min_free: int  # ``storage.min_free_bytes``; the cache leaves twice as much free
     control_fd: int
     log_level: Literal["debug", "info", "warning", "error"]
     log_format: Literal["text", "json"]
@@ -75,11 +75,11 @@ class _UploadState:
 
     stored: int | None = None
     stored_at: float | None = None  # when the cluster committed the last archived entry
-    trouble: str = ""
-    damaged: int | None = None
-    foreign: str = ""
+    error: str = ""
+    corrupt: int | None = None
+    conflict: str = ""
     skipped: int | None = None
-    parcels: int = 0
+    objects: int = 0
     bytes: int = 0
     earliest: int | None = None
     earliest_file: str = ""
@@ -143,7 +143,7 @@ class ArchiveWorker:
                 keys = Keys.read(settings.encryption.key_file)
                 catalog = ArchiveCatalog(Bucket(settings), keys, self._parts)
                 self._cache = ArchiveCache(
-                    self._task.log / CACHE_DIRECTORY, catalog, settings.cache, 2 * self._task.least
+                    self._task.log / CACHE_DIRECTORY, catalog, settings.cache, 2 * self._task.min_free
                 )
             return self._cache
 
@@ -208,30 +208,30 @@ class ArchiveWorker:
                 pause = 0.0 if uploader.step() else _IDLE_PAUSE
                 state.stored, state.skipped = uploader.stored, uploader.skipped
                 if uploader.stored is not None:
-                    if state.trouble:
+                    if state.error:
                         logger.info("archiving has resumed")
-                    state.trouble, state.damaged = "", None
+                    state.error, state.corrupt = "", None
                     backoff.reset()
                 if (newest := uploader.newest) is not None:
                     state.stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
                     try:
-                        state.parcels, state.bytes = astuple(catalog.sizes(newest))
+                        state.objects, state.bytes = astuple(catalog.sizes(newest))
                     except StoreError as error:
                         logger.debug("cannot determine the size of the archive: %s", error)
                         pause = pause and self._task.settings.interval
             except (StoreError, OSError) as error:
-                state.damaged = error.segment if isinstance(error, CorruptLogError) else None
-                state.foreign = part if isinstance(error, ConflictError) else ""
+                state.corrupt = error.segment if isinstance(error, CorruptLogError) else None
+                state.conflict = part if isinstance(error, ConflictError) else ""
                 if isinstance(error, GapError):
                     state.stored = None
-                if str(error) != state.trouble:
+                if str(error) != state.error:
                     logger.warning("cannot archive binlogs: %s", error)
-                state.trouble, pause = str(error), backoff.next()
+                state.error, pause = str(error), backoff.next()
                 if isinstance(error, BucketError):
                     pause = min(pause, _MAX_RETRY_PAUSE)
             except BaseException as error:  # a panic in the object store client is not an Exception
                 logger.exception("unexpected error while archiving binlogs")
-                state.trouble, pause, uploader = repr(error), backoff.next(), None
+                state.error, pause, uploader = repr(error), backoff.next(), None
             with self._changed:
                 self._changed.wait_for(lambda: state is not self._upload_state, pause)
 
@@ -247,7 +247,7 @@ class ArchiveWorker:
                 cache.recheck()
                 if state is not checked:
                     checked, due, index = state, 0.0, None
-                if state.stored is not None and not state.trouble and time.monotonic() >= due:
+                if state.stored is not None and not state.error and time.monotonic() >= due:
                     interval = self._task.settings.interval
                     due = time.monotonic() + interval
                     index = _record_earliest(state, cache.catalog, index)

@@ -38,7 +38,7 @@ class NewCluster:
     """The result of a bootstrap: the cluster id, and the incarnation of the bootstrapping node."""
 
     cluster_id: str
-    disk: int
+    incarnation: int
     warnings: Sequence[str] = ()
 
 

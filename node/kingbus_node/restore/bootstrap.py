@@ -153,7 +153,7 @@ class Bootstrap:
         created = cluster.bootstrap_staged(staged, cluster_id, time.monotonic() + COMMIT_TIMEOUT)
         for warning in warnings:
             logger.warning("%s", warning)
-        return BootstrapResult(created.cluster_id, str(created.disk), warnings=warnings)
+        return BootstrapResult(created.cluster_id, str(created.incarnation), warnings=warnings)
 
     def _check_idle(self, catalog: ArchiveCatalog, before: ObjectMetadata | None) -> ObjectMetadata:
         """Return the newest object. Raises CommandRejected if the archive has grown since `before`, or earlier (rule

@@ -39,15 +39,15 @@ class Kitchen:
     """One node's example commands and their forwarder."""
 
     node: Node
-    told: list[str] = field(default_factory=list)
+    baked: list[str] = field(default_factory=list)
     refusal: Exception | None = None
 
     def __post_init__(self) -> None:
-        self.order = LeaderForwarder(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir})
+        self.forward = LeaderForwarder(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir})
 
     def bake(self, what: list[str], hot: bool = True) -> Baked:
         self.node.cluster.leader_term()
-        self.told += what
+        self.baked += what
         if self.refusal is not None:
             raise self.refusal
         return Baked(self.node.name, [*what, str(hot)])
@@ -74,34 +74,34 @@ def kitchens(lab: Lab) -> list[Kitchen]:
 def test_leader_runs_command_and_returns_result_or_rejection(kitchens: list[Kitchen]) -> None:
     leader, *others = kitchens
     for kitchen in kitchens:
-        assert kitchen.order(kitchen.bake, ["bread"], hot=False) == Baked(leader.node.name, ["bread", "False"])
-        kitchen.order(kitchen.stir)
-    assert leader.told == ["bread", "stirred"] * 3
-    assert [other.told for other in others] == [[], []]
+        assert kitchen.forward(kitchen.bake, ["bread"], hot=False) == Baked(leader.node.name, ["bread", "False"])
+        kitchen.forward(kitchen.stir)
+    assert leader.baked == ["bread", "stirred"] * 3
+    assert [other.baked for other in others] == [[], []]
     leader.refusal = CommandRejected(HTTPStatus.CONFLICT, "no flour", missing="500 g")
     for kitchen in kitchens:
-        with pytest.raises(CommandRejected, match="no flour") as declined:
-            kitchen.order(kitchen.bake, ["bread"])
-        assert (declined.value.status, declined.value.extra) == (HTTPStatus.CONFLICT, {"missing": "500 g"})
+        with pytest.raises(CommandRejected, match="no flour") as rejected:
+            kitchen.forward(kitchen.bake, ["bread"])
+        assert (rejected.value.status, rejected.value.extra) == (HTTPStatus.CONFLICT, {"missing": "500 g"})
         with pytest.raises(LookupError):  # also on the leader, or an unregistered command would go unnoticed
-            kitchen.order(lambda: None)
+            kitchen.forward(lambda: None)
 
 
 def test_command_with_unknown_outcome_is_not_retryable(kitchens: list[Kitchen]) -> None:
     """A retry could undo an opposite command that has been acknowledged in the meantime."""
     leader, follower, _ = kitchens
     for kitchen in (leader, follower):
-        leader.told.clear()
+        leader.baked.clear()
         leader.refusal = NotLeaderError(None)
         with pytest.raises(LeaderlessError) as leaderless:
-            kitchen.order(kitchen.bake, ["bread"])
+            kitchen.forward(kitchen.bake, ["bread"])
         assert leaderless.value.retryable
         leader.refusal = OutcomeUnknownError(None)
-        with pytest.raises(CommandRejected, match="may have taken effect") as declined:
-            kitchen.order(kitchen.bake, ["bread"])
-        assert not isinstance(declined.value, LeaderlessError)
-        assert not declined.value.retryable
-        assert leader.told == ["bread"] * 2
+        with pytest.raises(CommandRejected, match="may have taken effect") as rejected:
+            kitchen.forward(kitchen.bake, ["bread"])
+        assert not isinstance(rejected.value, LeaderlessError)
+        assert not rejected.value.retryable
+        assert leader.baked == ["bread"] * 2
 
 
 def test_proposal_has_unknown_outcome_after_leadership_loss(lab: Lab, kitchens: list[Kitchen]) -> None:
@@ -119,17 +119,17 @@ def test_proposal_has_unknown_outcome_after_leadership_loss(lab: Lab, kitchens: 
 
 def test_waiting_for_hung_leader_ends_when_leader_changes(kitchens: list[Kitchen]) -> None:
     leader, follower, third = kitchens
-    asked = threading.Event()
+    received = threading.Event()
 
     def hang(connection: socket.socket, _peer: Hello) -> None:
-        asked.set()
+        received.set()
         connection.recv(1 << 10)
         connection.recv(1)  # blocks until the follower gives up
 
     leader.node.cluster.serve_streams(STREAM, hang)
     with ThreadPoolExecutor(1) as pool:
-        answer = pool.submit(follower.order, follower.bake, ["bread"])
-        assert asked.wait(30)
+        answer = pool.submit(follower.forward, follower.bake, ["bread"])
+        assert received.wait(30)
         leader.node.cluster.transfer(third.node.name, new_deadline())
         with pytest.raises(CommandRejected, match="may have taken effect"):
             answer.result(30)
@@ -141,30 +141,32 @@ def test_command_is_rejected_without_a_leader(kitchens: list[Kitchen]) -> None:
     third.node.stop()
     poll_until(lambda: follower.node.cluster.leader is None, "the leader to be missed")
     with pytest.raises(LeaderlessError, match="needs a leader, and there is none"):
-        follower.order(follower.bake, ["bread"])
+        follower.forward(follower.bake, ["bread"])
 
 
 def test_leader_rejects_commands_from_node_with_wrong_or_no_token(kitchens: list[Kitchen]) -> None:
     """Otherwise one such node would give any client control of the cluster."""
     leader, follower, third = kitchens
     for kitchen, proof in ((leader, "one"), (follower, ""), (third, "another")):
-        kitchen.order = LeaderForwarder(kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof))
+        kitchen.forward = LeaderForwarder(
+            kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof)
+        )
     for kitchen in (follower, third):
-        with pytest.raises(CommandRejected, match="admin token is different or missing") as declined:
-            kitchen.order(kitchen.bake, ["bread"])
-        assert declined.value.status == HTTPStatus.FORBIDDEN
-    assert leader.told == []
-    follower.order = LeaderForwarder(follower.node.cluster, STREAM, 60.0, {"bake": follower.bake}, lambda: "one")
-    assert follower.order(follower.bake, ["bread"]).by == leader.node.name
+        with pytest.raises(CommandRejected, match="admin token is different or missing") as rejected:
+            kitchen.forward(kitchen.bake, ["bread"])
+        assert rejected.value.status == HTTPStatus.FORBIDDEN
+    assert leader.baked == []
+    follower.forward = LeaderForwarder(follower.node.cluster, STREAM, 60.0, {"bake": follower.bake}, lambda: "one")
+    assert follower.forward(follower.bake, ["bread"]).by == leader.node.name
 
 
 def test_leader_at_stream_limit_gives_retryable_error(kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch) -> None:
     _, follower, _ = kitchens
-    with monkeypatch.context() as crowd:
-        crowd.setattr(transport, "MAX_STREAMS", 0)
+    with monkeypatch.context() as patch:
+        patch.setattr(transport, "MAX_STREAMS", 0)
         with pytest.raises(LeaderlessError, match="limit of 0 streams"):
-            follower.order(follower.bake, ["bread"])
-    follower.order(follower.bake, ["bread"])
+            follower.forward(follower.bake, ["bread"])
+    follower.forward(follower.bake, ["bread"])
 
 
 def test_thread_exhaustion_gives_retryable_error(kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,16 +181,16 @@ def test_thread_exhaustion_gives_retryable_error(kitchens: list[Kitchen], monkey
     with monkeypatch.context() as limit:
         limit.setattr(threading.Thread, "start", refuse)
         with pytest.raises(LeaderlessError, match="can't start new thread"):
-            follower.order(follower.bake, ["bread"])
-    follower.order(follower.bake, ["bread"])
+            follower.forward(follower.bake, ["bread"])
+    follower.forward(follower.bake, ["bread"])
 
 
 def test_older_leader_without_forwarding_must_be_called_directly(kitchens: list[Kitchen]) -> None:
     _, follower, _ = kitchens
-    stranger = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
-    with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as declined:
-        stranger(follower.bake, ["bread"])
-    assert not declined.value.retryable
+    unsupported = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
+    with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as rejected:
+        unsupported(follower.bake, ["bread"])
+    assert not rejected.value.retryable
 
 
 def test_malformed_or_truncated_response_is_reported(kitchens: list[Kitchen]) -> None:
@@ -202,24 +204,24 @@ def test_malformed_or_truncated_response_is_reported(kitchens: list[Kitchen]) ->
         """Close the connection without a response, so that the outcome is unknown."""
         connection.recv(1 << 10)
 
-    for behaviour, words in ((nonsense, "cannot parse the response"), (dies, "is truncated after")):
+    for behaviour, message in ((nonsense, "cannot parse the response"), (dies, "is truncated after")):
         leader.node.cluster.serve_streams(STREAM, behaviour)
-        with pytest.raises(CommandRejected, match=words):
-            follower.order(follower.bake, ["bread"])
+        with pytest.raises(CommandRejected, match=message):
+            follower.forward(follower.bake, ["bread"])
 
 
 def test_forwarded_command_is_not_forwarded_again(kitchens: list[Kitchen], monkeypatch: pytest.MonkeyPatch) -> None:
     _, one, other = kitchens
-    asked = threading.Event()
-    answer = other.order._handle
+    received = threading.Event()
+    answer = other.forward._handle
 
-    def noted(question: object) -> object:
-        asked.set()
-        return answer(question)
+    def record_request(request: object) -> object:
+        received.set()
+        return answer(request)
 
-    rpc.register(other.node.cluster, STREAM, noted)
+    rpc.register(other.node.cluster, STREAM, record_request)
     monkeypatch.setattr(Cluster, "leader", property(lambda _: other.node.name))
     with pytest.raises(CommandRejected, match="is no longer the leader: try again"):
-        one.order(one.bake, ["bread"])
-    assert asked.is_set()
-    assert other.told == []
+        one.forward(one.bake, ["bread"])
+    assert received.is_set()
+    assert other.baked == []

@@ -18,7 +18,7 @@ from kingbus_node.demo.waiting import wait_until
 
 
 @dataclass(frozen=True)
-class Silent:
+class UnresponsiveSource:
     """A source that accepts connections on every local address and never responds."""
 
     listener: socket.socket
@@ -30,14 +30,14 @@ class Silent:
 
 
 @pytest.fixture
-def source() -> Iterator[Silent]:
+def source() -> Iterator[UnresponsiveSource]:
     with socket.create_server(("0.0.0.0", 0), backlog=100) as listener:
         listener.settimeout(60)
-        yield Silent(listener)
+        yield UnresponsiveSource(listener)
 
 
 @pytest.fixture
-def node(source: Silent, tmp_path: Path) -> Iterator[NodeProcess]:
+def node(source: UnresponsiveSource, tmp_path: Path) -> Iterator[NodeProcess]:
     node = NodeProcess(source, tmp_path).start(ready=False)
     try:
         wait_until(lambda: node.status()["role"] == "leader", 60, "the node to lead", found=node.log_tail)
@@ -48,12 +48,12 @@ def node(source: Silent, tmp_path: Path) -> Iterator[NodeProcess]:
 
 def settings(node: NodeProcess) -> dict[str, object]:
     with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/v1/source", timeout=60) as answer:
-        held = json.load(answer)["settings"]
-    assert isinstance(held, dict)
-    return held
+        current = json.load(answer)["settings"]
+    assert isinstance(current, dict)
+    return current
 
 
-def answer(node: NodeProcess, path: str, body: Mapping[str, object] | None = None) -> tuple[int, str]:
+def post(node: NodeProcess, path: str, body: Mapping[str, object] | None = None) -> tuple[int, str]:
     """Return the HTTP status and the error detail of a POST request."""
     try:
         node.command("POST", path, body)
@@ -68,24 +68,26 @@ def test_concurrent_settings_commands_lose_no_update(node: NodeProcess) -> None:
     with ThreadPoolExecutor(2) as clients:
         for number in range(20):
             stopped = number % 2 == 0
-            orders = [
+            commands = [
                 clients.submit(node.command, "PUT", "/v1/source", {"server_id": 1000 + number}),
                 clients.submit(node.command, "POST", f"/v1/source/{'stop' if stopped else 'start'}"),
             ]
-            for order in orders:
-                order.result()
-            held = settings(node)
-            assert (held["server_id"], held["stopped"]) == (1000 + number, stopped)
+            for command in commands:
+                command.result()
+            current = settings(node)
+            assert (current["server_id"], current["stopped"]) == (1000 + number, stopped)
 
 
-def test_source_switch_rejects_conflicting_commands_and_allows_others(node: NodeProcess, source: Silent) -> None:
+def test_source_switch_rejects_conflicting_commands_and_allows_others(
+    node: NodeProcess, source: UnresponsiveSource
+) -> None:
     """The node has eight command threads, which the conflicting commands must not exhaust."""
     with ThreadPoolExecutor(32) as clients:
         silent = [f"127.0.0.{host}:{source.port}" for host in range(1, 20)]  # the node waits for each in turn
-        switch = clients.submit(answer, node, "/v1/source/switch", {"endpoints": silent})
-        wait_until(lambda: "being switched" in answer(node, "/v1/source/stop")[1], 60, "the switch to be under way")
-        orders = [clients.submit(answer, node, "/v1/source/stop") for _ in range(20)]
-        assert answer(node, "/v1/binlogs/purge", {"to": "binlog.7"}) == (404, "there is no binlog binlog.7")
-        assert {order.result()[0] for order in orders} == {503}
+        switch = clients.submit(post, node, "/v1/source/switch", {"endpoints": silent})
+        wait_until(lambda: "being switched" in post(node, "/v1/source/stop")[1], 60, "the switch to be under way")
+        commands = [clients.submit(post, node, "/v1/source/stop") for _ in range(20)]
+        assert post(node, "/v1/binlogs/purge", {"to": "binlog.7"}) == (404, "there is no binlog binlog.7")
+        assert {command.result()[0] for command in commands} == {503}
         node.kill()
         wait([switch])

@@ -25,7 +25,7 @@ from kingbus_node.demo.waiting import wait_until
 
 MONITORING = ROOT / "deploy" / "monitoring"
 SETTINGS = {"raft": {"election_timeout": "4s"}}  # no spurious election on a busy machine
-SLOWNESS = {
+LATENCY_ALERTS = {
     "KingbusCommitSlow": ("kingbus_raft_commit_seconds", 0.5),
     "KingbusFsyncSlow": ("kingbus_fsync_seconds", 0.1),
 }
@@ -60,13 +60,13 @@ def values(expression: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Watched:
+class MonitoredCluster:
     """A cluster with a replica, under load, and the Prometheus that scrapes it."""
 
-    ensemble: ClusterChain
+    chain: ClusterChain
     prometheus: prometheus.Prometheus
 
-    def shows(self, expression: str, *values: float) -> None:
+    def wait_values(self, expression: str, *values: float) -> None:
         """Wait until the query gives exactly these values."""
         wanted = sorted(values)
 
@@ -78,21 +78,21 @@ class Watched:
 
 
 @pytest.fixture(scope="module")
-def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Watched]:
+def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MonitoredCluster]:
     directory = tmp_path_factory.mktemp("certificates")
     create_certificates(directory, ["127.0.0.1"])
     shown = {"cert": str(directory / "127.0.0.1" / CERTIFICATE), "key": str(directory / "127.0.0.1" / KEY)}
-    ensemble = ClusterChain.start(
+    chain = ClusterChain.start(
         module_pool, Flavor.MYSQL, options=OPTIONS[Flavor.MYSQL], settings={**SETTINGS, "serve": {"tls": shown}}
     )
-    ensemble.replica(ensemble.follower)
-    targets = [f"127.0.0.1:{node.admin_port}" for node in ensemble.cluster.nodes]
+    chain.replica(chain.follower)
+    targets = [f"127.0.0.1:{node.admin_port}" for node in chain.cluster.nodes]
     directory = tmp_path_factory.mktemp("prometheus") / "prometheus"
     with prometheus.running(directory, {"orders": targets}, MONITORING / "rules.yaml") as running:
-        watched = Watched(ensemble, running)
-        watched.shows("count(kingbus_replica_lag_seconds)", 1)
-        ensemble.workload.everything()
-        ensemble.settle()
+        watched = MonitoredCluster(chain, running)
+        watched.wait_values("count(kingbus_replica_lag_seconds)", 1)
+        chain.workload.everything()
+        chain.settle()
         # A rate needs two scrapes after the last write.
         count = "min(count_over_time(kingbus_source_bytes_total[1h]))"
         before = running.query(count)[0].value
@@ -100,9 +100,9 @@ def watched(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
         yield watched
 
 
-def test_every_panel_shows_data(watched: Watched) -> None:
+def test_every_panel_shows_data(watched: MonitoredCluster) -> None:
     """A node is missing after a scrape times out, so wait for the next. Quantiles need ongoing load."""
-    with watched.ensemble.workload.in_background():
+    with watched.chain.workload.in_background():
         for title, expression in panels():
             filled = expression.replace("$namespace", ".*").replace("$cluster", "orders")
             filled = filled.replace("$__rate_interval", "30s")
@@ -116,7 +116,7 @@ def test_every_panel_shows_data(watched: Watched) -> None:
             wait_until(shown, 90, what, found=lambda query=filled: str(watched.prometheus.query(query)))  # type: ignore[misc]
 
 
-def test_every_alert_expression_finds_its_series(watched: Watched) -> None:
+def test_every_alert_expression_finds_its_series(watched: MonitoredCluster) -> None:
     """Skips the alerts for `source.failover` and the archive, which are disabled here."""
     for name, expression in alerts():
         if name in ("KingbusSourceUnprotected", "KingbusArchiveBehind"):
@@ -125,7 +125,7 @@ def test_every_alert_expression_finds_its_series(watched: Watched) -> None:
         wait_until(lambda query=query: watched.prometheus.query(query), 90, f"{name}: something for {query}")  # type: ignore[misc]
 
 
-def test_healthy_cluster_raises_no_alerts(watched: Watched) -> None:
+def test_healthy_cluster_raises_no_alerts(watched: MonitoredCluster) -> None:
     """Ignores disk alerts, which depend on the host, and latency alerts if something really was slow. After a scrape
     times out, the node is up again at the next one.
     """
@@ -137,39 +137,39 @@ def test_healthy_cluster_raises_no_alerts(watched: Watched) -> None:
     wait_until(lambda: not alarmed(), 90, "no alert", interval=0.2, found=lambda: str(alarmed()))
 
 
-def was_slow(watched: Watched, alert: str) -> bool:
+def was_slow(watched: MonitoredCluster, alert: str) -> bool:
     """Return whether this is a latency alert and some node really has been slow."""
-    if alert not in SLOWNESS:
+    if alert not in LATENCY_ALERTS:
         return False
-    histogram, limit = SLOWNESS[alert]
+    histogram, limit = LATENCY_ALERTS[alert]
     share = f'{histogram}_bucket{{le="{limit}"}} / ignoring(le) {histogram}_count'
     shares = [sample.value for sample in watched.prometheus.query(share)]
     assert shares, f"nothing for {share}"
     return min(shares) < 1
 
 
-def test_dashboard_variables_find_the_cluster(watched: Watched) -> None:
+def test_dashboard_variables_find_the_cluster(watched: MonitoredCluster) -> None:
     assert watched.prometheus.label_values("job", "kingbus_build_info") == ["orders"]
 
 
-def test_dashboard_shows_correct_values(watched: Watched) -> None:
+def test_dashboard_shows_correct_values(watched: MonitoredCluster) -> None:
     wanted: dict[str, list[float] | list[str]] = {
         "Quorum": [1.0],
         "Source": ["connected"],
         "Nodes up": [3.0],
         "Replicas connected": [1.0],
-        "Leader": [f"127.0.0.1:{watched.ensemble.leader.admin_port}"],
-        "Follower lag": [node.name for node in watched.ensemble.cluster.nodes],
+        "Leader": [f"127.0.0.1:{watched.chain.leader.admin_port}"],
+        "Follower lag": [node.name for node in watched.chain.cluster.nodes],
     }
-    told_by = {"Source": "state", "Leader": "instance", "Follower lag": "member"}
+    value_labels = {"Source": "state", "Leader": "instance", "Follower lag": "member"}
 
-    def said() -> dict[str, list[float] | list[str]]:
+    def panel_values() -> dict[str, list[float] | list[str]]:
         found: dict[str, list[float] | list[str]] = {}
         for title, expression in panels():
             if title in wanted:
                 filled = expression.replace("$namespace", ".*").replace("$cluster", "orders")
                 samples = watched.prometheus.query(filled)
-                label = told_by.get(title)
+                label = value_labels.get(title)
                 if label is None:
                     found[title] = sorted(one.value for one in samples)
                 else:
@@ -177,38 +177,40 @@ def test_dashboard_shows_correct_values(watched: Watched) -> None:
         return found
 
     # After a scrape times out, the node is missing until the next one.
-    wait_until(lambda: said() == wanted, 90, f"the dashboard to say {wanted}", found=lambda: str(said()))
+    wait_until(
+        lambda: panel_values() == wanted, 90, f"the dashboard to say {wanted}", found=lambda: str(panel_values())
+    )
 
 
-def test_lost_follower_raises_alert(watched: Watched) -> None:
+def test_lost_follower_raises_alert(watched: MonitoredCluster) -> None:
     """The alert takes minutes to fire, so the test accepts the pending state."""
-    follower = watched.ensemble.follower
+    follower = watched.chain.follower
     follower.kill()
     try:
-        watched.shows(f'ALERTS{{alertname="KingbusMemberUnreachable", member="{follower.name}"}}', 1)
-        watched.shows(f'ALERTS{{alertname="KingbusNodeDown", instance="127.0.0.1:{follower.admin_port}"}}', 1)
-        watched.shows('ALERTS{alertname=~"KingbusNoQuorum|KingbusNoLeader|KingbusClusterDown"}')
+        watched.wait_values(f'ALERTS{{alertname="KingbusMemberUnreachable", member="{follower.name}"}}', 1)
+        watched.wait_values(f'ALERTS{{alertname="KingbusNodeDown", instance="127.0.0.1:{follower.admin_port}"}}', 1)
+        watched.wait_values('ALERTS{alertname=~"KingbusNoQuorum|KingbusNoLeader|KingbusClusterDown"}')
     finally:
         follower.start()
-    watched.shows('ALERTS{alertname=~"KingbusMemberUnreachable|KingbusNodeDown"}')
+    watched.wait_values('ALERTS{alertname=~"KingbusMemberUnreachable|KingbusNodeDown"}')
 
 
-def test_lost_source_raises_alert(watched: Watched) -> None:
-    watched.ensemble.source.kill()
+def test_lost_source_raises_alert(watched: MonitoredCluster) -> None:
+    watched.chain.source.kill()
     try:
-        watched.shows('ALERTS{alertname="KingbusSourceDisconnected", job="orders"}', 1)
+        watched.wait_values('ALERTS{alertname="KingbusSourceDisconnected", job="orders"}', 1)
     finally:
-        watched.ensemble.source.start()
+        watched.chain.source.start()
 
 
-def test_lost_quorum_raises_alert(watched: Watched) -> None:
-    for node in watched.ensemble.cluster.nodes[1:]:
+def test_lost_quorum_raises_alert(watched: MonitoredCluster) -> None:
+    for node in watched.chain.cluster.nodes[1:]:
         node.kill()
     try:
-        watched.shows('ALERTS{alertname="KingbusNoQuorum", job="orders"}', 1)
-        watched.shows('ALERTS{alertname="KingbusNoLeader", job="orders"}', 1)
+        watched.wait_values('ALERTS{alertname="KingbusNoQuorum", job="orders"}', 1)
+        watched.wait_values('ALERTS{alertname="KingbusNoLeader", job="orders"}', 1)
     finally:
-        watched.ensemble.cluster.start()
+        watched.chain.cluster.start()
 
 
 def test_dashboard_has_valid_ids_layout_and_descriptions() -> None:

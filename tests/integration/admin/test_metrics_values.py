@@ -93,10 +93,10 @@ def sent(samples: Samples) -> dict[str, float]:
     return {label.removeprefix("replica="): value for (found, label), value in samples.items() if found == name}
 
 
-def is_sum_of(told: float | None, *clients: CountingReplica) -> bool:
+def is_sum_of(reported: float | None, *clients: CountingReplica) -> bool:
     """Return whether the count equals what `clients` received, plus their logins, which they did not count."""
     received = sum(one.received for one in clients)
-    return told is not None and received < told <= received + LOGIN * len(clients)
+    return reported is not None and received < reported <= received + LOGIN * len(clients)
 
 
 def serve_processes(chain: Chain) -> list[int]:
@@ -135,11 +135,11 @@ def test_counters_are_correct_across_serve_processes(pool: Pool) -> None:
 
         def agreed() -> Samples | None:
             now = scrape(chain)
-            told = sent(now)
-            right = [is_sum_of(told.get(one.uuid), one) for one in streaming]
+            reported = sent(now)
+            right = [is_sum_of(reported.get(one.uuid), one) for one in streaming]
             # The node collects the total slightly later than the per-replica counts.
             right.append(is_sum_of(now["kingbus_replicas_sent_bytes_total", ""], *streaming))
-            return now if len(told) == 3 and all(right) else None
+            return now if len(reported) == 3 and all(right) else None
 
         now = wait_until(
             agreed,

@@ -46,7 +46,7 @@ def metrics(chain: Chain) -> dict[str, float]:
     return {name: float(value) for name, value in samples}
 
 
-def ask(chain: Chain, statement: str) -> list[dict[str, object]]:
+def query(chain: Chain, statement: str) -> list[dict[str, object]]:
     """Run an SQL statement on the node and return its rows."""
     with (
         closing(
@@ -143,7 +143,7 @@ def test_metrics_count_received_and_sent_data(chain: Chain) -> None:
 def test_show_replica_status_reports_the_source_connection(chain: Chain) -> None:
     chain.wait_node()
     statement = "SHOW REPLICA STATUS" if chain.source.flavor is Flavor.MYSQL else "SHOW SLAVE STATUS"
-    (row,) = ask(chain, statement)
+    (row,) = query(chain, statement)
     word, replica = ("Source", "Replica") if chain.source.flavor is Flavor.MYSQL else ("Master", "Slave")
     last = chain.source.sql("SHOW BINARY LOGS")[-1]
     assert row[f"{replica}_IO_Running"] == "Yes"

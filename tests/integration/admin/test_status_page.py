@@ -22,7 +22,7 @@ PICTURES = os.environ.get("KINGBUS_PICTURES")
 DESK, PHONE = (1280, 900), (390, 800)
 
 
-def keep(page: Page, name: str) -> None:
+def save_screenshot(page: Page, name: str) -> None:
     if PICTURES:
         Path(PICTURES, f"{name}.webp").write_bytes(page.screenshot())
 
@@ -33,14 +33,14 @@ def fits(page: Page) -> bool:
 
 
 def test_status_page_shows_healthy_degraded_down_and_stale(pool: Pool, tmp_path: Path) -> None:
-    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings={"raft": {"election_timeout": "1s"}})
-    leader, (asked, other) = ensemble.leader, ensemble.cluster.followers(ensemble.leader)
-    replica = ensemble.replica(leader)
-    ensemble.workload.small()
-    ensemble.converge(replica)
+    chain = ClusterChain.start(pool, Flavor.MYSQL, settings={"raft": {"election_timeout": "1s"}})
+    leader, (viewed, other) = chain.leader, chain.cluster.followers(chain.leader)
+    replica = chain.replica(leader)
+    chain.workload.small()
+    chain.converge(replica)
     with browser(tmp_path / "browser.log") as page:
         page.screen(*DESK)
-        page.open(f"http://{asked.place.host}:{asked.admin_port}/")
+        page.open(f"http://{viewed.place.host}:{viewed.admin_port}/")
         page.wait_for("Healthy: all is well")
         uuid = str(replica.value("SELECT @@server_uuid"))
         page.wait_for(uuid)
@@ -48,26 +48,26 @@ def test_status_page_shows_healthy_degraded_down_and_stale(pool: Pool, tmp_path:
 
         def plotted() -> bool:
             """Return whether the plot has enough points. Each covers ten seconds."""
-            ensemble.workload.small()
+            chain.workload.small()
             points = page.evaluate("document.querySelector('polyline')?.points.length")
             return isinstance(points, int) and points > (20 if PICTURES else 1)
 
         wait_until(plotted, 300, "a plot", interval=0.5, found=page.text)
         assert fits(page)
-        keep(page, "healthy")
+        save_screenshot(page, "healthy")
         page.screen(*PHONE, dark=True)
         assert fits(page), "a phone"
         assert uuid in page.text()
-        keep(page, "phone")
+        save_screenshot(page, "phone")
 
         page.screen(*DESK)
         other.kill()
         page.wait_for(f"Degraded: {other.name}: unreachable: one more failure stops the cluster")
-        keep(page, "degraded")
+        save_screenshot(page, "degraded")
         leader.kill()
         page.wait_for("Down: ")
-        keep(page, "down")
-        asked.pause_core()
+        save_screenshot(page, "down")
+        viewed.pause_core()
         page.wait_for("Unknown: the data below is out of date")
-        asked.resume()
+        viewed.resume()
         page.wait_for("Down: ")

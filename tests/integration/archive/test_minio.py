@@ -24,8 +24,8 @@ from kingbus_node.demo.servers.replication import Upstream, executed, replicate
 from kingbus_node.demo.waiting import wait_until
 
 REGION = "eu-west-1"
-NOBODY = ReservedPort()
-STOPPED = f"https://127.0.0.1:{NOBODY.number}"
+CLOSED_PORT = ReservedPort()
+STOPPED = f"https://127.0.0.1:{CLOSED_PORT.number}"
 
 
 @pytest.fixture(scope="module")

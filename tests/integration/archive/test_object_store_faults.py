@@ -73,11 +73,11 @@ def names(node: NodeProcess) -> list[str]:
     return [one["name"] for one in files]
 
 
-def wait_verdict(node: NodeProcess, words: str) -> None:
-    def told() -> str:
+def wait_health(node: NodeProcess, words: str) -> None:
+    def health() -> str:
         return str(node.status()["verdict"])
 
-    wait_until(lambda: words in told(), 120, words, interval=0.2, found=told)
+    wait_until(lambda: words in health(), 120, words, interval=0.2, found=health)
 
 
 @pytest.mark.timeout(900)
@@ -113,10 +113,10 @@ def test_store_outage_blocks_only_readers_of_archived_binlogs(
     gate.heal()
     gate.choose_fault = lambda _: Fault.FULL
     chain.workload.small(1)
-    wait_verdict(chain.node, "cannot archive binlogs")
+    wait_health(chain.node, "cannot archive binlogs")
     late = pool.server(chain.source.binaries.release.name)
     replicate(late, chain.upstream)
-    wait_verdict(chain.node, "read all of the archive")
+    wait_health(chain.node, "read all of the archive")
     gate.heal()
     chain.converge(replica, late)
     wait_archived(chain.node)
@@ -128,11 +128,11 @@ def test_store_outage_blocks_only_readers_of_archived_binlogs(
 def test_archive_gap_purges_older_files_and_is_never_served(pool: Pool, store: ObjectStore, where: str) -> None:
     archive = store.settings(url=f"s3://binlogs/hole-{where}", interval="100ms")
     chain = with_history(pool, Flavor.MYSQL, archive)
-    files, parcels = names(chain.node), open_archive(ArchiveSettings.model_validate(archive))
-    stored = list(parcels.all(1))
-    ends = next(at for at, about in enumerate(stored) if files[1] in (file.name for file in about.files))
-    for about in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
-        parcels.bucket.delete(object_name(parcels.parts[-1].name, about.first))
+    files, objects = names(chain.node), open_archive(ArchiveSettings.model_validate(archive))
+    stored = list(objects.all(1))
+    ends = next(at for at, obj in enumerate(stored) if files[1] in (file.name for file in obj.files))
+    for obj in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
+        objects.bucket.delete(object_name(objects.parts[-1].name, obj.first))
     replica = chain.replica(FilePosition(files[0]))
     wait_until(
         lambda: names(chain.node) == files[3:], 120, "a purge", interval=0.2, found=lambda: str(names(chain.node))
@@ -162,19 +162,19 @@ def test_cluster_copy_reports_conflict_and_overwrites_nothing(pool: Pool, store:
         chain.wait_node()
     wait_archived(chain.node)
     chain.node.stop()
-    asked = len(gate.requests)
+    request_count = len(gate.requests)
     with copy:
         with chain.workload.in_background():
-            wait_verdict(copy, "copied from this one")
+            wait_health(copy, "copied from this one")
         copy.stop()
-        wait_verdict(copy.start(), "copied from this one")
-        assert [one for one in gate.requests[asked:] if one.method == "PUT" and "/probe/" not in one.path] == []
+        wait_health(copy.start(), "copied from this one")
+        assert [one for one in gate.requests[request_count:] if one.method == "PUT" and "/probe/" not in one.path] == []
         copy.stop()
         own["url"] = "s3://binlogs/copy"
         old, new = (open_archive(ArchiveSettings.model_validate(archive)), Bucket(ArchiveSettings.model_validate(own)))
-        for about in old.all(1):
-            name = object_name(old.parts[-1].name, about.first)
-            new.create(name, old.bucket.read(name, about.length))
+        for obj in old.all(1):
+            name = object_name(old.parts[-1].name, obj.first)
+            new.create(name, old.bucket.read(name, obj.length))
         copy.start()
         for _ in range(3):
             chain.workload.small(1)
@@ -188,8 +188,8 @@ def test_200_concurrent_dumps_fetch_each_object_once(pool: Pool, store: ObjectSt
     chain = with_history(pool, Flavor.MYSQL, archive)
     command = file_command(chain.source.binary_logs()[0])
     stored = open_archive(ArchiveSettings.model_validate(archive)).all(1)
-    lengths = {f"{about.first:020d}": about.length for about in stored}
-    asked = len(gate.requests)
+    lengths = {f"{obj.first:020d}": obj.length for obj in stored}
+    request_count = len(gate.requests)
 
     def read(_: int) -> bytes:
         got = dump(chain.node.port, command, CHECKSUMS)
@@ -199,7 +199,7 @@ def test_200_concurrent_dumps_fetch_each_object_once(pool: Pool, store: ObjectSt
 
     with ThreadPoolExecutor(200) as readers:
         assert len(set(readers.map(read, range(200)))) == 1
-    whole = Counter(one.path[-20:] for one in gate.requests[asked:] if lengths.get(one.path[-20:]) == one.size)
+    whole = Counter(one.path[-20:] for one in gate.requests[request_count:] if lengths.get(one.path[-20:]) == one.size)
     # a header read fetches a smaller one whole
     big = [count for name, count in whole.items() if lengths[name] > 16 << 10]
     assert len(big) >= 4
@@ -214,10 +214,10 @@ def test_local_binlogs_are_kept_when_bucket_loses_objects(pool: Pool, store: Obj
         write()
         chain.wait_node()
         wait_archived(chain.node)
-    first, parcels = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
-    for about in list(parcels.all(1))[:-1]:
-        parcels.bucket.delete(object_name(parcels.parts[-1].name, about.first))
-    wait_verdict(chain.node, "is missing from the archive: run FLUSH BINARY LOGS")
+    first, objects = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
+    for obj in list(objects.all(1))[:-1]:
+        objects.bucket.delete(object_name(objects.parts[-1].name, obj.first))
+    wait_health(chain.node, "is missing from the archive: run FLUSH BINARY LOGS")
     wait_until(lambda: first not in names(chain.node), 120, "a purge", interval=0.2)
     assert kept in names(chain.node)
 
@@ -253,7 +253,7 @@ def test_hung_store_and_invalid_endpoint_are_reported(pool: Pool, tmp_path: Path
     chain.node.stop()
     (newest := max(directory.glob("*/0*"))).unlink()
     os.mkfifo(newest)  # open() blocks forever, as on a mount whose server is down
-    wait_verdict(chain.node.start(), "is not responding")
+    wait_health(chain.node.start(), "is not responding")
     chain.node.stop()
     archive |= {
         "url": "s3://binlogs/typo",
@@ -261,7 +261,7 @@ def test_hung_store_and_invalid_endpoint_are_reported(pool: Pool, tmp_path: Path
         "credentials_file": str(directory / "c"),
     }
     (directory / "c").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
-    wait_verdict(chain.node.start(), "archive.endpoint is not a valid URL")
+    wait_health(chain.node.start(), "archive.endpoint is not a valid URL")
 
 
 @pytest.mark.parametrize("way", ["copy", "snapshot"])
@@ -319,11 +319,11 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
     write(1)
     chain.workload.flush_logs()
     write(1)
-    parcels = open_archive(ArchiveSettings.model_validate(archive))
-    warm = [about.first for about in parcels.all(1)]
+    objects = open_archive(ArchiveSettings.model_validate(archive))
+    warm = [obj.first for obj in objects.all(1)]
     write(6)
     # The oldest object is cold, and so are most of those in the second file, where the server's search goes first.
-    cold = [object_name(parcels.parts[-1].name, one.first) for one in parcels.all(1) if one.first not in warm[1:]]
+    cold = [object_name(objects.parts[-1].name, one.first) for one in objects.all(1) if one.first not in warm[1:]]
     chain.workload.flush_logs()
     chain.converge(backup)
     backup.sql("STOP REPLICA", "RESET REPLICA ALL")

@@ -45,13 +45,13 @@ def test_exported_files_match_source_byte_for_byte(chain: Chain, tmp_path: Path)
     workload.random_transactions(1, count=200)
     workload.flush_logs()
     chain.wait_node()
-    told = kingbus(chain, "binlogs", "export", "--all", "--to", str(tmp_path / "out")).decode()
+    text_output = kingbus(chain, "binlogs", "export", "--all", "--to", str(tmp_path / "out")).decode()
     files = closed_files(chain)
     assert len(files) >= 2
     for file in files:
         # The server flags a file as in use while writing it, and MariaDB also records its progress there.
         assert first_difference(tmp_path / "out" / file.name, file) is None, file.name
-    assert told.startswith(f"{len(files) + 1} files, ")
+    assert text_output.startswith(f"{len(files) + 1} files, ")
     assert not list((tmp_path / "out").glob("*.part"))
     tool = chain.source.binaries.binlog
     read = subprocess.run(
@@ -105,7 +105,7 @@ def test_rows_have_column_names_with_full_row_metadata(shared: Chain) -> None:
 
 
 def test_unknown_file_or_replica_gives_one_line_error(shared: Chain, tmp_path: Path) -> None:
-    for arguments, told in (
+    for arguments, text_output in (
         (("binlogs", "events", "nothing.000001"), "there is no binlog file 'nothing.000001'"),
         (("binlogs", "export", "nothing.000001", "--to", str(tmp_path)), "there is no binlog file nothing.000001"),
         (("replicas", "kill", "nobody"), "no connected replica 'nobody'"),
@@ -114,7 +114,7 @@ def test_unknown_file_or_replica_gives_one_line_error(shared: Chain, tmp_path: P
         command += ["--admin", f"http://127.0.0.1:{shared.node.admin_port}"]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
         assert (done.returncode, done.stdout) == (1, "")
-        assert told in done.stderr
+        assert text_output in done.stderr
         assert done.stderr.count("\n") == 1
 
 

@@ -40,37 +40,37 @@ def kingbus(node: NodeProcess, *arguments: str) -> str:
     return done.stdout
 
 
-def told(node: NodeProcess, *arguments: str) -> object:
+def json_output(node: NodeProcess, *arguments: str) -> object:
     value: object = json.loads(kingbus(node, *arguments, "-o", "json"))
     return value
 
 
 def rows(node: NodeProcess, *arguments: str) -> list[dict[str, object]]:
-    found = told(node, *arguments)
+    found = json_output(node, *arguments)
     assert isinstance(found, list)
     return found
 
 
 def part(node: NodeProcess, name: str, *arguments: str) -> dict[str, object]:
-    found = told(node, *arguments)
+    found = json_output(node, *arguments)
     assert isinstance(found, dict)
     inner = found[name]
     assert isinstance(inner, dict)
     return inner
 
 
-def transfer(ensemble: ClusterChain, asked: NodeProcess, *to: str) -> str:
+def transfer(chain: ClusterChain, via: NodeProcess, *to: str) -> str:
     """Transfer leadership and return the command's output.
 
     Waits until every node knows the new leader, because until then a follower may forward to the old one.
     """
-    said = kingbus(asked, "leader", "transfer", *to)
+    output = kingbus(via, "leader", "transfer", *to)
 
     def known() -> set[object]:
-        return {node.status(local=True)["leader"] for node in ensemble.cluster.nodes}
+        return {node.status(local=True)["leader"] for node in chain.cluster.nodes}
 
-    eventually(lambda: known() == {said.removesuffix(" is the leader\n")}, f"all to know that {said}", known)
-    return said
+    eventually(lambda: known() == {output.removesuffix(" is the leader\n")}, f"all to know that {output}", known)
+    return output
 
 
 def eventually(condition: Callable[[], bool], what: str, found: Callable[[], object]) -> None:
@@ -96,7 +96,7 @@ def test_every_node_reports_same_members_and_leader(shared: ClusterChain) -> Non
 
         def shown(node: NodeProcess = node) -> tuple[object, object]:
             """Return this node's view of the leader. The member list above is the leader's view."""
-            found = told(node, "leader", "show")
+            found = json_output(node, "leader", "show")
             assert isinstance(found, dict)
             return found["leader"], found["admin"]
 
@@ -155,7 +155,7 @@ def test_any_node_lists_and_kills_replicas_of_all_nodes(shared: ClusterChain) ->
     shared.converge(*replicas.values())
 
 
-def ask(node: NodeProcess, statement: str) -> list[tuple[object, ...]]:
+def query(node: NodeProcess, statement: str) -> list[tuple[object, ...]]:
     connection = connect(node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
     with closing(connection), connection.cursor() as cursor:
         cursor.execute(statement)
@@ -168,27 +168,27 @@ def test_binlogs_are_purged_by_sql_on_any_node(shared: ClusterChain) -> None:
         shared.workload.small()
         shared.workload.flush_logs()
     shared.settle()
-    files = [str(row[0]) for row in ask(shared.leader, "SHOW BINARY LOGS")]
+    files = [str(row[0]) for row in query(shared.leader, "SHOW BINARY LOGS")]
     follower = shared.follower
 
     def purged() -> bool:
         """A file that a replica still reads is kept, and replicas of earlier tests may only just have passed it."""
-        ask(follower, f"PURGE BINARY LOGS TO '{files[1]}'")
-        return str(ask(follower, "SHOW BINARY LOGS")[0][0]) == files[1]
+        query(follower, f"PURGE BINARY LOGS TO '{files[1]}'")
+        return str(query(follower, "SHOW BINARY LOGS")[0][0]) == files[1]
 
-    eventually(purged, "the purge to take effect where it was asked for", lambda: ask(follower, "SHOW BINARY LOGS"))
-    assert str(ask(shared.leader, "SHOW BINARY LOGS")[0][0]) == files[1]
-    ask(follower, "PURGE BINARY LOGS BEFORE '2000-01-01'")
+    eventually(purged, "the purge to take effect where it was asked for", lambda: query(follower, "SHOW BINARY LOGS"))
+    assert str(query(shared.leader, "SHOW BINARY LOGS")[0][0]) == files[1]
+    query(follower, "PURGE BINARY LOGS BEFORE '2000-01-01'")
     for node in (follower, shared.leader):
         with pytest.raises(pymysql.MySQLError) as refused:
-            ask(node, f"PURGE BINARY LOGS TO '{files[0]}'")
+            query(node, f"PURGE BINARY LOGS TO '{files[0]}'")
         assert refused.value.args == (1373, "Target log not found in binlog index")
 
     def all_purged() -> bool:
-        ask(follower, "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
-        return [str(row[0]) for row in ask(follower, "SHOW BINARY LOGS")] == files[-1:]
+        query(follower, "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
+        return [str(row[0]) for row in query(follower, "SHOW BINARY LOGS")] == files[-1:]
 
-    eventually(all_purged, "all but the last file to go", lambda: ask(follower, "SHOW BINARY LOGS"))
+    eventually(all_purged, "all but the last file to go", lambda: query(follower, "SHOW BINARY LOGS"))
 
 
 def source_status(node: NodeProcess) -> dict[str, object]:
@@ -210,28 +210,28 @@ def test_show_replica_status_is_the_same_on_every_node(shared: ClusterChain) -> 
     }
     for node in shared.cluster.nodes:
 
-        def tells(node: NodeProcess = node) -> dict[str, object]:
+        def reported(node: NodeProcess = node) -> dict[str, object]:
             status = source_status(node)
             status["Executed_Gtid_Set"] = str(status["Executed_Gtid_Set"]).replace("\n", "")
             return {name: status[name] for name in wanted}
 
-        eventually(lambda tells=tells: tells() == wanted, f"{node.name} to tell {wanted}", tells)  # type: ignore[misc]
+        eventually(lambda reported=reported: reported() == wanted, f"{node.name} to tell {wanted}", reported)  # type: ignore[misc]
 
 
 def test_stopped_source_stays_stopped_after_leader_change(shared: ClusterChain) -> None:
     shared.settle()
-    asked = shared.follower
-    kingbus(asked, "source", "stop")
-    assert part(asked, "settings", "source", "show")["stopped"] is True
+    via = shared.follower
+    kingbus(via, "source", "stop")
+    assert part(via, "settings", "source", "show")["stopped"] is True
 
     def state() -> object:
         """The source reader stops shortly after the command returns."""
-        return part(asked, "status", "source", "show")["state"]
+        return part(via, "status", "source", "show")["state"]
 
     eventually(lambda: state() == "stopped", "the source to be stopped", state)
     before = executed(shared.source)
     shared.workload.small()
-    transfer(shared, asked)
+    transfer(shared, via)
     eventually(lambda: state() == "stopped", "the source to be stopped", state)
     assert {node.executed() for node in shared.cluster.nodes} == {before}
 
@@ -239,22 +239,22 @@ def test_stopped_source_stays_stopped_after_leader_change(shared: ClusterChain) 
         return {node.name: str(source_status(node)["Replica_IO_Running"]) for node in shared.cluster.nodes}
 
     eventually(lambda: set(running().values()) == {"No"}, "every node to tell that the source is stopped", running)
-    kingbus(asked, "source", "start")
+    kingbus(via, "source", "start")
     shared.settle()
 
 
 def test_source_settings_survive_leader_change(shared: ClusterChain) -> None:
-    asked = shared.follower
-    kingbus(asked, "source", "set", "--retry-max", "2s", "--no-semi-sync")
-    transfer(shared, asked)
+    via = shared.follower
+    kingbus(via, "source", "set", "--retry-max", "2s", "--no-semi-sync")
+    transfer(shared, via)
 
     def settings() -> tuple[object, object]:
         """A new leader reports only what it knows to be committed: everything, once its first entry commits."""
-        now = part(asked, "settings", "source", "show")
+        now = part(via, "settings", "source", "show")
         return now["retry"], now["semi_sync"]
 
     eventually(lambda: settings() == ({"initial": 0.05, "max": 2.0}, False), "the settings to be those", settings)
-    refused = run(asked, "source", "set", "--retry-max", "soon")
+    refused = run(via, "source", "set", "--retry-max", "soon")
     assert refused.returncode == 1
     assert "source.retry.max: 'soon': expected a duration" in refused.stderr
     shared.workload.small()
@@ -262,34 +262,34 @@ def test_source_settings_survive_leader_change(shared: ClusterChain) -> None:
 
 
 def test_source_switch_needs_force_if_server_lacks_transactions(pool: Pool) -> None:
-    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
-    second, stranger = pool.server("mysql-8.4", {"log-replica-updates": "ON"}), pool.server("mysql-8.4")
-    replicate(second, Upstream(ensemble.source.port))
-    wait_caught_up(ensemble.source, second)
-    ensemble.settle()
-    asked = ensemble.follower
+    chain = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
+    second, unrelated = pool.server("mysql-8.4", {"log-replica-updates": "ON"}), pool.server("mysql-8.4")
+    replicate(second, Upstream(chain.source.port))
+    wait_caught_up(chain.source, second)
+    chain.settle()
+    via = chain.follower
 
-    refused = run(asked, "source", "switch", f"127.0.0.1:{stranger.port}")
+    refused = run(via, "source", "switch", f"127.0.0.1:{unrelated.port}")
     assert refused.returncode == 1
-    uuid = text(ensemble.source.value("SELECT @@server_uuid"))
+    uuid = text(chain.source.value("SELECT @@server_uuid"))
     assert ", which the log holds. " in refused.stderr
     assert uuid in refused.stderr
-    assert part(asked, "status", "source", "show")["endpoint"] == f"127.0.0.1:{ensemble.source.port}"
+    assert part(via, "status", "source", "show")["endpoint"] == f"127.0.0.1:{chain.source.port}"
 
-    unreachable = run(asked, "source", "switch", "127.0.0.1:1")
+    unreachable = run(via, "source", "switch", "127.0.0.1:1")
     assert unreachable.returncode == 1
     assert "cannot query the server" in unreachable.stderr
-    ensemble.workload.small()
-    ensemble.settle()
+    chain.workload.small()
+    chain.settle()
 
-    wait_caught_up(ensemble.source, second)
-    kingbus(asked, "source", "switch", f"127.0.0.1:{second.port}")
+    wait_caught_up(chain.source, second)
+    kingbus(via, "source", "switch", f"127.0.0.1:{second.port}")
     promote(second)
     second.sql("CREATE DATABASE after_switch", "CREATE TABLE after_switch.t (a INT PRIMARY KEY)")
     second.sql("INSERT INTO after_switch.t VALUES (1)")
-    ensemble.wait_gtids(executed(second), *ensemble.cluster.nodes)
+    chain.wait_gtids(executed(second), *chain.cluster.nodes)
     there = f"127.0.0.1:{second.port}"
-    for node in ensemble.cluster.nodes:
+    for node in chain.cluster.nodes:
 
         def endpoint(node: NodeProcess = node) -> object:
             """Return the source's endpoint, which may be missing if the leader does not respond in time."""
@@ -297,13 +297,13 @@ def test_source_switch_needs_force_if_server_lacks_transactions(pool: Pool) -> N
 
         eventually(lambda endpoint=endpoint: endpoint() == there, f"{node.name} to name {there}", endpoint)  # type: ignore[misc]
 
-    stranger.sql("CREATE DATABASE of_the_stranger")
-    kingbus(asked, "source", "switch", f"127.0.0.1:{stranger.port}", "--force")
-    settings = part(asked, "settings", "source", "show")
+    unrelated.sql("CREATE DATABASE of_the_stranger")
+    kingbus(via, "source", "switch", f"127.0.0.1:{unrelated.port}", "--force")
+    settings = part(via, "settings", "source", "show")
     assert uuid in str(settings["accept_missing"])
     eventually(
-        lambda: text(stranger.value("SELECT @@server_uuid")) in asked.executed(), "the stranger's transactions",
-        lambda: told(asked, "source", "show"),
+        lambda: text(unrelated.value("SELECT @@server_uuid")) in via.executed(), "the stranger's transactions",
+        lambda: json_output(via, "source", "show"),
     )  # fmt: skip
 
 
@@ -312,32 +312,30 @@ def promote(replica: Server) -> None:
 
 
 def test_member_is_added_and_removed_under_load(pool: Pool) -> None:
-    ensemble = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
-    leader = ensemble.leader
-    with ensemble.workload.in_background():
+    chain = ClusterChain.start(pool, Flavor.MYSQL, settings=SETTINGS)
+    leader = chain.leader
+    with chain.workload.in_background():
         joining = NodeProcess(
-            ensemble.source, leader.directory.parent / "node-4", name="node-4",
+            chain.source, leader.directory.parent / "node-4", name="node-4",
             settings=SETTINGS,
         )  # fmt: skip
         joining.standalone = False
-        ensemble.cluster.nodes.append(joining)
+        chain.cluster.nodes.append(joining)
         joining.start(ready=False)
-        asked = ensemble.follower
-        kingbus(asked, "members", "add", f"127.0.0.1:{joining.raft_port}", "--name", "node-4")
+        via = chain.follower
+        kingbus(via, "members", "add", f"127.0.0.1:{joining.raft_port}", "--name", "node-4")
 
         def votes() -> bool:
-            return {row["name"]: row["role"] for row in rows(asked, "members", "list")}.get("node-4") == "follower"
+            return {row["name"]: row["role"] for row in rows(via, "members", "list")}.get("node-4") == "follower"
 
-        eventually(votes, "node-4 to vote", lambda: rows(asked, "members", "list"))
-        refused = run(asked, "members", "add", f"127.0.0.1:{joining.raft_port}")
+        eventually(votes, "node-4 to vote", lambda: rows(via, "members", "list"))
+        refused = run(via, "members", "add", f"127.0.0.1:{joining.raft_port}")
         assert refused.returncode == 1
         assert "member" in refused.stderr
-    ensemble.settle()
-    kingbus(asked, "members", "remove", "node-4")
-    eventually(
-        lambda: len(rows(asked, "members", "list")) == 3, "three members", lambda: rows(asked, "members", "list")
-    )
+    chain.settle()
+    kingbus(via, "members", "remove", "node-4")
+    eventually(lambda: len(rows(via, "members", "list")) == 3, "three members", lambda: rows(via, "members", "list"))
     joining.kill()
-    ensemble.cluster.nodes.remove(joining)
-    ensemble.workload.small()
-    ensemble.settle()
+    chain.cluster.nodes.remove(joining)
+    chain.workload.small()
+    chain.settle()

@@ -49,13 +49,13 @@ def assert_nothing_is_left(directory: Path) -> None:
 @pytest.mark.long(but="mysql")
 def test_demo_ends_with_equal_tables_and_exit_code_0(flavor: Flavor, tmp_path: Path) -> None:
     with start(flavor, tmp_path, "--seconds", "6") as demo:
-        said, _ = demo.communicate(timeout=150)
-    assert demo.returncode == 0, said
-    assert re.search(r"starting 3 Kingbus nodes(.|\n)*status pages.*: http://127.0.0.1:\d+, ", said)
-    assert re.search(r"killed node-\d, the leader \(SIGKILL\)", said)
-    assert "the replica received its next transaction after" in said
-    assert "all nodes shut down cleanly" in said
-    assert "The replica has the same data as the source." in said
+        output, _ = demo.communicate(timeout=150)
+    assert demo.returncode == 0, output
+    assert re.search(r"starting 3 Kingbus nodes(.|\n)*status pages.*: http://127.0.0.1:\d+, ", output)
+    assert re.search(r"killed node-\d, the leader \(SIGKILL\)", output)
+    assert "the replica received its next transaction after" in output
+    assert "all nodes shut down cleanly" in output
+    assert "The replica has the same data as the source." in output
     assert_nothing_is_left(tmp_path)
 
 
@@ -64,13 +64,13 @@ def test_demo_ends_with_equal_tables_and_exit_code_0(flavor: Flavor, tmp_path: P
 def test_an_interrupted_demo_leaves_nothing_behind(number: signal.Signals, tmp_path: Path) -> None:
     with start(Flavor.MARIADB, tmp_path, "--seconds", "60") as demo:
         assert demo.stdout is not None
-        said = ""
-        while "replica is now replicating" not in said:
+        output = ""
+        while "replica is now replicating" not in output:
             line = demo.stdout.readline()
-            assert line, said
-            said += line
+            assert line, output
+            output += line
         demo.send_signal(number)
         rest, _ = demo.communicate(timeout=60)
-    assert demo.returncode == 130, said + rest
+    assert demo.returncode == 130, output + rest
     assert "Traceback" not in rest
     assert_nothing_is_left(tmp_path)

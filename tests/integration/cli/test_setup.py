@@ -40,14 +40,14 @@ COMMON = SharedSettings(
 def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: Shell, pool: Pool) -> None:
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
     shell.run("echo reads-the-source > source.password")
-    told = shell.run(
+    output = shell.run(
         f"kingbus setup {' '.join(hosts)} --source 127.0.0.1:3307 --user kingbus --password-file source.password"
     )
-    shell.run(MACHINES + told.partition("start the nodes:\n\n")[2])
+    shell.run(MACHINES + output.partition("start the nodes:\n\n")[2])
     first = shell.directory / "cluster" / hosts[0]
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     shell.wait_voters(3)
-    assert "chown -R root:kingbus /etc/kingbus" in told
+    assert "chown -R root:kingbus /etc/kingbus" in output
     assert (shell.directory / "machines" / hosts[0] / "etc/kingbus/source.password").stat().st_mode & 0o777 == 0o640
 
     (text,) = blocks("docs/clients.md", "## When a node dies", "haproxy")
@@ -55,7 +55,7 @@ def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: She
     (shell.directory / "haproxy.cfg").write_text(text.replace("/etc/haproxy/kingbus.crt", f"{first}/peer/ca.crt"))
     replica = pool.server("mysql-8.4")
     password = (first / "repl.password").read_text()
-    assert re.search(rf"{password}|reads-the-source", told) is None
+    assert re.search(rf"{password}|reads-the-source", output) is None
     with haproxy.running(shell.directory / "haproxy.cfg"):
         replicate(replica, Upstream(3307, password=password, host=f"{shell.network}9"))
         shell.source.sql("CREATE DATABASE w", "CREATE TABLE w.t (a INT PRIMARY KEY)", "INSERT INTO w.t VALUES (1)")

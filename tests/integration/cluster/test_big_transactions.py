@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.exec_nodes, pytest.mark.on_request]
 ROW = 8 << 20
 ROWS = 128
 CORE_MEMORY = 300 << 20
-PATIENCE = 1500.0
+TIMEOUT = 1500.0
 
 
 @pytest.mark.timeout(3600)
@@ -37,12 +37,12 @@ def test_1_gib_transaction_replicates_in_bounded_memory(pool: Pool, flavor: Flav
     for node in ensemble.cluster.nodes:
         wait_until(
             lambda node=node: node.executed() != before[node.name],  # type: ignore[misc]
-            PATIENCE,
+            TIMEOUT,
             f"{node!r} to hold the transaction",
             interval=0.5,
             found=node.log_tail,
         )
-    wait_caught_up(source, replica, PATIENCE)
+    wait_caught_up(source, replica, TIMEOUT)
     ensemble.converge(replica)
     for node in ensemble.cluster.nodes:
         peak = peak_memory(node)

@@ -21,18 +21,30 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
 def test_repeated_bootstrap_lowers_expected_voters(lab: Lab) -> None:
     """Three voters were requested but only one can be scheduled. It must not wait for the others forever."""
     cluster = lab.add(lab.network.add_proxy()).start().cluster
-    heard: list[LeaderTerm | None] = []
-    cluster.add_term_listener(heard.append)
+    terms: list[LeaderTerm | None] = []
+    cluster.add_term_listener(terms.append)
 
-    born = cluster.bootstrap(cluster_id="a-cluster", voters=3, deadline=new_deadline())
+    bootstrapped = cluster.bootstrap(cluster_id="a-cluster", voters=3, deadline=new_deadline())
     assert cluster.is_leader
     assert cluster.expected_voters == 3
-    assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=3, deadline=new_deadline()) == born
+    assert (
+        cluster.bootstrap(
+            cluster_id="a-cluster", incarnation=bootstrapped.incarnation, voters=3, deadline=new_deadline()
+        )
+        == bootstrapped
+    )
     with pytest.raises(ChangeRefusedError, match="was replaced"):
-        cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk + 1, voters=1, deadline=new_deadline())
+        cluster.bootstrap(
+            cluster_id="a-cluster", incarnation=bootstrapped.incarnation + 1, voters=1, deadline=new_deadline()
+        )
     cluster.leader_term().barrier(new_deadline())
-    assert heard == [None], "the work cannot begin yet"
+    assert terms == [None], "the work cannot begin yet"
 
-    assert cluster.bootstrap(cluster_id="a-cluster", incarnation=born.disk, voters=1, deadline=new_deadline()) == born
+    assert (
+        cluster.bootstrap(
+            cluster_id="a-cluster", incarnation=bootstrapped.incarnation, voters=1, deadline=new_deadline()
+        )
+        == bootstrapped
+    )
     assert cluster.expected_voters == 0
-    poll_until(lambda: heard == [None, cluster.leader_term()], "who leads knows that the work can begin")
+    poll_until(lambda: terms == [None, cluster.leader_term()], "who leads knows that the work can begin")

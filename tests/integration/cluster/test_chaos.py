@@ -40,10 +40,10 @@ def test_chaos_rounds_lose_and_duplicate_nothing(stage: ChaosTestbed) -> None:
         assert result.failure == "", faults
         assert result.verdict.wrong == 0, (faults, result.verdict)
         assert result.verdict.acknowledged > 30
-    _a_replica_that_lies_is_found_out(stage)
+    _assert_checker_detects_tampering(stage)
 
 
-def _a_replica_that_lies_is_found_out(stage: ChaosTestbed) -> None:
+def _assert_checker_detects_tampering(stage: ChaosTestbed) -> None:
     """Check the checker: on the replica, delete one transaction, duplicate one, change one and invent one."""
     record, clients = stage.clients.record, stage.clients.numbers
     one, other, third = (

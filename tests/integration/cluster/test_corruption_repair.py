@@ -28,15 +28,15 @@ from kingbus_node.store.entry import Flag
 from kingbus_node.store.segment import read_header, walk
 
 GOOD, BAD = b"pay 1000 to Mary", b"pay 9000 to Mary"
-SENT_AWAY = b"corrupt in this node's log"
-CALM: Settings = {"raft": {"election_timeout": "4s"}}
+CORRUPTION_ERROR = b"corrupt in this node's log"
+STABLE_LEADER: Settings = {"raft": {"election_timeout": "4s"}}
 
 
 def start(
     pool: Pool, checksum: str, *, size: int = 3, flavor: Flavor = Flavor.MYSQL, **storage: object
 ) -> ClusterChain:
     """Start a source that has written GOOD, and a cluster that has stored it."""
-    settings: Settings = {**CALM, "storage": {"min_free_bytes": 0, **storage}}
+    settings: Settings = {**STABLE_LEADER, "storage": {"min_free_bytes": 0, **storage}}
     ensemble = ClusterChain.start(pool, flavor, size=size, options={"binlog_checksum": checksum}, settings=settings)
     ensemble.source.sql(
         "CREATE DATABASE bank", "CREATE TABLE bank.orders (id INT PRIMARY KEY, what VARCHAR(100))",
@@ -47,13 +47,13 @@ def start(
     return ensemble
 
 
-def logs(node: NodeProcess) -> list[Path]:
+def segment_paths(node: NodeProcess) -> list[Path]:
     return sorted((node.data / "log").glob("*.log"))
 
 
-def damage(node: NodeProcess, before: bytes = GOOD, after: bytes = BAD) -> Path:
+def corrupt(node: NodeProcess, before: bytes = GOOD, after: bytes = BAD) -> Path:
     """Overwrite the payment's row in the node's log."""
-    for path in logs(node):
+    for path in segment_paths(node):
         at = path.read_bytes().rfind(before)  # the row event, which MariaDB precedes with the statement
         if at >= 0:
             with path.open("r+b") as file:
@@ -76,7 +76,7 @@ def corruptions(node: NodeProcess) -> float:
     return next(float(line.split()[1]) for line in lines if line.startswith("kingbus_store_corruptions_total"))
 
 
-def verified(node: NodeProcess) -> list[object]:
+def verify_findings(node: NodeProcess) -> list[object]:
     """Return the corruptions that `kingbus verify` reports."""
     command = [sys.executable, "-m", "kingbus_node.cli", "verify", "-o", "json"]
     command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
@@ -91,17 +91,17 @@ def verified(node: NodeProcess) -> list[object]:
 def test_single_node_never_serves_corrupt_bytes(pool: Pool, checksum: str, flavor: Flavor) -> None:
     ensemble = start(pool, checksum, size=1, flavor=flavor)
     (node,) = ensemble.cluster.nodes
-    damage(node)
+    corrupt(node)
     replica = ensemble.replica(node)
     wait_until(lambda: b"this cluster has no other node" in node.log.read_bytes(), 90, "the node to say what to do")
-    wait_until(lambda: node.log.read_bytes().count(SENT_AWAY) > 1, 90, "the replica to connect again")
+    wait_until(lambda: node.log.read_bytes().count(CORRUPTION_ERROR) > 1, 90, "the replica to connect again")
     now = status(replica)
     assert now is not None
     assert not now.broken
     assert payment(replica) == ""
     assert corruptions(node) == 1
     assert node.is_ready(), "the rest is served"
-    damage(node, BAD, GOOD)
+    corrupt(node, BAD, GOOD)
     ensemble.converge(replica)
     assert payment(replica) == GOOD.decode()
 
@@ -113,14 +113,14 @@ def test_repair_from_peer_is_transparent_to_replicas(pool: Pool, checksum: str) 
     leader = ensemble.leader
     nodes = [leader, ensemble.cluster.followers(leader)[0]]
     for node in nodes:
-        damage(node)
+        corrupt(node)
         replica = ensemble.replica(node)
         wait_caught_up(ensemble.source, replica, 90)
         assert payment(replica) == GOOD.decode()
         assert corruptions(node) == 1
         assert b"is intact again" in node.log.read_bytes()
-        assert SENT_AWAY not in node.log.read_bytes(), "the replica did not notice"
-        assert verified(node) == []
+        assert CORRUPTION_ERROR not in node.log.read_bytes(), "the replica did not notice"
+        assert verify_findings(node) == []
         ensemble.converge(replica)
     ensemble.assert_files_equal()
 
@@ -128,7 +128,7 @@ def test_repair_from_peer_is_transparent_to_replicas(pool: Pool, checksum: str) 
 def test_leader_resumes_ingest_despite_corrupt_file_header(pool: Pool) -> None:
     ensemble = start(pool, "CRC32")
     leader = ensemble.leader
-    path = logs(leader)[-1]
+    path = segment_paths(leader)[-1]
     file = FileHandle(path, os.O_RDONLY)
     entries = walk(file, read_header(file, int(path.stem)).data_start, int(path.stem), file.size())
     heads = (one for one in entries if not isinstance(one, str) and one.header.flags & Flag.FILE_START)
@@ -146,7 +146,7 @@ def test_leader_resumes_ingest_despite_corrupt_file_header(pool: Pool) -> None:
 def test_binlog_export_waits_for_repair(pool: Pool) -> None:
     ensemble = start(pool, "NONE")
     node = ensemble.follower
-    damage(node)
+    corrupt(node)
     name = text(ensemble.source.sql("SHOW BINARY LOGS")[-1][0])
     with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/v1/binlogs/{name}", timeout=60) as answer:
         exported = answer.read()
@@ -163,11 +163,11 @@ def test_corrupt_file_catalogue_is_rebuilt(pool: Pool) -> None:
         ensemble.workload.small()
     ensemble.settle()
     names = [text(row[0]) for row in ensemble.source.sql("SHOW BINARY LOGS")]
-    damage_list(node)
+    corrupt_catalogue(node)
     ensemble.converge(ensemble.replica(node))
-    damage_list(node)
+    corrupt_catalogue(node)
     ensemble.assert_files_equal()
-    damage_list(node)
+    corrupt_catalogue(node)
 
     def purged() -> bool:
         """Retry the purge, because the replica may not have reported its position yet."""
@@ -178,7 +178,7 @@ def test_corrupt_file_catalogue_is_rebuilt(pool: Pool) -> None:
     wait_until(purged, 60, "the purge")
 
 
-def damage_list(node: NodeProcess) -> None:
+def corrupt_catalogue(node: NodeProcess) -> None:
     """Corrupt all file records of the catalogue, but not its header."""
     path = node.data / "log" / CATALOGUE_NAME
     path.write_bytes(path.read_bytes()[:512] + b"!" * (path.stat().st_size - 512))
@@ -191,7 +191,7 @@ def test_truncated_segments_are_repaired_after_restart(pool: Pool) -> None:
     ensemble.settle()
     node = ensemble.follower
     node.stop()
-    first, second, *_, newest = logs(node)
+    first, second, *_, newest = segment_paths(node)
     for path, size in ((first, 0), (second, second.stat().st_size // 2)):
         assert path != newest
         with path.open("r+b") as file:
@@ -200,14 +200,14 @@ def test_truncated_segments_are_repaired_after_restart(pool: Pool) -> None:
     replica = ensemble.replica(node)
     ensemble.converge(replica)
     wait_until(lambda: node.log.read_bytes().count(b"is intact again") == 2, 90, "both to be mended")
-    assert verified(node) == []
+    assert verify_findings(node) == []
     ensemble.assert_files_equal()
 
 
 def test_scrub_finds_and_repairs_corruption(pool: Pool) -> None:
     ensemble = start(pool, "NONE", scrub="1s")
     node = ensemble.follower
-    path = damage(node)
+    path = corrupt(node)
     wait_until(lambda: b"is intact again" in node.log.read_bytes(), 90, "the scrub to find it", found=node.log_tail)
     assert GOOD in path.read_bytes()
     assert corruptions(node) >= 1

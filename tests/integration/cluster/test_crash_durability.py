@@ -94,7 +94,7 @@ class Trio:
     def count(self) -> int:
         return sum(len(member.committed) for member in self.members)
 
-    def go_on(self, count: int = 100) -> Member:
+    def wait_commits(self, count: int = 100) -> Member:
         """Wait for `count` more commits, and return the member that reported most of them: the leader."""
         before = {member.name: len(member.committed) for member in self.members}
         goal = self.count() + count
@@ -114,11 +114,11 @@ def trio(tmp_path: Path) -> Iterator[Trio]:
 @pytest.mark.timeout(1200)  # every round starts processes, which is slow on a busy machine
 def test_committed_entries_survive_kills_and_pauses(trio: Trio) -> None:
     rounds = int(os.environ.get("KINGBUS_KILL_ROUNDS", ROUNDS))
-    dice = random.Random(7)
+    rng = random.Random(7)
     plan = [kind for kind in ("leader", "follower", "all", "frozen leader") for _ in range(rounds)]
-    dice.shuffle(plan)
+    rng.shuffle(plan)
     for kind in plan:
-        leader = trio.go_on()
+        leader = trio.wait_commits()
         others = [member for member in trio.members if member is not leader]
         if kind == "frozen leader":  # it resumes believing that it is still the leader
             os.kill(leader.process.pid, signal.SIGSTOP)
@@ -126,14 +126,14 @@ def test_committed_entries_survive_kills_and_pauses(trio: Trio) -> None:
             poll_until(lambda b=before, o=others: sum(len(m.committed) for m in o) > b, "another one leads")  # type: ignore[misc]
             os.kill(leader.process.pid, signal.SIGCONT)
             continue
-        victims = {"leader": [leader], "follower": [dice.choice(others)], "all": trio.members}[kind]
+        victims = {"leader": [leader], "follower": [rng.choice(others)], "all": trio.members}[kind]
         for victim in victims:
             victim.kill()
-        if kind != "all" and dice.random() < 0.7:
-            trio.go_on()
+        if kind != "all" and rng.random() < 0.7:
+            trio.wait_commits()
         for victim in victims:
             victim.start()
-    trio.go_on()
+    trio.wait_commits()
     for member in trio.members:
         member.stop()
     check(trio)
@@ -152,10 +152,10 @@ def check(trio: Trio) -> None:
             log.close()
     assert len(set(longest)) == len(longest), "something was committed twice"
     for member in trio.members:
-        places = {text: place for place, text in enumerate(longest)}
-        assert not [text for text in member.committed if text not in places], "what was committed is gone"
-        order = [places[text] for text in member.committed]
+        positions = {text: place for place, text in enumerate(longest)}
+        assert not [text for text in member.committed if text not in positions], "what was committed is gone"
+        order = [positions[text] for text in member.committed]
         assert order == sorted(order)
         reader = LogReader(member.directory)
-        assert reader.state().metadata["note"] in places
+        assert reader.state().metadata["note"] in positions
         reader.close()

@@ -35,9 +35,9 @@ def test_leader_with_hung_disk_transfers_leadership(lab: Lab, disks: FaultyDisks
         poll_until(lambda: not leader.cluster.is_leader, "it hands over")
         new = lab.write("after")
         assert new is not leader
-        told = re.search(r"fsync has been running for more than ([\d.]+) s", leader.cluster.suspended or "")
-        assert told
-        assert float(told[1]) >= 0.5, "or its election timeout, which grows with round trips"
+        match = re.search(r"fsync has been running for more than ([\d.]+) s", leader.cluster.suspended or "")
+        assert match
+        assert float(match[1]) >= 0.5, "or its election timeout, which grows with round trips"
         assert leader.cluster.commit_index < new.cluster.commit_index, "it shows only what is on its own disk"
         poll_until(lambda: leader.cluster.has_quorum_contact, "it follows the new leader")
     finally:
@@ -67,12 +67,12 @@ def test_follower_with_hung_disk_does_not_block_commits(lab: Lab, disks: FaultyD
 def test_node_with_failed_disk_stops_and_peers_continue(lab: Lab, disks: FaultyDisks) -> None:
     lab.start_cluster(3, election_timeout=LONG_ELECTION_TIMEOUT)
     leader = lab.write("before")
-    told: list[object] = []
-    leader.cluster.add_term_listener(told.append)
+    terms: list[object] = []
+    leader.cluster.add_term_listener(terms.append)
     disks.fail(leader)
     leader.cluster.leader_term().propose([note("on its way")])
     poll_until(lambda: leader.cluster.failure is not None, "the failure is told")
-    poll_until(lambda: told[-1:] == [None], "and that it does not lead")
+    poll_until(lambda: terms[-1:] == [None], "and that it does not lead")
     assert not leader.cluster.has_quorum_contact
     with pytest.raises(ConsensusFailedError, match="the disk is broken"):
         leader.cluster.leader_term().propose([note("too late")])

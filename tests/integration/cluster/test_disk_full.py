@@ -14,7 +14,7 @@ from support.clusters.lab import Lab, Node, note, notes, poll_until
 
 from kingbus_node.raft.errors import ConsensusError
 
-CALM = 6.0
+ELECTION_TIMEOUT = 6.0
 """Election timeout, long enough that only a full disk changes the leader, even on a busy machine."""
 
 
@@ -24,7 +24,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield lab
 
 
-class Room:
+class FullDisks:
     """A simulated full disk for chosen nodes. As on a real file system, pwritev first writes short and then fails."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -35,15 +35,15 @@ class Room:
         monkeypatch.setattr(os, "pwritev", self._write)
         monkeypatch.setattr(os, "fdatasync", self._sync)
 
-    def take(self, node: Node, *, syncs: bool = False) -> None:
+    def fill(self, node: Node, *, syncs: bool = False) -> None:
         (self._unsynced if syncs else self._full).add(node.directory)
 
-    def give(self, node: Node) -> None:
+    def free(self, node: Node) -> None:
         self._full.discard(node.directory)
         self._unsynced.discard(node.directory)
 
     def _write(self, fd: int, buffers: Sequence[bytes | memoryview], offset: int) -> int:
-        if self._is_of(fd, self._full):
+        if self._is_in(fd, self._full):
             self.refused += 1
             if offset < os.fstat(fd).st_size and len(buffers[0]) > 1:
                 return os.pwrite(fd, memoryview(buffers[0])[: len(buffers[0]) // 2], offset)
@@ -51,25 +51,25 @@ class Room:
         return self._pwritev(fd, buffers, offset)
 
     def _sync(self, fd: int) -> None:
-        if self._is_of(fd, self._unsynced):
+        if self._is_in(fd, self._unsynced):
             self.refused += 1
             raise OSError(errno.EDQUOT, "Disk quota exceeded")
         self._fdatasync(fd)
 
     @staticmethod
-    def _is_of(fd: int, directories: set[Path]) -> bool:
+    def _is_in(fd: int, directories: set[Path]) -> bool:
         return bool(directories) and Path(f"/proc/self/fd/{fd}").readlink().parent in directories
 
 
 @pytest.fixture
-def room(monkeypatch: pytest.MonkeyPatch) -> Room:
-    return Room(monkeypatch)
+def room(monkeypatch: pytest.MonkeyPatch) -> FullDisks:
+    return FullDisks(monkeypatch)
 
 
-def test_leader_transfers_leadership_on_enospc_and_recovers(lab: Lab, room: Room) -> None:
-    lab.start_cluster(3, election_timeout=CALM)
+def test_leader_transfers_leadership_on_enospc_and_recovers(lab: Lab, room: FullDisks) -> None:
+    lab.start_cluster(3, election_timeout=ELECTION_TIMEOUT)
     leader = lab.write("before")
-    room.take(leader)
+    room.fill(leader)
     try:
         new = lab.write("while it is full")
         assert new is not leader
@@ -78,18 +78,18 @@ def test_leader_transfers_leadership_on_enospc_and_recovers(lab: Lab, room: Room
         assert leader.cluster.failure is None
         assert room.refused > 0
     finally:
-        room.give(leader)
+        room.free(leader)
     poll_until(lambda: leader.cluster.suspended is None, "it may lead again")
     lab.write("after")
     lab.check_equal()
     assert notes(leader.log) == ["before", "while it is full", "after"]
 
 
-def test_follower_acknowledges_nothing_on_enospc_and_catches_up(lab: Lab, room: Room) -> None:
-    nodes = lab.start_cluster(3, election_timeout=CALM)
+def test_follower_acknowledges_nothing_on_enospc_and_catches_up(lab: Lab, room: FullDisks) -> None:
+    nodes = lab.start_cluster(3, election_timeout=ELECTION_TIMEOUT)
     leader = lab.write("before")
     follower = next(node for node in nodes if node is not leader)
-    room.take(follower)
+    room.fill(follower)
     try:
         texts = [f"entry {number}" for number in range(20)]
         for text in texts:
@@ -98,24 +98,24 @@ def test_follower_acknowledges_nothing_on_enospc_and_catches_up(lab: Lab, room: 
         assert follower.log.last_index < leader.log.last_index
         assert follower.cluster.failure is None
     finally:
-        room.give(follower)
+        room.free(follower)
     lab.check_equal()
     assert notes(follower.log) == ["before", *texts]
 
 
-def test_no_leader_while_all_disks_are_full(lab: Lab, room: Room) -> None:
+def test_no_leader_while_all_disks_are_full(lab: Lab, room: FullDisks) -> None:
     """This holds even if a leadership transfer takes longer than a failed write is remembered."""
-    nodes = lab.start_cluster(3, election_timeout=CALM)
+    nodes = lab.start_cluster(3, election_timeout=ELECTION_TIMEOUT)
     leader = lab.write("before")
     for node in nodes:
-        room.take(node)
+        room.fill(node)
     try:
         with pytest.raises(ConsensusError):  # once it has stepped down
             leader.cluster.leader_term().propose([note("refused")])
         poll_until(lambda: not any(node.cluster.is_leader for node in nodes), "nobody leads")
     finally:
         for node in nodes:
-            room.give(node)
+            room.free(node)
     lab.write("after")
     lab.check_equal()
     assert notes(leader.log) == ["before", "after"]
@@ -124,18 +124,18 @@ def test_no_leader_while_all_disks_are_full(lab: Lab, room: Room) -> None:
 
 @pytest.mark.parametrize("count", [1, 3])
 @pytest.mark.long(but="3")
-def test_fsync_is_retried_after_quota_error(lab: Lab, room: Room, count: int) -> None:
+def test_fsync_is_retried_after_quota_error(lab: Lab, room: FullDisks, count: int) -> None:
     """The entries are already appended. They become durable and visible once there is space."""
-    lab.start_cluster(count, election_timeout=CALM)
+    lab.start_cluster(count, election_timeout=ELECTION_TIMEOUT)
     leader = lab.write("before")
-    room.take(leader, syncs=True)
+    room.fill(leader, syncs=True)
     try:
         index = leader.cluster.leader_term().propose([note("on its way")])
         poll_until(lambda: room.refused > 2, "the sync is tried again and again")
         assert leader.log.durable_index < index
         assert leader.cluster.failure is None
     finally:
-        room.give(leader)
+        room.free(leader)
     poll_until(lambda: leader.log.durable_index >= index, "it is durable")
     lab.write("after")
     lab.check_equal()
@@ -148,7 +148,7 @@ def fill(node: Node) -> None:
         node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose([note("more", 8000)]), 0)
 
 
-def small_disk(directory: Path, size: int) -> bool:
+def mount_tmpfs(directory: Path, size: int) -> bool:
     """Mount a tmpfs of `size` bytes, and return whether that was possible."""
     directory.mkdir()
     command = ["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(directory)]
@@ -158,20 +158,20 @@ def small_disk(directory: Path, size: int) -> bool:
         return False
 
 
-def test_single_node_resumes_after_its_disk_fills_up(tmp_path: Path, room: Room) -> None:
+def test_single_node_resumes_after_its_disk_fills_up(tmp_path: Path, room: FullDisks) -> None:
     """Uses a small real file system if one can be mounted, and otherwise simulates a full disk at the same size."""
-    place = tmp_path / "disk"
-    mounted = small_disk(place, 1 << 20)
+    mount_point = tmp_path / "disk"
+    mounted = mount_tmpfs(mount_point, 1 << 20)
     try:
-        with Lab(place, segment_bytes=64 << 10) as lab:
+        with Lab(mount_point, segment_bytes=64 << 10) as lab:
             (node,) = lab.start_cluster(1, min_free_bytes=0)
             written = 60 if mounted else 100
             for number in range(written):
                 lab.write(f"entry {number}", size=8000)
             if mounted:
-                (place / "ballast").write_bytes(bytes(300 << 10))
+                (mount_point / "ballast").write_bytes(bytes(300 << 10))
             else:
-                room.take(node)
+                room.fill(node)
             with pytest.raises(ConsensusError):
                 fill(node)
 
@@ -184,8 +184,8 @@ def test_single_node_resumes_after_its_disk_fills_up(tmp_path: Path, room: Room)
 
             poll_until(stopped, "it stops")
             assert node.cluster.failure is None
-            (place / "ballast").unlink(missing_ok=True)
-            room.give(node)
+            (mount_point / "ballast").unlink(missing_ok=True)
+            room.free(node)
             poll_until(lambda: node.cluster.suspended is None, "there is room")
             lab.write("after")
             found = notes(node.log)
@@ -197,4 +197,4 @@ def test_single_node_resumes_after_its_disk_fills_up(tmp_path: Path, room: Room)
             assert node.start().log.state.metadata["note"] == executed.metadata["note"]
     finally:
         if mounted:
-            subprocess.run(["umount", "-l", str(place)], check=True)
+            subprocess.run(["umount", "-l", str(mount_point)], check=True)

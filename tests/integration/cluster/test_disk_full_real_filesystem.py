@@ -25,8 +25,8 @@ from kingbus_node.node import SET_ASIDE
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]
 
-SMALL, ROOMY = 24 << 20, 400 << 20
-PATIENCE = 120.0
+SMALL, LARGE = 24 << 20, 400 << 20
+TIMEOUT = 120.0
 SETTINGS: Settings = {
     "storage": {"segment_bytes": "1MiB", "min_free_bytes": 0},
     "raft": {"election_timeout": "5s"},  # no unrequested leader change on a busy machine
@@ -45,12 +45,12 @@ def on_a_small_disk(node: NodeProcess, copy: Path | None = None, size: int = SMA
     try:
         shutil.copytree(copy or aside, node.data, dirs_exist_ok=True)
         node.launch()
-        wait_until(node.is_ready, PATIENCE, f"{node!r} to be ready", found=node.log_tail)
+        wait_until(node.is_ready, TIMEOUT, f"{node!r} to be ready", found=node.log_tail)
         yield
     finally:
         node.kill()
         # The serve processes have files open there, and exit shortly after the node.
-        wait_until(lambda: _unmount(node.data), PATIENCE, f"{node.data} to be unmounted")
+        wait_until(lambda: _unmount(node.data), TIMEOUT, f"{node.data} to be unmounted")
 
 
 def _unmount(path: Path) -> bool:
@@ -68,17 +68,17 @@ def test_full_leader_transfers_leadership_and_recovers(pool: Pool) -> None:
     replicas = [ensemble.replica(one) for one in ensemble.cluster.nodes]
     with on_a_small_disk(node):
         ensemble.leader.command("POST", "/v1/leader/transfer", {"to": node.name})
-        ensemble.cluster.wait_leader(PATIENCE, among=[node])
+        ensemble.cluster.wait_leader(TIMEOUT, among=[node])
         others = [one for one in ensemble.cluster.nodes if one is not node]
         ensemble.workload.blobs((4 << 20,) * 8)
-        wait_until(lambda: "full" in suspended(node), PATIENCE, "it to say that it has no room", found=node.log_tail)
-        leader = ensemble.cluster.wait_leader(PATIENCE, among=others)
+        wait_until(lambda: "full" in suspended(node), TIMEOUT, "it to say that it has no room", found=node.log_tail)
+        leader = ensemble.cluster.wait_leader(TIMEOUT, among=others)
         ensemble.workload.small()
         ensemble.wait_gtids(executed(ensemble.source), *others)
         assert node.executed() != leader.executed(), "there is no room for it"
         node.check()
-        subprocess.run(["mount", "-o", f"remount,size={ROOMY}", str(node.data)], check=True)
-        wait_until(lambda: not suspended(node), PATIENCE, "it to find room", found=node.log_tail)
+        subprocess.run(["mount", "-o", f"remount,size={LARGE}", str(node.data)], check=True)
+        wait_until(lambda: not suspended(node), TIMEOUT, "it to find room", found=node.log_tail)
         ensemble.workload.small()
         ensemble.converge(*replicas)
         ensemble.assert_files_equal()
@@ -94,13 +94,13 @@ def test_full_follower_applies_cluster_purge(pool: Pool) -> None:
         source.sql("FLUSH BINARY LOGS")
         newest = source.binary_logs()[-1]
         ensemble.workload.blobs((4 << 20,) * 3)
-        wait_until(lambda: "full" in suspended(node), PATIENCE, "it to say that it has no room", found=node.log_tail)
+        wait_until(lambda: "full" in suspended(node), TIMEOUT, "it to say that it has no room", found=node.log_tail)
         others = [one for one in ensemble.cluster.nodes if one is not node]
-        leader = ensemble.cluster.wait_leader(PATIENCE, among=others)
+        leader = ensemble.cluster.wait_leader(TIMEOUT, among=others)
         ensemble.wait_gtids(executed(source), leader)
         assert node.executed() != executed(source)
         leader.command("POST", "/v1/binlogs/purge", {"to": newest})
-        wait_until(lambda: not suspended(node), PATIENCE, "it to make room", found=node.log_tail)
+        wait_until(lambda: not suspended(node), TIMEOUT, "it to make room", found=node.log_tail)
         ensemble.workload.small()
         ensemble.wait_gtids(executed(source), node)
         node.check()
@@ -122,19 +122,19 @@ def test_full_cluster_serves_replicas_and_purge_frees_space(pool: Pool) -> None:
         newest = source.binary_logs()[-1]
         ensemble.workload.blobs((4 << 20,) * 5)
         wait_until(
-            lambda: all("full" in suspended(node) for node in nodes), PATIENCE, "all to say that they have no room"
+            lambda: all("full" in suspended(node) for node in nodes), TIMEOUT, "all to say that they have no room"
         )
-        leader = ensemble.cluster.wait_leader(PATIENCE)
+        leader = ensemble.cluster.wait_leader(TIMEOUT)
         assert leader.executed() != executed(source)
         replica = ensemble.replica(ensemble.follower)
-        wait_until(lambda: executed(replica) == leader.executed(), PATIENCE, "a new replica to get what there is")
+        wait_until(lambda: executed(replica) == leader.executed(), TIMEOUT, "a new replica to get what there is")
 
         def purged() -> bool:
             """Retry the purge, because the leader keeps binlogs until it learns that the replica has them."""
             ensemble.follower.command("POST", "/v1/binlogs/purge", {"to": newest})
             return not suspended(leader)
 
-        wait_until(purged, PATIENCE, "the purge to make room", found=lambda: suspended(leader))
+        wait_until(purged, TIMEOUT, "the purge to make room", found=lambda: suspended(leader))
         ensemble.wait_gtids(executed(source), *nodes)
         ensemble.converge(replica)
 

@@ -71,9 +71,9 @@ def test_force_new_cluster_beside_original_needs_another_namespace(lab: Lab, hos
         with pytest.raises(ChangeRefusedError, match="a majority of the voters is connected"):
             copy.cluster.force_new_cluster(deadline=new_deadline())
         return
-    born = copy.cluster.force_new_cluster(deadline=new_deadline()).cluster_id
+    new_id = copy.cluster.force_new_cluster(deadline=new_deadline()).cluster_id
 
-    assert born.startswith(f"{first.cluster.cluster_id}.")
+    assert new_id.startswith(f"{first.cluster.cluster_id}.")
     assert notes(copy.log) == ["one"]
     copy.stop()
     others[1].start()

@@ -37,14 +37,14 @@ def test_growing_to_three_nodes_keeps_replica_connected(pool: Pool) -> None:
         ensemble.workload.blobs((1_000_000, 1_000_000))
         ensemble.workload.flush_logs()
     ensemble.converge(replica)
-    wait_until(lambda: purges(ensemble, first), 60, "a purge: a new node cannot be sent all that ever was")
+    wait_until(lambda: try_purge(ensemble, first), 60, "a purge: a new node cannot be sent all that ever was")
     connection = wait_until(lambda: connections(first), 60, "the node to know its replica")
     with ExitStack() as joined:
         with ensemble.workload.in_background():
             for number in (2, 3):
                 join(ensemble, number, joined)
             for name in ("node-2", "node-3"):
-                wait_until(lambda name=name: votes(first, name), 120, f"{name} to vote", found=first.log_tail)  # type: ignore[misc]
+                wait_until(lambda name=name: is_voter(first, name), 120, f"{name} to vote", found=first.log_tail)  # type: ignore[misc]
         ensemble.converge(replica)
         assert connections(first) == connection, "the replica has connected again"
 
@@ -67,12 +67,12 @@ def join(ensemble: ClusterChain, number: int, joined: ExitStack) -> None:
         seen = copying(node)
         return None if seen is None else (now, seen)
 
-    begun, seen = wait_until(seen_from, 60, f"{name} to copy the log", found=node.log_tail)
+    start_time, seen = wait_until(seen_from, 60, f"{name} to copy the log", found=node.log_tail)
     assert seen["peer"] == "node-1"
     copied, total = int(str(seen["done_bytes"])), int(str(seen["total_bytes"]))
     assert 0 < copied < total
     wait_until(lambda: copying(node) is None, 120, f"{name} to have copied the log", found=node.log_tail)
-    assert time.monotonic() - begun > (total - copied - BLOCK) / RATE, "copying keeps to its pace"
+    assert time.monotonic() - start_time > (total - copied - BLOCK) / RATE, "copying keeps to its pace"
 
 
 def copying(node: NodeProcess) -> dict[str, object] | None:
@@ -85,13 +85,13 @@ def copying(node: NodeProcess) -> dict[str, object] | None:
     return now if isinstance(now, dict) and now["done_bytes"] else None
 
 
-def votes(asked: NodeProcess, name: str) -> bool:
-    members = asked.status(local=True)["members"]
+def is_voter(node: NodeProcess, name: str) -> bool:
+    members = node.status(local=True)["members"]
     assert isinstance(members, list)
     return any(member["name"] == name and member["role"] == "follower" for member in members)
 
 
-def purges(ensemble: ClusterChain, node: NodeProcess) -> bool:
+def try_purge(ensemble: ClusterChain, node: NodeProcess) -> bool:
     """Request a purge and return whether it worked. The node keeps binlogs until it knows the replica has them."""
     node.command("POST", "/v1/binlogs/purge", {"to": ensemble.source.binary_logs()[2]})
     gtid = node.status(local=True)["gtid"]

@@ -20,26 +20,26 @@ ROUND_TRIP = 0.3
 
 
 @dataclass
-class Lease:
+class ContactRecorder:
     """A record of the quorum contact times that are published to the serve processes."""
 
-    notes: list[float] = field(default_factory=list)
+    times: list[float] = field(default_factory=list)
 
     def publish_contact(self, nanoseconds: int) -> None:
-        self.notes.append(nanoseconds / 1e9)
+        self.times.append(nanoseconds / 1e9)
 
 
 @contextmanager
-def fenced(node: Node) -> Iterator[tuple[ReadLease, Lease]]:
+def read_lease_on(node: Node) -> Iterator[tuple[ReadLease, ContactRecorder]]:
     """Run a read lease on the node, and wait until it may serve."""
-    lease = Lease()
-    fence = ReadLease(node.cluster, lease, ISOLATION)
-    fence.start()
+    recorder = ContactRecorder()
+    read_lease = ReadLease(node.cluster, recorder, ISOLATION)
+    read_lease.start()
     try:
-        poll_until(lambda: fence.unready_reason() is None, "the node to be level with a quorum")
-        yield fence, lease
+        poll_until(lambda: read_lease.unready_reason() is None, "the node to be level with a quorum")
+        yield read_lease, recorder
     finally:
-        fence.stop()
+        read_lease.stop()
 
 
 @pytest.mark.parametrize(("size", "away"), [(3, 1), (5, 2)], ids=["a follower", "a leader and its follower"])
@@ -55,14 +55,14 @@ def test_long_round_trips_do_not_extend_isolation_timeout(
         lab.write("x")
         leader = lab.leader()
         follower = next(node for node in nodes if node is not leader)
-        gone = [follower, leader][:away]
-        with fenced(follower) as (fence, lease):
-            lab.network.partition([n.address for n in gone], [n.address for n in nodes if n not in gone])
-            moment = time.monotonic()
+        isolated = [follower, leader][:away]
+        with read_lease_on(follower) as (read_lease, recorder):
+            lab.network.partition([n.address for n in isolated], [n.address for n in nodes if n not in isolated])
+            partition_time = time.monotonic()
             poll_until(
-                lambda: fence.unready_reason() is not None and not follower.cluster.has_quorum_contact,
+                lambda: read_lease.unready_reason() is not None and not follower.cluster.has_quorum_contact,
                 "the fence to close",
             )
-            assert lease.notes[-1] <= moment, "it has counted from later than it was cut off"
+            assert recorder.times[-1] <= partition_time, "it has counted from later than it was cut off"
             lab.network.heal()
-            poll_until(lambda: fence.unready_reason() is None, "the node to serve again")
+            poll_until(lambda: read_lease.unready_reason() is None, "the node to serve again")

@@ -94,9 +94,9 @@ def test_leader_transfers_leadership_on_shutdown(shared: ClusterChain, replicas:
     """It also exits with code 0."""
     with shared.workload.in_background():
         leader = shared.leader
-        said_before = leader.log.stat().st_size
+        log_size = leader.log.stat().st_size
         leader.stop()
-        assert b"transferred leadership to" in leader.log.read_bytes()[said_before:]
+        assert b"transferred leadership to" in leader.log.read_bytes()[log_size:]
         shared.workload.random_transactions(seed=1, count=20)
         leader.start()
     shared.converge(*replicas)

@@ -39,7 +39,7 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
         assert notes(node.log) == texts
         assert node.cluster.term == leader.cluster.term
         poll_until(
-            lambda told=node.cluster: told.leader == leader.name and told.has_quorum_contact,
+            lambda cluster=node.cluster: cluster.leader == leader.name and cluster.has_quorum_contact,
             "it knows the leader by name",
         )  # type: ignore[misc]
         # The leader may append a member's name meanwhile, and commits that entry by itself.
@@ -73,11 +73,11 @@ def test_one_node_commits_alone(lab: Lab) -> None:
 def test_stopped_leader_is_replaced_and_rejoins_as_follower(lab: Lab) -> None:
     lab.start_cluster(3)
     first = lab.write("before")
-    begun = time.monotonic()
+    start_time = time.monotonic()
     first.stop()
     second = lab.write("while it is away")
     assert second is not first
-    assert time.monotonic() - begun < 60
+    assert time.monotonic() - start_time < 60
     first.start()
     lab.write("after")
     lab.check_equal()
@@ -332,10 +332,10 @@ def test_followers_learn_of_commit_before_next_heartbeat(lab: Lab) -> None:
     for number in range(50):
         index = leader.cluster.leader_term().propose([note(f"entry {number}")])
         assert leader.cluster.leader_term().wait_committed(index, new_deadline())
-        begun = time.monotonic()
+        start_time = time.monotonic()
         for node in lab.running_nodes():
             assert node.cluster.wait_readable(index, new_deadline())
-        delays.append(time.monotonic() - begun)
+        delays.append(time.monotonic() - start_time)
     assert sorted(delays)[25] < 0.5
 
 

@@ -22,7 +22,7 @@ from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReceiver
 from kingbus_node.store.verify import verify
 
 SEGMENT = 32 << 10
-CALM = 6.0
+ELECTION_TIMEOUT = 6.0
 """Election timeout, long enough that the leader does not change on a busy machine."""
 
 
@@ -32,16 +32,16 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield lab
 
 
-class Story:
+class SegmentedCluster:
     """Three nodes whose log has many segments and source files."""
 
     def __init__(self, lab: Lab, **options: object) -> None:
         self.lab = lab
         self.source = Source()
-        self.nodes = lab.start_cluster(3, copy_behind=10, election_timeout=CALM, **options)
+        self.nodes = lab.start_cluster(3, copy_behind=10, election_timeout=ELECTION_TIMEOUT, **options)
         self.put([self.source.flavor(), self.source.file()])
         lab.settle()  # a node that starts late would have no log yet, and would copy it
-        self.files(8)
+        self.write_files(8)
 
     @property
     def leader(self) -> Node:
@@ -54,7 +54,7 @@ class Story:
             leader.cluster.leader_term().propose(entries), new_deadline()
         )
 
-    def files(self, count: int) -> None:
+    def write_files(self, count: int) -> None:
         for _ in range(count):
             self.put([self.source.transaction((79, 500, 31)) for _ in range(60)])
             self.put([self.source.end_of_file(), self.source.file()])
@@ -66,7 +66,7 @@ class Story:
     def follower(self) -> Node:
         return next(node for node in self.nodes if node is not self.leader)
 
-    def same_files(self, node: Node) -> None:
+    def assert_same_files(self, node: Node) -> None:
         """Assert that the node's log equals the leader's, in its entries and in its segment files."""
         self.lab.check_equal()
         leader = self.leader
@@ -94,54 +94,54 @@ def copies(caplog: pytest.LogCaptureFixture) -> int:
 @pytest.mark.long(but="0")
 def test_a_wiped_node_copies_the_log(lab: Lab, caplog: pytest.LogCaptureFixture, purged: int) -> None:
     caplog.set_level("INFO")
-    story = Story(lab)
+    cluster = SegmentedCluster(lab)
     if purged:
-        story.purge(purged)
-    node = story.follower()
+        cluster.purge(purged)
+    node = cluster.follower()
     wipe(node)
     node.start()
-    story.files(1)
-    story.same_files(node)
+    cluster.write_files(1)
+    cluster.assert_same_files(node)
     assert copies(caplog) == 1
-    assert node.log.first_index == story.leader.log.first_index
-    poll_until(lambda: all(m.role == "voter" for m in story.leader.cluster.members()), "it votes again")
+    assert node.log.first_index == cluster.leader.log.first_index
+    poll_until(lambda: all(m.role == "voter" for m in cluster.leader.cluster.members()), "it votes again")
     node.stop()
     node.start()
-    story.files(1)
-    story.same_files(node)
+    cluster.write_files(1)
+    cluster.assert_same_files(node)
 
 
 def test_a_new_node_joins_after_purges(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
-    story = Story(lab)
-    story.purge(6)
+    cluster = SegmentedCluster(lab)
+    cluster.purge(6)
     address = lab.network.add_proxy()
-    node = lab.add(address, copy_behind=10, election_timeout=CALM).start()
-    story.leader.cluster.add_member(node.name, address, deadline=new_deadline())
-    story.files(1)
+    node = lab.add(address, copy_behind=10, election_timeout=ELECTION_TIMEOUT).start()
+    cluster.leader.cluster.add_member(node.name, address, deadline=new_deadline())
+    cluster.write_files(1)
     poll_until(lambda: node.log.last_index > 0, "it has a log")
-    story.same_files(node)
+    cluster.assert_same_files(node)
     assert copies(caplog) == 1
 
 
 def test_node_offline_beyond_retention_copies_the_log(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
-    story = Story(lab)
-    node = story.follower()
+    cluster = SegmentedCluster(lab)
+    node = cluster.follower()
     lab.settle()
     node.stop()
-    story.files(6)
-    story.purge(13)
+    cluster.write_files(6)
+    cluster.purge(13)
     node.start()
-    story.files(1)
-    story.same_files(node)
+    cluster.write_files(1)
+    cluster.assert_same_files(node)
     assert copies(caplog) == 1
 
 
 def test_interrupted_copy_resumes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    story = Story(lab, copy_rate=30 << 10)  # the copy takes ten seconds, and is inspected after two
+    cluster = SegmentedCluster(lab, copy_rate=30 << 10)  # the copy takes ten seconds, and is inspected after two
     monkeypatch.setattr(log_transfer, "_BLOCK", 4096)
-    node = story.follower()
+    node = cluster.follower()
     wipe(node)
     seen: list[CopyProgress] = []
 
@@ -154,59 +154,59 @@ def test_interrupted_copy_resumes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> 
     node.start()
     poll_until(under_way, "a part is copied")
     assert seen[0].done_bytes < seen[0].total_bytes
-    assert seen[0].peer in (story.leader.name, story.leader.address)  # the address, until the name is known
+    assert seen[0].peer in (cluster.leader.name, cluster.leader.address)  # the address, until the name is known
     assert node.cluster.suspended or node.log.last_index == 0
     node.stop()
     held = sorted((node.directory / "incoming").glob("*.log"))
     assert held
     stamps = [path.stat().st_mtime_ns for path in held]
-    for other in story.nodes:
+    for other in cluster.nodes:
         other.cluster._segments._rate = 0
     node.start()
-    story.same_files(node)
+    cluster.assert_same_files(node)
     assert [(node.directory / path.name).stat().st_mtime_ns for path in held] == stamps
 
 
 def test_failed_copy_falls_back_to_entry_replication(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(SegmentServer, "serve", lambda *_: None)
     monkeypatch.setattr(log_transfer, "_ATTEMPTS", 1)
-    story = Story(lab)
-    story.purge(5)
-    node = story.follower()
+    cluster = SegmentedCluster(lab)
+    cluster.purge(5)
+    node = cluster.follower()
     wipe(node)
     node.start()
     lab.settle()
-    assert str(LogReader(node.directory).state().executed) == str(story.leader.log.state.executed)
-    assert list(LogReader(node.directory).files()) == list(LogReader(story.leader.directory).files())
+    assert str(LogReader(node.directory).state().executed) == str(cluster.leader.log.state.executed)
+    assert list(LogReader(node.directory).files()) == list(LogReader(cluster.leader.directory).files())
     assert (node.cluster.failure, node.cluster.copying) == (None, None)
-    assert node.log.first_index == story.leader.log.retained_index, "it begins with the oldest source file itself"
+    assert node.log.first_index == cluster.leader.log.retained_index, "it begins with the oldest source file itself"
 
 
 def test_partial_copy_is_deleted_after_fallback_to_entries(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    story = Story(lab)
-    story.purge(5)
-    node = story.follower()
+    cluster = SegmentedCluster(lab)
+    cluster.purge(5)
+    node = cluster.follower()
     wipe(node)
     whole, copied = log_transfer._read, list[SegmentOffer]()
 
     def cut(
-        connection: socket.socket, answers: BinaryIO, intake: SegmentReceiver, offer: SegmentOffer, offset: int
+        connection: socket.socket, answers: BinaryIO, receiver: SegmentReceiver, offer: SegmentOffer, offset: int
     ) -> Iterator[int]:
         if copied:
             raise ConnectionResetError("the leader is gone")
         copied.append(offer)
-        return whole(connection, answers, intake, offer, offset)
+        return whole(connection, answers, receiver, offer, offset)
 
     monkeypatch.setattr(log_transfer, "_read", cut)
     monkeypatch.setattr(log_transfer, "_ATTEMPTS", 1)
     node.start()
     lab.settle()
     assert copied
-    story.files(1)
+    cluster.write_files(1)
     poll_until(lambda: not (node.directory / "incoming").exists(), "what was copied is gone")
-    story.files(1)
+    cluster.write_files(1)
     lab.settle()
-    assert str(LogReader(node.directory).state().executed) == str(story.leader.log.state.executed)
+    assert str(LogReader(node.directory).state().executed) == str(cluster.leader.log.state.executed)
 
 
 def test_a_small_log_is_not_copied(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
@@ -218,7 +218,7 @@ def test_a_small_log_is_not_copied(lab: Lab, caplog: pytest.LogCaptureFixture) -
     assert "copying the log" not in caplog.text
 
 
-def spoil(node: Node, first_index: int) -> bytes:
+def corrupt(node: Node, first_index: int) -> bytes:
     """Flip a bit in the middle of a segment, and return the original content."""
     path = log_path(node.directory, first_index)
     good = path.read_bytes()
@@ -230,17 +230,17 @@ def spoil(node: Node, first_index: int) -> bytes:
 
 def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
     """As in `kingbus verify --repair`. Open readers continue and get the correct bytes."""
-    story = Story(lab)
+    cluster = SegmentedCluster(lab)
     lab.settle()
-    node = story.follower()
+    node = cluster.follower()
     reader = LogReader(node.directory)
     offer = offers(node.log)[2]
-    spoil(node, offer.first_index)
+    corrupt(node, offer.first_index)
     assert [damage.file for damage in verify(node.directory).damages] == [f"{offer.first_index:020}.log"]
-    other = next(one for one in story.nodes if one is not node)
-    spoil(other, offer.first_index)  # a peer with a corrupt copy cannot help, and is notified
+    other = next(one for one in cluster.nodes if one is not node)
+    corrupt(other, offer.first_index)  # a peer with a corrupt copy cannot help, and is notified
     poll_until(lambda: all(m.reachable for m in node.cluster.members()), "it can ask both")
-    assert node.cluster.repair(offer.first_index) in {one.name for one in story.nodes if one is not node}
+    assert node.cluster.repair(offer.first_index) in {one.name for one in cluster.nodes if one is not node}
     assert verify(node.directory).damages == []
     cursor = reader.cursor(offer.first_index)
     while cursor.next_index <= offer.last_index:
@@ -248,7 +248,7 @@ def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
     node.log.read(offer.last_index)
     with pytest.raises(StoreError, match="no segment begins with"):
         node.cluster.repair(offer.first_index + 1)
-    for one in story.nodes:
+    for one in cluster.nodes:
         if one is not node:
             one.stop()
     poll_until(lambda: not any(m.reachable for m in node.cluster.members() if m.address != node.address), "alone")
@@ -258,32 +258,32 @@ def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
 
 def test_leader_that_sends_corrupt_entries_is_notified_and_repaired(lab: Lab) -> None:
     """Only the receiver can detect the corruption, because the sender does not read what it sends."""
-    story = Story(lab)
+    cluster = SegmentedCluster(lab)
     lab.settle()
-    behind = story.follower()
+    behind = cluster.follower()
     behind.stop()
     held = behind.log.last_index
-    story.files(3)
-    leader = story.leader
-    lab.settle(*(node for node in story.nodes if node is not behind))
+    cluster.write_files(3)
+    leader = cluster.leader
+    lab.settle(*(node for node in cluster.nodes if node is not behind))
     segments = [segment.first_index for segment in leader.log.segment_files() if segment.first_index > held]
     assert len(segments) > 2
     for first in segments:
-        spoil(leader, first)
+        corrupt(leader, first)
     behind.start()
-    story.same_files(behind)
+    cluster.assert_same_files(behind)
     poll_until(lambda: verify(leader.directory).damages == [], "the leader is mended, too")
 
 
 def test_copy_from_corrupt_leader_succeeds_after_repair(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
-    story = Story(lab)
+    cluster = SegmentedCluster(lab)
     lab.settle()
-    node, leader = story.follower(), story.leader
+    node, leader = cluster.follower(), cluster.leader
     wipe(node)
-    spoil(leader, offers(leader.log)[1].first_index)
+    corrupt(leader, offers(leader.log)[1].first_index)
     node.start()
-    story.same_files(node)
+    cluster.assert_same_files(node)
     assert verify(node.directory).damages == []
     assert verify(leader.directory).damages == []
     assert "failed verification" in caplog.text

@@ -18,7 +18,7 @@ from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]
 
-PATIENCE = 180.0
+TIMEOUT = 180.0
 MEGABYTES = 24
 
 
@@ -47,11 +47,11 @@ def test_leader_measures_round_trips_and_records_witness(apart: ClusterChain) ->
             isinstance(seconds := known.get(name), float) and seconds >= ROUND_TRIPS["near", name] for name in NAMES[1:]
         )
 
-    wait_until(measured, PATIENCE, "round trips to be measured", found=lambda: str(members(near)))
+    wait_until(measured, TIMEOUT, "round trips to be measured", found=lambda: str(members(near)))
     # The witness role is part of the Raft configuration, which the leader updates after the member has reported it.
     wait_until(
         lambda: members(near)["far"]["role"] == "witness",
-        PATIENCE,
+        TIMEOUT,
         "the leader to write down that the far site is a witness",
         found=lambda: str(members(near)),
     )
@@ -65,13 +65,13 @@ def test_a_commit_takes_a_round_trip_to_the_nearer_site(apart: ClusterChain) -> 
         took.extend(commit_seconds(apart))
         return min(took) < ROUND_TRIPS["near", "far"]
 
-    wait_until(quick, PATIENCE, "a commit that needs no answer of the farther site", found=lambda: str(min(took)))
+    wait_until(quick, TIMEOUT, "a commit that needs no answer of the farther site", found=lambda: str(min(took)))
     assert ROUND_TRIPS["near", "next"] <= min(took)
 
 
 def test_catch_up_fills_the_link_without_an_election(apart: ClusterChain, sites: Sites) -> None:
     near = apart.cluster.nodes[0]
-    wait_until(lambda: apart.cluster.leader() is near, PATIENCE, "the preferred site to lead", found=near.log_tail)
+    wait_until(lambda: apart.cluster.leader() is near, TIMEOUT, "the preferred site to lead", found=near.log_tail)
     before = term(near)
     for speed in catch_up(apart, sites, MEGABYTES):
         assert speed.ratio > 0.3, f"{speed}: a plain connection carries much more"
@@ -88,14 +88,14 @@ def test_next_site_leads_until_preferred_site_returns(apart: ClusterChain) -> No
         near.kill()
         wait_until(
             lambda: apart.cluster.leader([following]) is following,
-            PATIENCE,
+            TIMEOUT,
             "the next site to lead, the witness only meanwhile",
             found=following.log_tail,
         )
         apart.workload.random_transactions(seed=1, count=5)
-        near.start(timeout=PATIENCE)
+        near.start(timeout=TIMEOUT)
         wait_until(
-            lambda: apart.cluster.leader() is near, PATIENCE, "the preferred site to lead again", found=near.log_tail
+            lambda: apart.cluster.leader() is near, TIMEOUT, "the preferred site to lead again", found=near.log_tail
         )
         apart.workload.random_transactions(seed=2, count=5)
     apart.converge(*replicas)

@@ -23,7 +23,7 @@ from kingbus_node.demo.waiting import wait_until
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]
 
 # Long enough to avoid spurious elections on a busy machine, and short enough that isolation is soon reported.
-CALM = {"election_timeout": "3s", "isolation_timeout": "4s"}
+RAFT_SETTINGS = {"election_timeout": "3s", "isolation_timeout": "4s"}
 CUTS = [name for name, fault in FAULTS.items() if Effect.NETWORK in fault.effects]
 
 
@@ -31,7 +31,7 @@ CUTS = [name for name, fault in FAULTS.items() if Effect.NETWORK in fault.effect
 def stage(module_pool: Pool) -> Iterator[ChaosTestbed]:
     """Start three nodes, each in its own network namespace."""
     with Sites("abc") as sites:
-        stage = ChaosTestbed(module_pool, Flavor.MYSQL, sites=sites, raft=CALM)
+        stage = ChaosTestbed(module_pool, Flavor.MYSQL, sites=sites, raft=RAFT_SETTINGS)
         yield stage
         stage.close()
 
@@ -44,7 +44,7 @@ def test_partition_loses_and_duplicates_nothing(stage: ChaosTestbed, cut: str) -
     assert result.verdict.acknowledged > 20
 
 
-def is_late_and_says_so(node: NodeProcess) -> None:
+def wait_stopped_serving(node: NodeProcess) -> None:
     """Wait until the node is not ready, has ended its dumps and is not the leader."""
     wait_until(lambda: "quorum" in node.reasons(), TIMEOUT, f"{node!r} to be unready", found=node.log_tail)
     # An isolated node stops serving at once, but steps down in another thread.
@@ -59,26 +59,26 @@ def is_late_and_says_so(node: NodeProcess) -> None:
 )
 @pytest.mark.long(but="the leader in a minority, cut off")
 def test_isolated_node_is_unready_and_stops_serving(stage: ChaosTestbed, cut: str) -> None:
-    scene = RoundContext.capture(stage, random.Random(cut))
-    with FAULTS[cut].inject(scene):
-        for node in scene.nodes if "all" in cut else [scene.leader]:
-            is_late_and_says_so(node)
+    context = RoundContext.capture(stage, random.Random(cut))
+    with FAULTS[cut].inject(context):
+        for node in context.nodes if "all" in cut else [context.leader]:
+            wait_stopped_serving(node)
     stage.wait_healthy()
 
 
 def test_returning_follower_does_not_depose_leader(stage: ChaosTestbed) -> None:
-    scene = RoundContext.capture(stage, random.Random(1))
-    follower, term = scene.followers[0], scene.leader.status(local=True)["term"]
-    with FAULTS["a follower cut off"].inject(scene):
-        is_late_and_says_so(follower)
+    context = RoundContext.capture(stage, random.Random(1))
+    follower, term = context.followers[0], context.leader.status(local=True)["term"]
+    with FAULTS["a follower cut off"].inject(context):
+        wait_stopped_serving(follower)
     wait_until(follower.is_ready, TIMEOUT, f"{follower!r} to be ready again", found=follower.log_tail)
-    now = scene.leader.status(local=True)
+    now = context.leader.status(local=True)
     assert (now["role"], now["term"]) == ("leader", term)
 
 
 def test_mariadb_confirms_no_commit_that_only_isolated_leader_has(pool: Pool) -> None:
     with Sites("abc") as sites:
-        stage = ChaosTestbed(pool, Flavor.MARIADB, sites=sites, raft=CALM)
+        stage = ChaosTestbed(pool, Flavor.MARIADB, sites=sites, raft=RAFT_SETTINGS)
         result = run_round(stage, ["kill -9 of source and leader, cut off before"], 1, random.Random(1))
         stage.close()
     assert result.failure == ""

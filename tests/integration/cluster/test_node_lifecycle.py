@@ -24,7 +24,7 @@ from kingbus_node.node import Node
 
 
 @dataclass(frozen=True)
-class NobodyThere:
+class UnreachableSource:
     """An unreachable source."""
 
     port: int
@@ -38,11 +38,11 @@ Make = Callable[..., NodeProcess]
 def make(tmp_path: Path) -> Iterator[Make]:
     """Yield a factory for unstarted nodes with given settings, and kill them after the test."""
     nodes: list[NodeProcess] = []
-    nowhere = ReservedPort()
+    unused_port = ReservedPort()
 
     def make(settings: Settings | None = None) -> NodeProcess:
         name = f"node-{len(nodes) + 1}"
-        nodes.append(NodeProcess(NobodyThere(nowhere.number), tmp_path / name, name=name, settings=settings))
+        nodes.append(NodeProcess(UnreachableSource(unused_port.number), tmp_path / name, name=name, settings=settings))
         return nodes[-1]
 
     yield make
@@ -148,10 +148,10 @@ def test_a_second_node_on_the_same_data_is_refused(node: NodeProcess, make: Make
 def test_port_in_use_is_reported_without_traceback(section: str, make: Make) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        said = refuses_to_start(make({section: {"listen": address}}))
-    assert f"{section}.listen {address}" in said
-    assert "in use" in said
-    assert "Traceback" not in said
+        output = refuses_to_start(make({section: {"listen": address}}))
+    assert f"{section}.listen {address}" in output
+    assert "in use" in output
+    assert "Traceback" not in output
 
 
 def test_mid_log_corruption_fails_startup_and_names_segment(node: NodeProcess) -> None:
@@ -161,9 +161,9 @@ def test_mid_log_corruption_fails_startup_and_names_segment(node: NodeProcess) -
     damaged = bytearray(segment.read_bytes())
     damaged[len(damaged) // 2] ^= 0xFF
     segment.write_bytes(damaged)
-    said = refuses_to_start(node)
-    assert segment.name in said
-    assert "Traceback" not in said
+    output = refuses_to_start(node)
+    assert segment.name in output
+    assert "Traceback" not in output
 
 
 @pytest.mark.parametrize(
@@ -177,9 +177,9 @@ def test_mid_log_corruption_fails_startup_and_names_segment(node: NodeProcess) -
     ],
 )
 def test_invalid_setting_fails_startup_and_names_key(settings: Settings, words: str, make: Make) -> None:
-    said = refuses_to_start(make(settings))
-    assert words in said
-    assert "Traceback" not in said
+    output = refuses_to_start(make(settings))
+    assert words in output
+    assert "Traceback" not in output
 
 
 def test_password_is_not_in_log_status_or_arguments(node: NodeProcess) -> None:
@@ -187,8 +187,8 @@ def test_password_is_not_in_log_status_or_arguments(node: NodeProcess) -> None:
     arguments = subprocess.run(
         ["ps", "-o", "args=", "-p", str(node.pid)], capture_output=True, text=True, check=True
     ).stdout
-    told = arguments + node.log.read_text() + json.dumps(node.status())
-    assert "replication" not in told.replace("kingbus", "")
+    exposed = arguments + node.log.read_text() + json.dumps(node.status())
+    assert "replication" not in exposed.replace("kingbus", "")
 
 
 def test_node_with_data_of_another_cluster_does_not_lead(node: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -57,20 +57,20 @@ def certificates(present: Certificates | None, now: datetime) -> Certificates:
 class Deployed:
     """Three pods without Kubernetes, each with a directory, an environment and a process."""
 
-    folder: Path
+    directory: Path
     certificates: Certificates
     source: Server
     mysql: Mapping[str, ReservedPort]
     raft: Mapping[str, ReservedPort]
     admin: Mapping[str, ReservedPort]
-    made: list[Object]
+    objects: list[Object]
     processes: dict[str, subprocess.Popen[bytes]]
-    typed: subprocess.CompletedProcess[str] | None = None
+    manual_init: subprocess.CompletedProcess[str] | None = None
     """The result of a manual `kingbus init` in a pod, run before the operator's bootstrap."""
 
     def mount(self, volume: str, files: Mapping[str, str]) -> None:
         """Replace a volume's files, as the kubelet does when a Secret changes."""
-        target = self.folder / volume
+        target = self.directory / volume
         target.mkdir(exist_ok=True)
         for name, text in files.items():
             partial = target / f"..{name}"
@@ -81,7 +81,7 @@ class Deployed:
 
     def environment(self, pod: str) -> dict[str, str]:
         """Return the container's environment, with local paths and addresses."""
-        (container,) = containers(pod_spec(find(self.made, "StatefulSet", "orders")))
+        (container,) = containers(pod_spec(find(self.objects, "StatefulSet", "orders")))
         fields = {"metadata.name": pod, "metadata.namespace": NAMES.namespace}
         result = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         for item in mappings(container["env"]):
@@ -89,9 +89,9 @@ class Deployed:
                 value = str(item["value"]).replace("$(POD_NAME)", pod)
             else:
                 value = fields[str(mapping(mapping(mapping(item["valueFrom"])["fieldRef"]))["fieldPath"])]
-            result[str(item["name"])] = value.replace(CONFIG_DIR, str(self.folder))
+            result[str(item["name"])] = value.replace(CONFIG_DIR, str(self.directory))
         return result | {
-            "KINGBUS_NODE__DATA_DIR": str(self.folder / pod),
+            "KINGBUS_NODE__DATA_DIR": str(self.directory / pod),
             "KINGBUS_RAFT__LISTEN": f"127.0.0.1:{self.raft[pod].number}",
             "KINGBUS_RAFT__ADVERTISE": f"localhost:{self.raft[pod].number}",
             "KINGBUS_SERVE__LISTEN": f"127.0.0.1:{self.mysql[pod].number}",
@@ -113,7 +113,7 @@ class Deployed:
             check=False,
         )
 
-    def ask(self, work: Callable[[HttpNodes, Target], Awaitable[_T]], pod: str, token: str = TOKEN) -> _T:
+    def call(self, work: Callable[[HttpNodes, Target], Awaitable[_T]], pod: str, token: str = TOKEN) -> _T:
         """Call the node with the operator's client, which verifies the certificate against the pod's name."""
         ca = self.certificates.tls_secret["ca.crt"]
         target = Target("127.0.0.1", NAMES.host(pod), ca, token, self.admin[pod].number)
@@ -124,14 +124,14 @@ class Deployed:
 
         return asyncio.run(main())
 
-    def look(self, pod: str) -> NodeView:
-        return self.ask(lambda nodes, target: nodes.poll(target), pod)
+    def poll(self, pod: str) -> NodeView:
+        return self.call(lambda nodes, target: nodes.poll(target), pod)
 
     def leader(self) -> str | None:
         """Return the pod that reports itself as the leader, if any."""
         for pod in PODS:
             try:
-                if self.look(pod).role == "leader":
+                if self.poll(pod).role == "leader":
                     return pod
             except NodeError:
                 continue
@@ -140,27 +140,27 @@ class Deployed:
     def wait_leader(self) -> str:
         return wait_until(self.leader, 90, "a leader", interval=0.1, found=self.logs)
 
-    def begin(self) -> None:
+    def bootstrap(self) -> None:
         """Bootstrap the cluster on the first pod and add the others, as the operator does."""
         what = "all nodes to have empty disks"
-        wait_until(lambda: all(_tells(self, pod, "empty") for pod in PODS), 90, what, interval=0.1, found=self.logs)
+        wait_until(lambda: all(_reports(self, pod, "empty") for pod in PODS), 90, what, interval=0.1, found=self.logs)
         first, *others = PODS
-        self.typed = self.command("-m", "kingbus_node.cli", "init", pod=others[0])
-        disk = self.look(first).incarnation
+        self.manual_init = self.command("-m", "kingbus_node.cli", "init", pod=others[0])
+        incarnation = self.poll(first).incarnation
         for _ in range(2):  # an operator that restarts in between repeats the request
-            self.ask(lambda nodes, target: nodes.init(target, CLUSTER, disk, len(PODS)), first)
+            self.call(lambda nodes, target: nodes.init(target, CLUSTER, incarnation, len(PODS)), first)
         assert self.wait_leader() == first
         for pod in others:
             address = f"localhost:{self.raft[pod].number}"
-            self.ask(lambda nodes, target, pod=pod, at=address: nodes.add_member(target, pod, at), first)  # type: ignore[misc]
+            self.call(lambda nodes, target, pod=pod, at=address: nodes.add_member(target, pod, at), first)  # type: ignore[misc]
         what = "all pods to be ready"
-        wait_until(lambda: all(_tells(self, pod, "ready") for pod in PODS), 180, what, interval=0.1, found=self.logs)
+        wait_until(lambda: all(_reports(self, pod, "ready") for pod in PODS), 180, what, interval=0.1, found=self.logs)
 
     def log_in(self, pod: str, user: str, password: str) -> Connection[Cursor]:
         """Connect as a replica would: over TLS, trusting only the cluster's CA."""
         return pymysql.connect(
             host="localhost", port=self.mysql[pod].number, user=user, password=password,
-            ssl_ca=str(self.folder / "tls" / "ca.crt"), ssl_verify_cert=True, ssl_verify_identity=True,
+            ssl_ca=str(self.directory / "tls" / "ca.crt"), ssl_verify_cert=True, ssl_verify_identity=True,
             connect_timeout=20, read_timeout=20,
         )  # fmt: skip
 
@@ -169,7 +169,7 @@ class Deployed:
         return ssl.get_server_certificate(("127.0.0.1", port.number))
 
     def logs(self) -> str:
-        return "\n".join((self.folder / f"{pod}.log").read_text()[-3000:] for pod in PODS)
+        return "\n".join((self.directory / f"{pod}.log").read_text()[-3000:] for pod in PODS)
 
 
 def _data(secret: Object) -> dict[str, str]:
@@ -220,7 +220,7 @@ def deployed(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Ite
             stack.callback(process.wait)
             stack.callback(process.kill)
             deployed.processes[pod] = process
-        deployed.begin()
+        deployed.bootstrap()
         yield deployed
 
 
@@ -237,28 +237,28 @@ def _or_none(ask: Callable[[], _T]) -> _T | None:
         return None
 
 
-def _tells(deployed: Deployed, pod: str, what: str) -> bool:
+def _reports(deployed: Deployed, pod: str, what: str) -> bool:
     """Return whether the node responds and reports the flag `what`: `ready` or `empty`."""
     assert deployed.processes[pod].poll() is None, deployed.logs()
-    view = _or_none(lambda: deployed.look(pod))
+    view = _or_none(lambda: deployed.poll(pod))
     return view is not None and bool(getattr(view, what))
 
 
 def test_all_nodes_belong_to_the_bootstrapped_cluster(deployed: Deployed) -> None:
-    views = [deployed.look(pod) for pod in PODS]
+    views = [deployed.poll(pod) for pod in PODS]
     assert {view.cluster for view in views} == {CLUSTER}
     assert len({view.incarnation for view in views}) == 3
     assert [view.awaited_voters for view in views] == [0, 0, 0]
     with pytest.raises(NodeError, match="was replaced"):
-        deployed.ask(lambda nodes, target: nodes.init(target, CLUSTER, "4711", 3), PODS[0])
+        deployed.call(lambda nodes, target: nodes.init(target, CLUSTER, "4711", 3), PODS[0])
     with pytest.raises(NodeError, match="already belongs to a running cluster"):
-        deployed.ask(lambda nodes, target: nodes.init(target, "another", views[0].incarnation, 3), PODS[0])
+        deployed.call(lambda nodes, target: nodes.init(target, "another", views[0].incarnation, 3), PODS[0])
 
 
 def test_manual_init_in_pod_is_refused(deployed: Deployed) -> None:
-    assert deployed.typed is not None
-    assert deployed.typed.returncode == 1
-    assert "cannot bootstrap: this node gets its cluster from the operator" in deployed.typed.stderr
+    assert deployed.manual_init is not None
+    assert deployed.manual_init.returncode == 1
+    assert "cannot bootstrap: this node gets its cluster from the operator" in deployed.manual_init.stderr
 
 
 def test_operator_client_sees_leader_connected_to_source(deployed: Deployed) -> None:
@@ -267,12 +267,12 @@ def test_operator_client_sees_leader_connected_to_source(deployed: Deployed) -> 
 
     def seen() -> tuple[set[str], str, tuple[str, ...] | None]:
         """Member names are recorded shortly after the nodes connect, and the leader reconnects to the source."""
-        view = deployed.look(leader)
+        view = deployed.poll(leader)
         return {member.name for member in view.members}, view.source.state, view.source.configured
 
     wait_until(lambda: _or_none(seen) == wanted, 60, f"{leader} to tell {wanted}", found=lambda: str(_or_none(seen)))
     with pytest.raises(NodeError):
-        deployed.ask(lambda nodes, target: nodes.poll(target), leader, token="another")
+        deployed.call(lambda nodes, target: nodes.poll(target), leader, token="another")
 
 
 def test_cli_in_pod_needs_no_options(deployed: Deployed) -> None:
@@ -286,7 +286,7 @@ def test_a_replica_reads_over_tls_with_a_user_of_the_secret(deployed: Deployed, 
         "CREATE DATABASE shop", "CREATE TABLE shop.t (id INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)"
     )
     replica = module_pool.server("mysql-8.4")
-    options = f", SOURCE_SSL = 1, SOURCE_SSL_CA = '{deployed.folder / 'tls' / 'ca.crt'}'"
+    options = f", SOURCE_SSL = 1, SOURCE_SSL_CA = '{deployed.directory / 'tls' / 'ca.crt'}'"
     replicate(replica, Upstream(deployed.mysql["orders-2"].number, "reader", "reading"), options=options)
     wait_caught_up(deployed.source, replica, 90)
     assert differences(deployed.source, replica) == []
@@ -327,7 +327,7 @@ def test_renewed_certificate_is_served_without_restart(deployed: Deployed) -> No
         what = f"{pod} to show the new certificate"
         wait_until(lambda port=port: deployed.certificate(port) != before, 60, what, interval=0.1, found=deployed.logs)  # type: ignore[misc]
         what = f"{pod} to be trusted as before, and in touch with the others"
-        wait_until(lambda pod=pod: _tells(deployed, pod, "ready"), 60, what, interval=0.1, found=deployed.logs)  # type: ignore[misc]
+        wait_until(lambda pod=pod: _reports(deployed, pod, "ready"), 60, what, interval=0.1, found=deployed.logs)  # type: ignore[misc]
 
 
 def test_prestop_transfers_leadership(deployed: Deployed) -> None:

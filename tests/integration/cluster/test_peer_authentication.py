@@ -44,14 +44,14 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield lab
 
 
-def visit(node: Node) -> socket.socket:
+def connect_raw(node: Node) -> socket.socket:
     """Connect directly to the node's Raft port."""
     connection = socket.create_connection(("127.0.0.1", node.cluster.listens_at.port))
     connection.settimeout(60)
     return connection
 
 
-def ended(connection: socket.socket) -> bool:
+def wait_closed(connection: socket.socket) -> bool:
     """Read until the node closes the connection, and return True. Raise if that times out."""
     try:
         while connection.recv(65536):
@@ -61,20 +61,20 @@ def ended(connection: socket.socket) -> bool:
     return True
 
 
-def complained(caplog: pytest.LogCaptureFixture, why: str) -> bool:
+def logged_close(caplog: pytest.LogCaptureFixture, why: str) -> bool:
     """Return whether a node has logged that it closed a connection for this reason."""
-    told = [record.getMessage() for record in caplog.records]
-    return any("closed a connection from 127.0.0.1" in text and why in text for text in told)
+    messages = [record.getMessage() for record in caplog.records]
+    return any("closed a connection from 127.0.0.1" in text and why in text for text in messages)
 
 
-def greeting(node: Node, **changes: object) -> Hello:
+def hello_for(node: Node, **changes: object) -> Hello:
     """Build the Hello that a peer would send to the node."""
     usual = Hello(Purpose.CONTROL, 1, 2, PEER, node.address, "stranger")
     return replace(usual, **changes)  # type: ignore[arg-type]
 
 
-def say(node: Node, first: Hello) -> Hello | Refusal:
-    with visit(node) as connection:
+def send_hello(node: Node, first: Hello) -> Hello | Refusal:
+    with connect_raw(node) as connection:
         connection.sendall(hello.encode(first))
         return handshake.receive(connection, new_deadline())
 
@@ -82,22 +82,22 @@ def say(node: Node, first: Hello) -> Hello | Refusal:
 def test_garbage_bytes_close_only_that_connection(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     (node,) = lab.start_cluster(1)
     lab.write("before")
-    dice = random.Random(3)
+    rng = random.Random(3)
     with caplog.at_level(logging.WARNING):
-        for text, told in (
+        for text, reason in (
             (b"GET / HTTP/1.1\r\nHost: a\r\n\r\n", "it speaks HTTP"),
             (b"\x16\x03\x01" + os.urandom(500), "it uses TLS"),
         ):
-            with visit(node) as connection:
+            with connect_raw(node) as connection:
                 connection.sendall(text)
-                assert ended(connection)
+                assert wait_closed(connection)
             # The warning is logged after the close, and only for the first few connections per minute.
-            poll_until(lambda told=told: complained(caplog, told), f"{told!r} in the log")  # type: ignore[misc]
+            poll_until(lambda reason=reason: logged_close(caplog, reason), f"{reason!r} in the log")  # type: ignore[misc]
         for _ in range(60):
-            with visit(node) as connection, contextlib.suppress(OSError):  # it may be closed already
-                connection.sendall(dice.randbytes(dice.randint(0, 2000)))
+            with connect_raw(node) as connection, contextlib.suppress(OSError):  # it may be closed already
+                connection.sendall(rng.randbytes(rng.randint(0, 2000)))
                 connection.shutdown(socket.SHUT_WR)
-                assert ended(connection)
+                assert wait_closed(connection)
     lab.write("after")
     assert node.cluster.failure is None
 
@@ -105,21 +105,21 @@ def test_garbage_bytes_close_only_that_connection(lab: Lab, caplog: pytest.LogCa
 def test_protocol_violation_closes_only_that_link(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:
     (node,) = lab.start_cluster(1)
     lab.write("before")
-    dice = random.Random(5)
+    rng = random.Random(5)
     frames = [
         b"".join(bytes(part) for part in encode_frame(TimeoutNow(1)))[:-1] + b"\xff",
         struct.pack("<III", 2**31, 0, 0),
-        dice.randbytes(500),
+        rng.randbytes(500),
     ]
     for number, frame in enumerate(frames):
-        with visit(node) as control, visit(node) as bulk:
+        with connect_raw(node) as control, connect_raw(node) as bulk:
             for connection, purpose in ((control, Purpose.CONTROL), (bulk, Purpose.BULK)):
-                connection.sendall(hello.encode(greeting(node, purpose=purpose, link=number + 1)))
+                connection.sendall(hello.encode(hello_for(node, purpose=purpose, link=number + 1)))
                 assert isinstance(handshake.receive(connection, new_deadline()), Hello)
             with caplog.at_level(logging.WARNING):
                 (control, bulk)[number % 2].sendall(frame)
-                assert ended(control)
-                assert ended(bulk)
+                assert wait_closed(control)
+                assert wait_closed(bulk)
     assert "closed the connection to stranger" in caplog.text
     lab.write("after")
     assert node.cluster.failure is None
@@ -149,15 +149,15 @@ def test_malformed_peer_request_crashes_no_thread(
         entries += [source.transaction((79, 60_000, 31)), source.end_of_file(), source.file()]
     assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), new_deadline())
     rpc.register(node.cluster, "echo", lambda asked: asked)
-    keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
-    LeaderForwarder(node.cluster, "order", 10.0, {"purge": keeper.purge})
-    with visit(node) as connection:
-        first = greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
+    retention = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
+    LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge})
+    with connect_raw(node) as connection:
+        first = hello_for(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
         connection.sendall(hello.encode(first))
         assert isinstance(handshake.receive(connection, new_deadline()), Hello)
         connection.sendall(question)
         connection.shutdown(socket.SHUT_WR)
-        assert ended(connection)
+        assert wait_closed(connection)
     poll_until(lambda: not any(one.name.startswith("raft-greet") for one in threading.enumerate()), "the answer")
     assert not crashed
 
@@ -166,10 +166,10 @@ def test_non_member_cannot_copy_log_or_send_commands(lab: Lab) -> None:
     """It may be a removed member that still has its certificate."""
     node = lab.start_cluster(3)[0]
     lab.write("known to all")
-    keeper = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
-    LeaderForwarder(node.cluster, "order", 10.0, {"purge": keeper.purge})
+    retention = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
+    LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge})
     for kind in ("segments", "order"):
-        answer = say(node, greeting(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}))
+        answer = send_hello(node, hello_for(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}))
         assert isinstance(answer, Refusal), kind
         assert f"{PEER} is not a member" in answer.reason
 
@@ -177,15 +177,15 @@ def test_non_member_cannot_copy_log_or_send_commands(lab: Lab) -> None:
 def test_idle_connections_do_not_lock_out_peers(lab: Lab) -> None:
     nodes = lab.start_cluster(3)
     lab.write("before")
-    silent = [visit(nodes[0]) for _ in range(80)]
-    silent[0].sendall(b"KBRF")
-    silent[1].sendall(hello.encode(greeting(nodes[0])))  # the first half of a link
+    idle = [connect_raw(nodes[0]) for _ in range(80)]
+    idle[0].sendall(b"KBRF")
+    idle[1].sendall(hello.encode(hello_for(nodes[0])))  # the first half of a link
     for node in nodes:
         lab.network.cut(node.address)
     lab.write("while they wait")
-    for connection in silent:
+    for connection in idle:
         with connection:
-            assert ended(connection)  # every one of them must time out
+            assert wait_closed(connection)  # every one of them must time out
     lab.write("after")
     lab.check_equal()
 
@@ -200,14 +200,14 @@ def test_idle_connections_do_not_lock_out_peers(lab: Lab) -> None:
 )
 def test_handshake_refusal_gives_the_reason(lab: Lab, changes: dict[str, object], told: str) -> None:
     (node,) = lab.start_cluster(1)
-    answer = say(node, greeting(node, **changes))
+    answer = send_hello(node, hello_for(node, **changes))
     assert isinstance(answer, Refusal)
     assert told in answer.reason
 
 
 def test_a_node_that_claims_this_nodes_own_address_is_refused(lab: Lab) -> None:
     (node,) = lab.start_cluster(1)
-    answer = say(node, greeting(node, sender=node.address))
+    answer = send_hello(node, hello_for(node, sender=node.address))
     assert isinstance(answer, Refusal)
     assert "two nodes advertise the address" in answer.reason
 
@@ -223,12 +223,12 @@ def test_peers_use_tls_and_reload_renewed_certificate(lab: Lab, tmp_path: Path) 
     lab.write(*(f"entry {number}" for number in range(50)), size=20_000)
     lab.check_equal()
     first = lab.nodes[addresses[0]]
-    with visit(first) as plain:
-        plain.sendall(hello.encode(greeting(first)))
-        assert ended(plain)
-    before = shown(first)
+    with connect_raw(first) as plain:
+        plain.sendall(hello.encode(hello_for(first)))
+        assert wait_closed(plain)
+    before = peer_certificate(first)
     authority.issue("node-0", ["127.0.0.1"])
-    assert shown(first) != before, "the renewed certificate is shown without a restart"
+    assert peer_certificate(first) != before, "the renewed certificate is shown without a restart"
     for address in addresses:
         lab.network.cut(address)
     lab.write("with the renewed one")
@@ -256,25 +256,25 @@ def test_concurrent_proposals_over_tls_arrive_intact_and_in_order(lab: Lab, tmp_
         lab.add(address, addresses, tls=authority.issue(f"node-{number}", ["127.0.0.1"])).start()
     lab.write("start")
 
-    def write(who: int) -> None:
+    def write(writer: int) -> None:
         for number in range(40):
-            lab.write(f"{who}: {number}", size=(0, 20_000, 100_000)[number % 3])
+            lab.write(f"{writer}: {number}", size=(0, 20_000, 100_000)[number % 3])
 
     with ThreadPoolExecutor(5) as pool:
         list(pool.map(write, range(5)))
     lab.check_equal()
     # a write retried after a leader change may appear twice
     found = list(dict.fromkeys(notes(lab.nodes[addresses[0]].log)))
-    for who in range(5):
-        assert [text for text in found if text.startswith(f"{who}:")] == [f"{who}: {n}" for n in range(40)]
+    for writer in range(5):
+        assert [text for text in found if text.startswith(f"{writer}:")] == [f"{writer}: {n}" for n in range(40)]
 
 
-def shown(node: Node) -> bytes | None:
+def peer_certificate(node: Node) -> bytes | None:
     """Return the certificate that the node presents."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    with visit(node) as plain, context.wrap_socket(plain) as connection:
+    with connect_raw(node) as plain, context.wrap_socket(plain) as connection:
         return connection.getpeercert(binary_form=True)
 
 
@@ -296,15 +296,15 @@ def test_a_certificate_that_does_not_cover_the_address_is_refused(
         lab.add(address, members, tls=files, election_timeout=6.0).start()  # no leader change on a busy machine
     leader = lab.write("the two")
     with caplog.at_level(logging.WARNING):
-        stranger = lab.add(addresses[2], addresses, tls=wrong).start()
+        untrusted = lab.add(addresses[2], addresses, tls=wrong).start()
         why = (
             "certificate is for 10.9.9.9, node-3.example, expected one for 127.0.0.1" if fault == "another host" else ""
         )
-        with pytest.raises(ChangeRefusedError, match=f"cannot add {stranger.address}: .*{why}"):
-            leader.cluster.add_member(stranger.name, stranger.address, role="learner", deadline=new_deadline())
+        with pytest.raises(ChangeRefusedError, match=f"cannot add {untrusted.address}: .*{why}"):
+            leader.cluster.add_member(untrusted.name, untrusted.address, role="learner", deadline=new_deadline())
     assert len(leader.cluster.members()) == 2
-    assert stranger.log.last_index == 0
-    stranger.stop()
+    assert untrusted.log.last_index == 0
+    untrusted.stop()
     lab.write("still the two")
     lab.check_equal(*(lab.nodes[address] for address in members))
 

@@ -19,7 +19,7 @@ from kingbus_node.raft.errors import RaftError
 from kingbus_node.util.addresses import Address
 
 
-class End:
+class Peer:
     """A transport, and the links that it made."""
 
     def __init__(self, address: str, incarnation: int, listener: socket.socket) -> None:
@@ -28,12 +28,12 @@ class End:
         self.port: int = listener.getsockname()[1]
         self.links: list[NewLink] = []
         self._lock = threading.Lock()
-        self.transport = Transport(listener, address, self._greeting, self._came, tls=None, timeout=5)
+        self.transport = Transport(listener, address, self._hello, self._on_link, tls=None, timeout=5)
 
-    def _greeting(self, purpose: Purpose, link: int, receiver: str) -> Hello:
+    def _hello(self, purpose: Purpose, link: int, receiver: str) -> Hello:
         return Hello(purpose, link, self.incarnation, self.address, receiver, self.address)
 
-    def _came(self, connected: NewLink) -> None:
+    def _on_link(self, connected: NewLink) -> None:
         with self._lock:
             self.links.append(connected)
 
@@ -73,13 +73,13 @@ def _is_open(connection: socket.socket) -> bool:
 
 
 @pytest.fixture
-def begin() -> Iterator[Callable[..., End]]:
-    ends: list[End] = []
+def begin() -> Iterator[Callable[..., Peer]]:
+    ends: list[Peer] = []
 
-    def make(address: str = "", incarnation: int = 1) -> End:
+    def make(address: str = "", incarnation: int = 1) -> Peer:
         port = int(address.rpartition(":")[2] or 0)
         listener = socket.create_server(("127.0.0.1", port))
-        end = End(address or f"127.0.0.1:{listener.getsockname()[1]}", incarnation, listener)
+        end = Peer(address or f"127.0.0.1:{listener.getsockname()[1]}", incarnation, listener)
         ends.append(end)
         return end
 
@@ -88,7 +88,7 @@ def begin() -> Iterator[Callable[..., End]]:
         end.close()
 
 
-def joined(a: End, b: End) -> bool:
+def linked(a: Peer, b: Peer) -> bool:
     """Return whether both ends have the same open link."""
     a.drop_dead()
     b.drop_dead()
@@ -96,12 +96,12 @@ def joined(a: End, b: End) -> bool:
     return here is not None and there is not None and here.number == there.number
 
 
-def test_simultaneous_connects_result_in_one_link(begin: Callable[..., End]) -> None:
+def test_simultaneous_connects_result_in_one_link(begin: Callable[..., Peer]) -> None:
     for _ in range(10):
         a, b = begin(incarnation=1), begin(incarnation=2)
         together = threading.Barrier(2)
 
-        def call(end: End, other: End, together: threading.Barrier = together) -> None:
+        def call(end: Peer, other: Peer, together: threading.Barrier = together) -> None:
             together.wait()
             end.transport.connect_to([other.address])
 
@@ -110,32 +110,34 @@ def test_simultaneous_connects_result_in_one_link(begin: Callable[..., End]) -> 
             thread.start()
         for thread in threads:
             thread.join()
-        poll_until(lambda a=a, b=b: joined(a, b), "one link")  # type: ignore[misc]
+        poll_until(lambda a=a, b=b: linked(a, b), "one link")  # type: ignore[misc]
         assert a.links[-1].peer.sender == b.address
         a.close()
         b.close()
 
 
-def test_link_comes_up_when_only_one_side_connects(begin: Callable[..., End]) -> None:
+def test_link_comes_up_when_only_one_side_connects(begin: Callable[..., Peer]) -> None:
     a, b = begin(), begin()
     max(a, b, key=lambda end: end.address).transport.connect_to([a.address, b.address])
-    poll_until(lambda: joined(a, b), "a link")
+    poll_until(lambda: linked(a, b), "a link")
 
 
-def test_restarted_peer_gets_a_new_link(begin: Callable[..., End]) -> None:
+def test_restarted_peer_gets_a_new_link(begin: Callable[..., Peer]) -> None:
     port = ReservedPort()  # keeps the port across the restart
     a, b = begin(), begin(f"127.0.0.1:{port.number}")
     a.transport.connect_to([b.address])
-    poll_until(lambda: joined(a, b), "a link")
+    poll_until(lambda: linked(a, b), "a link")
     b.close()
     poll_until(lambda: a.current is None, "the end of it is seen")
     a.drop_dead()
     again = begin(b.address, 2)
-    poll_until(lambda: joined(a, again), "a link again")
+    poll_until(lambda: linked(a, again), "a link again")
     assert a.links[-1].peer.incarnation == 2
 
 
-def test_peer_name_is_resolved_for_every_connection(begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peer_name_is_resolved_for_every_connection(
+    begin: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A pod comes back with another IP address under the same name."""
     name = "node-1.kingbus.test:7401"
     first, second, caller = begin(), begin(incarnation=2), begin()
@@ -153,16 +155,16 @@ def test_peer_name_is_resolved_for_every_connection(begin: Callable[..., End], m
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     caller.transport.connect_to([name])
-    poll_until(lambda: joined(caller, first), "a link to the first")
+    poll_until(lambda: linked(caller, first), "a link to the first")
     where[0] = second
     first.close()
     poll_until(lambda: caller.current is None, "the end of it is seen")
     caller.drop_dead()
-    poll_until(lambda: joined(caller, second), "a link to the second")
+    poll_until(lambda: linked(caller, second), "a link to the second")
     assert len(asked) >= 2
 
 
-def test_address_that_reaches_the_wrong_node_is_refused(begin: Callable[..., End]) -> None:
+def test_address_that_reaches_the_wrong_node_is_refused(begin: Callable[..., Peer]) -> None:
     a, b = begin(), begin()
     b.transport._address = b.address = "127.0.0.1:1"
     where = str(Address("127.0.0.1", b.port))
@@ -172,7 +174,7 @@ def test_address_that_reaches_the_wrong_node_is_refused(begin: Callable[..., End
 
 
 def test_malformed_host_name_crashes_no_thread(
-    begin: Callable[..., End], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+    begin: Callable[..., Peer], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     crashed: list[str] = []
     monkeypatch.setattr(threading, "excepthook", lambda what: crashed.append(str(what.exc_value)))
@@ -182,29 +184,29 @@ def test_malformed_host_name_crashes_no_thread(
     assert not crashed
 
 
-def serve_echo(end: End) -> None:
+def serve_echo(end: Peer) -> None:
     end.transport.serve_streams("echo", lambda connection, _: connection.sendall(connection.recv(1)))
 
 
-def assert_echoes(asks: End, asked: End) -> None:
-    with asks.transport.open_stream(asked.address, "echo", new_deadline()) as connection:
+def assert_echoes(client: Peer, server: Peer) -> None:
+    with client.transport.open_stream(server.address, "echo", new_deadline()) as connection:
         connection.settimeout(60)
         connection.sendall(b"!")
         assert connection.recv(1) == b"!"
 
 
 def test_stream_aborted_during_handshake_frees_its_slot(
-    begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
+    begin: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, asks = begin(incarnation=1), begin(incarnation=2)
-    serve_echo(asked)
+    server, client = begin(incarnation=1), begin(incarnation=2)
+    serve_echo(server)
     send = handshake.send
 
     def gone(*_: object) -> None:
         raise ConnectionResetError("connection reset by peer")
 
-    port = int(asked.address.rpartition(":")[2])
-    greeting = Hello(Purpose.STREAM, 0, 2, asks.address, asked.address, "asks", info={"stream": "echo"})
+    port = int(server.address.rpartition(":")[2])
+    greeting = Hello(Purpose.STREAM, 0, 2, client.address, server.address, "asks", info={"stream": "echo"})
     monkeypatch.setattr(handshake, "send", gone)
     for _ in range(MAX_STREAMS):
         with socket.create_connection(("127.0.0.1", port)) as connection:
@@ -212,14 +214,14 @@ def test_stream_aborted_during_handshake_frees_its_slot(
             connection.sendall(hello.encode(greeting))
             assert connection.recv(1) == b""
     monkeypatch.setattr(handshake, "send", send)
-    assert_echoes(asks, asked)
+    assert_echoes(client, server)
 
 
 def test_listener_recovers_when_threads_cannot_start(
-    begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
+    begin: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, asks = begin(incarnation=1), begin(incarnation=2)
-    serve_echo(asked)
+    server, client = begin(incarnation=1), begin(incarnation=2)
+    serve_echo(server)
     start, refused = threading.Thread.start, list[str]()
 
     def limited(thread: threading.Thread) -> None:
@@ -229,32 +231,32 @@ def test_listener_recovers_when_threads_cannot_start(
         start(thread)
 
     monkeypatch.setattr(threading.Thread, "start", limited)
-    port = int(asked.address.rpartition(":")[2])
+    port = int(server.address.rpartition(":")[2])
     for _ in range(MAX_HANDSHAKES):
         with socket.create_connection(("127.0.0.1", port)) as connection:
             connection.settimeout(60)
             assert connection.recv(1) == b""
-    assert_echoes(asks, asked)
+    assert_echoes(client, server)
 
 
 @pytest.mark.parametrize("addresses", [1, 16])
 def test_idle_handshakes_do_not_lock_out_peers(
-    addresses: int, begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
+    addresses: int, begin: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 300.0)  # no slot is freed by a timeout
-    asked, asks = begin(incarnation=1), begin(incarnation=2)
-    serve_echo(asked)
-    port = int(asked.address.rpartition(":")[2])
-    with contextlib.ExitStack() as strangers:
+    server, client = begin(incarnation=1), begin(incarnation=2)
+    serve_echo(server)
+    port = int(server.address.rpartition(":")[2])
+    with contextlib.ExitStack() as idle:
         for number in range(2 * MAX_HANDSHAKES):
             where = (f"127.0.0.{2 + number % addresses}", 0)
-            strangers.enter_context(socket.create_connection(("127.0.0.1", port), 60, where))
+            idle.enter_context(socket.create_connection(("127.0.0.1", port), 60, where))
         for _ in range(5):
-            assert_echoes(asks, asked)
+            assert_echoes(client, server)
 
 
 def test_close_does_not_wait_for_each_hung_dns_lookup(
-    begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch
+    begin: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     asked, answered = threading.Semaphore(0), threading.Event()
 
@@ -270,14 +272,16 @@ def test_close_does_not_wait_for_each_hung_dns_lookup(
     end.transport.connect_to(members)
     for _ in members:
         assert asked.acquire(timeout=60)
-    begun = time.monotonic()
+    start_time = time.monotonic()
     end.transport.close()
-    took = time.monotonic() - begun
+    took = time.monotonic() - start_time
     answered.set()
     assert took < 4
 
 
-def test_close_during_handshake_leaks_no_connection(begin: Callable[..., End], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_close_during_handshake_leaks_no_connection(
+    begin: Callable[..., Peer], monkeypatch: pytest.MonkeyPatch
+) -> None:
     end = begin()
     accepted: list[socket.socket] = []
     greeted = threading.Event()

@@ -27,11 +27,11 @@ def test_restored_node_resets_its_log_and_deletes_the_old_one(pool: Pool) -> Non
     node.start()
     ensemble.workload.small()
     ensemble.settle()
-    disk = str(node.status(local=True)["disk"])
+    incarnation = str(node.status(local=True)["disk"])
     node.kill()
     shutil.rmtree(node.data)
     shutil.copytree(copy, node.data)
-    begins_anew(ensemble, node, disk)
+    assert_resets_log(ensemble, node, incarnation)
 
 
 @pytest.mark.timeout(600)
@@ -40,23 +40,23 @@ def test_node_without_identity_file_resets_its_log(pool: Pool) -> None:
     ensemble.workload.small()
     ensemble.settle()
     node = ensemble.follower
-    disk = str(node.status(local=True)["disk"])
+    incarnation = str(node.status(local=True)["disk"])
     node.kill()
     (node.data / "log" / IDENTITY_NAME).unlink()
-    begins_anew(ensemble, node, disk)
+    assert_resets_log(ensemble, node, incarnation)
 
 
-def begins_anew(ensemble: ClusterChain, node: NodeProcess, disk: str) -> None:
+def assert_resets_log(ensemble: ClusterChain, node: NodeProcess, incarnation: str) -> None:
     """Start the node, and assert that it gets a new incarnation, copies the log and keeps up."""
     node.launch()
 
-    def anew() -> bool:
+    def has_reset() -> bool:
         try:
-            return str(node.status(local=True)["disk"]) != disk and node.is_ready()
+            return str(node.status(local=True)["disk"]) != incarnation and node.is_ready()
         except OSError:
             return False
 
-    wait_until(anew, 120, f"{node!r} to have begun anew", found=node.log_tail)
+    wait_until(has_reset, 120, f"{node!r} to have begun anew", found=node.log_tail)
     wait_until(lambda: not (node.data / SET_ASIDE).exists(), 120, "what was set aside to be deleted")
     assert "moved the old log to" in node.log_tail()
     ensemble.workload.small()

@@ -30,7 +30,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield lab
 
 
-def grown(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
+def grow_cluster(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
     """Create a cluster the usual way: bootstrap one node, then add the others."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=election_timeout).start() for _ in range(3)]
     first, *others = nodes
@@ -51,7 +51,7 @@ def voters(node: Node) -> list[int]:
 
 
 def test_wiped_bootstrap_node_rejoins_its_cluster(lab: Lab) -> None:
-    first, *others = grown(lab)
+    first, *others = grow_cluster(lab)
     first.stop()
     first.lose_disk()
     lab.leader(others)
@@ -67,7 +67,7 @@ def test_wiped_bootstrap_node_rejoins_its_cluster(lab: Lab) -> None:
 
 def test_voter_with_empty_data_directory_does_not_form_a_quorum(lab: Lab) -> None:
     """Two of three voters are up, and one is empty. Acknowledged entries may exist only on the stopped voter."""
-    first, second, third = grown(lab, election_timeout=0.3)
+    first, second, third = grow_cluster(lab, election_timeout=0.3)
     first.stop()
     second.stop()
     second.lose_disk()
@@ -76,8 +76,8 @@ def test_voter_with_empty_data_directory_does_not_form_a_quorum(lab: Lab) -> Non
     # Long enough for some elections, if there were any.
     assert not third.cluster.wait_readable(third.cluster.last_index + 1, deadline=new_deadline() - 118)
     assert [node.cluster.leader for node in (second, third)] == [None, None]
-    told = f"{first.name}; cannot vote with an empty data directory: {second.name}"
-    assert (third.cluster.waiting_for or "").endswith(told)
+    expected = f"{first.name}; cannot vote with an empty data directory: {second.name}"
+    assert (third.cluster.waiting_for or "").endswith(expected)
     assert f"leader; run `kingbus status` on {third.name}" in (second.cluster.waiting_for or "")
     first.start()
     lab.write("three")
@@ -86,7 +86,7 @@ def test_voter_with_empty_data_directory_does_not_form_a_quorum(lab: Lab) -> Non
 
 
 def test_lost_majority_suggests_force_new_cluster(lab: Lab) -> None:
-    nodes = grown(lab, election_timeout=0.3)
+    nodes = grow_cluster(lab, election_timeout=0.3)
     last, *others = nodes
     for node in nodes:
         node.stop()
@@ -98,7 +98,7 @@ def test_lost_majority_suggests_force_new_cluster(lab: Lab) -> None:
 
 
 def test_second_and_third_voter_are_promoted_together(lab: Lab) -> None:
-    first = grown(lab)[0]
+    first = grow_cluster(lab)[0]
     counts = voters(first)
     assert counts[-1] == 3
     assert 2 not in counts, "with two voters the loss of either ends the quorum"
@@ -122,17 +122,17 @@ def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
 def test_leader_work_starts_with_the_expected_voters(lab: Lab) -> None:
     nodes = [lab.add(lab.network.add_proxy()).start() for _ in range(3)]
     first = nodes[0]
-    begun: list[int] = []
+    voter_counts: list[int] = []
     first.cluster.add_term_listener(
         lambda leader_term: (
-            begun.append(len(first.cluster._raft.configuration.voters)) if leader_term is not None else None
+            voter_counts.append(len(first.cluster._raft.configuration.voters)) if leader_term is not None else None
         )
     )
     first.cluster.bootstrap(voters=3, deadline=new_deadline())
     for node in nodes[1:]:
         first.cluster.add_member(node.name, node.address, deadline=new_deadline())
-    poll_until(lambda: bool(begun), "the work to begin")
-    assert begun == [3]
+    poll_until(lambda: bool(voter_counts), "the work to begin")
+    assert voter_counts == [3]
     first.stop()
     first.start()
     lab.leader()
@@ -145,7 +145,7 @@ def restore(node: Node, copy: Path) -> None:
     shutil.copytree(copy, node.directory)
 
 
-def begin_anew(node: Node) -> None:
+def reset_outdated_log(node: Node) -> None:
     """Restart with an empty data directory, as the node process does when it learns that its log is outdated."""
     poll_until(lambda: isinstance(node.cluster.failure, OutdatedLogError), "it hears that it was further")
     node.stop()
@@ -154,7 +154,7 @@ def begin_anew(node: Node) -> None:
 
 
 def test_restored_follower_rejoins_as_a_new_node(lab: Lab, tmp_path: Path) -> None:
-    nodes = grown(lab)
+    nodes = grow_cluster(lab)
     leader = lab.leader()
     victim = next(node for node in nodes if node is not leader)
     victim.stop()
@@ -165,7 +165,7 @@ def test_restored_follower_rejoins_as_a_new_node(lab: Lab, tmp_path: Path) -> No
     victim.stop()
     restore(victim, tmp_path / "copy")
     victim.start()
-    begin_anew(victim)
+    reset_outdated_log(victim)
     poll_until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
     lab.check_equal()
 
@@ -195,7 +195,7 @@ def test_restored_single_voter_copy_discards_its_diverged_log(lab: Lab, tmp_path
     for number in range(10):
         first.cluster.leader_term().propose([note(f"not the cluster's {number}")])
     lab.network.heal()
-    begin_anew(first)
+    reset_outdated_log(first)
     poll_until(
         lambda: all(m.admitted and m.role == "voter" for m in lab.leader(others).cluster.members()), "it votes again"
     )
@@ -204,7 +204,7 @@ def test_restored_single_voter_copy_discards_its_diverged_log(lab: Lab, tmp_path
 
 
 def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
-    nodes = grown(lab)
+    nodes = grow_cluster(lab)
     leader = lab.leader()
     victim, other = (node for node in nodes if node is not leader)
     for _ in range(3):
@@ -234,7 +234,7 @@ def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
 
 
 def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
-    first, second, third = grown(lab, election_timeout=0.3)
+    first, second, third = grow_cluster(lab, election_timeout=0.3)
     with pytest.raises(ChangeRefusedError, match="no new cluster is needed"):
         first.cluster.force_new_cluster(new_deadline())
     old = first.cluster.cluster_id
@@ -296,7 +296,7 @@ def test_remove_member_refuses_ambiguous_name(lab: Lab) -> None:
 
 
 def test_add_member_refuses_copy_of_a_members_data(lab: Lab) -> None:
-    first, second = grown(lab)[:2]
+    first, second = grow_cluster(lab)[:2]
     clone = lab.add(lab.network.add_proxy())
     second.stop()
     shutil.copytree(second.directory, clone.directory)
@@ -312,10 +312,10 @@ def test_bootstrap_is_idempotent_and_checks_incarnation(lab: Lab) -> None:
     with pytest.raises(ChangeRefusedError, match="data directory was replaced"):
         node.cluster.bootstrap(incarnation=node.cluster.incarnation + 1, deadline=new_deadline())
     for _ in range(2):
-        born = node.cluster.bootstrap(
+        bootstrapped = node.cluster.bootstrap(
             cluster_id="orders", incarnation=node.cluster.incarnation, deadline=new_deadline()
         )
-        assert born.cluster_id == "orders"
+        assert bootstrapped.cluster_id == "orders"
     with pytest.raises(ChangeRefusedError, match="already"):
         node.cluster.bootstrap(deadline=new_deadline())
     lab.write("one")

@@ -20,7 +20,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield lab
 
 
-def three(lab: Lab) -> list[Node]:
+def start_three(lab: Lab) -> list[Node]:
     """Bootstrap a cluster on the first node, and grow it to three voters."""
     nodes = [lab.add(lab.network.add_proxy(), election_timeout=1.0).start() for _ in range(3)]
     nodes[0].cluster.bootstrap(deadline=new_deadline())
@@ -47,7 +47,7 @@ def restore(node: Node, copy: Path) -> None:
     shutil.copytree(copy, node.directory)
 
 
-def go_on(node: Node) -> None:
+def reset_if_outdated(node: Node) -> None:
     """Restart with an empty data directory if the log is outdated, as the node process does."""
     failure = node.cluster.failure
     assert failure is None or isinstance(failure, OutdatedLogError), failure
@@ -60,12 +60,12 @@ def go_on(node: Node) -> None:
 def remembers(node: Node, peer: Node, index: int) -> bool:
     """Return whether `node` has recorded that `peer` reached `index`."""
     known = node.cluster._raft._peer_progress.get(peer.address, {})
-    return any(standing.committed >= index for standing in known.values())
+    return any(progress.committed >= index for progress in known.values())
 
 
 def test_removed_members_restored_from_copies_form_no_quorum(lab: Lab, tmp_path: Path) -> None:
     """Two of three nodes are removed, and the other has restarted since. By their old logs, the two are a majority."""
-    first, second, third = three(lab)
+    first, second, third = start_three(lab)
     copies = [image(node, tmp_path) for node in (second, third)]
     lab.write("more")
     lab.settle()
@@ -94,7 +94,7 @@ def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Pat
     """Only the leader and the restored node had the acknowledged entry. The leader can connect to the restored node,
     but not the reverse, and it is partitioned from the third node.
     """
-    nodes = three(lab)
+    nodes = start_three(lab)
     restored = next(node for node in nodes if not node.cluster.is_leader)
     copy = image(restored, tmp_path)
     leader = lab.leader()
@@ -105,18 +105,18 @@ def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Pat
     assert leader.cluster.leader_term().wait_committed(index, new_deadline())
     poll_until(lambda: remembers(leader, restored, index), "the leader remembers that it is there")
     restore(restored, copy)
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        lab.network.set_target(leader.address, *silent.getsockname())
+    with socket.create_server(("127.0.0.1", 0)) as unresponsive:
+        lab.network.set_target(leader.address, *unresponsive.getsockname())
         restored.start()
         poll_until(lambda: not restored.cluster.is_voter, "it is told")
-        told = time.monotonic()
-        poll_until(lambda: third.cluster._raft.campaign_start > told + 2, "the third one stands for election")
+        demoted_at = time.monotonic()
+        poll_until(lambda: third.cluster._raft.campaign_start > demoted_at + 2, "the third one stands for election")
         assert not third.cluster.is_leader
         lab.network.heal()
         lab.network.set_target(leader.address, "127.0.0.1", leader.cluster.listens_at.port)
 
     def whole() -> bool:
-        go_on(restored)
+        reset_if_outdated(restored)
         return all("ACKNOWLEDGED" in notes(node.log) for node in nodes)
 
     poll_until(whole, "all to hold it")

@@ -78,18 +78,18 @@ class Running:
         command = [sys.executable, "-m", "kingbus_node.cli", *arguments]
         return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
 
-    def begin(self) -> None:
+    def bootstrap(self) -> None:
         """Bootstrap the cluster with the commands in README.md."""
         for node in NODES:
             wait_until(lambda node=node: self.status(node), 90, f"{node} to answer", interval=0.1)  # type: ignore[misc]
-        orders = re.findall(
+        commands = re.findall(
             r"docker compose exec (\S+) kingbus ((?:init|members) .*)", (COMPOSE / "README.md").read_text()
         )
-        assert len(orders) == 2
-        for node, order in orders:
+        assert len(commands) == 2
+        for node, command in commands:
             for other in NODES:
-                order = order.replace(f"{other}:7401", f"127.0.0.1:{self.raft[other].number}")
-            done = self.kingbus(node, *order.split())
+                command = command.replace(f"{other}:7401", f"127.0.0.1:{self.raft[other].number}")
+            done = self.kingbus(node, *command.split())
             assert done.returncode == 0, done.stderr
 
     def status(self, node: str) -> Status | None:
@@ -124,7 +124,7 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
     with ExitStack() as stack:
         processes = {}
         for node in NODES:
-            elsewhere = {
+            overrides = {
                 "KINGBUS_NODE__DATA_DIR": str(directory / node),
                 "KINGBUS_RAFT__LISTEN": f"127.0.0.1:{raft[node].number}",
                 "KINGBUS_RAFT__ADVERTISE": f"127.0.0.1:{raft[node].number}",
@@ -133,7 +133,7 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
                 "KINGBUS_SOURCE__PUBLIC_KEY_FILE": str(source.data / mounted.relative_to("/var/lib/source")),
                 "KINGBUS_ADMIN__LISTEN": f"127.0.0.1:{admin[node].number}",
             }
-            environment = inherited | mapping(services()[node]["environment"]) | elsewhere
+            environment = inherited | mapping(services()[node]["environment"]) | overrides
             log = stack.enter_context((directory / f"{node}.log").open("wb"))
             processes[node] = subprocess.Popen(
                 [sys.executable, "-m", "kingbus_node.cli", "node", "--config", str(COMPOSE / "node" / "kingbus.yaml")],
@@ -142,7 +142,7 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
             stack.callback(processes[node].wait)
             stack.callback(processes[node].kill)
         running = Running(source, raft, serve, admin, processes)
-        running.begin()
+        running.bootstrap()
         for node in NODES:
             what = f"{node} to be ready"
             wait_until(
@@ -153,18 +153,18 @@ def running(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Iter
 
 
 def test_three_nodes_agree_on_a_leader_and_read_from_the_source(running: Running) -> None:
-    def told() -> list[Status]:
+    def statuses() -> list[Status]:
         """Poll the nodes in turn. An election in between makes the results inconsistent."""
         return [status for node in NODES if (status := running.status(node)) is not None]
 
     def agreed() -> bool:
-        now = told()
+        now = statuses()
         sources = [status.source for status in now if status.role == "leader"]
         return [status.node for status in now] == [*NODES] and (
             len({status.leader for status in now}) == 1 and sources == ["connected"]
         )
 
-    wait_until(agreed, 90, "three nodes to agree on a leader that reads from the source", found=lambda: str(told()))
+    wait_until(agreed, 90, "three nodes to agree on a leader that reads from the source", found=lambda: str(statuses()))
 
 
 def test_replica_account_replicates_through_leader_loss(running: Running, module_pool: Pool) -> None:

@@ -41,8 +41,8 @@ def test_quickstart_starts_one_node_and_grows_to_three(shell: Shell, pool: Pool)
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
     assert "kingbus init" in str(shell.status(2)["waiting_for"])
     shell.run(add)
-    told = shell.run(add)  # must be idempotent: some nodes may not have been running the first time
-    assert "node-3" in told
+    output = shell.run(add)  # must be idempotent: some nodes may not have been running the first time
+    assert "node-3" in output
     shell.wait_voters(3)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to serve", number, ready=True)
@@ -50,12 +50,12 @@ def test_quickstart_starts_one_node_and_grows_to_three(shell: Shell, pool: Pool)
 
 def test_manual_install_of_three_nodes_with_certificates(shell: Shell) -> None:
     """`ssh` and `scp` act on one local directory per host. Everything else runs as documented."""
-    distribute, begin = blocks("docs/install.md", "## Set up a cluster by hand")
+    distribute, bootstrap = blocks("docs/install.md", "## Set up a cluster by hand")
     (settings,) = blocks("docs/install.md", "## Set up a cluster by hand", "yaml")
-    distant = 'ssh() { [ "$1" = -n ] && "${@:3:$#-3}" "$2"; }; scp() { cp -r "${@:1:$#-1}" "${*: -1:1}"; }'
+    fake_ssh = 'ssh() { [ "$1" = -n ] && "${@:3:$#-3}" "$2"; }; scp() { cp -r "${@:1:$#-1}" "${*: -1:1}"; }'
     distribute = re.sub(r"node-(\$?\w)\.example", rf"{shell.network}\1", distribute)
     files = SETUP.rsplit("\n", 2)[0]
-    shell.run(f"{files}\n{distant}\n{distribute.replace('scp -r', 'scp').replace(':/etc/kingbus', '')}")
+    shell.run(f"{files}\n{fake_ssh}\n{distribute.replace('scp -r', 'scp').replace(':/etc/kingbus', '')}")
     assert (shell.directory / f"{shell.network}1").stat().st_mode & 0o777 == 0o700  # there are secrets in it
     shell.use_files("token", f"{shell.network}1/peer/ca.crt")
     for number in (1, 2, 3):
@@ -65,20 +65,22 @@ def test_manual_install_of_three_nodes_with_certificates(shell: Shell) -> None:
         shell.run(f"cd {here}\ncat > kingbus.yaml <<END\n{own}END\nkingbus node --config kingbus.yaml &")
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
-    shell.run(re.sub(r"node-(\d)\.example", rf"{shell.network}\1", begin).replace("/etc/kingbus", f"{shell.network}1"))
+    shell.run(
+        re.sub(r"node-(\d)\.example", rf"{shell.network}\1", bootstrap).replace("/etc/kingbus", f"{shell.network}1")
+    )
     shell.wait_voters(3)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to serve", number, ready=True)
 
 
 def test_bootstrap_three_nodes_and_recover_from_lost_quorum(shell: Shell) -> None:
-    grow, _, begin = blocks(QUICKSTART, "## Grow to three nodes")
+    grow, _, bootstrap = blocks(QUICKSTART, "## Grow to three nodes")
     environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "
     grow = grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1")
     shell.run(SETUP.rsplit("\n", 2)[0] + "\n" + grow)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
-    shell.run(begin)
+    shell.run(bootstrap)
     shell.wait_voters(3)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to serve", number, ready=True)

@@ -26,7 +26,7 @@ RUNBOOKS = "docs/runbooks.md"
 UPGRADING = "docs/upgrading.md"
 
 
-class Operator:
+class Administrator:
     """An administrator who types the documented commands into a shell."""
 
     def __init__(self, shell: Shell, **servers: Server) -> None:
@@ -78,44 +78,44 @@ def test_runbook_blocks_stop_at_first_failed_command(tmp_path: Path) -> None:
 @pytest.mark.long(but="mariadb")
 def test_all_runbooks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
     db1, db2, db3 = shell.source, *(pool.server(SOURCE[shell.source.flavor]) for _ in range(2))
-    me = Operator(shell, db1=db1, db2=db2, db3=db3)
-    me.type("echo reads-the-source > source.password")
-    me.set_up("kingbus setup node-1.example --source db1:3306 --user kingbus --password-file source.password")
+    admin = Administrator(shell, db1=db1, db2=db2, db3=db3)
+    admin.type("echo reads-the-source > source.password")
+    admin.set_up("kingbus setup node-1.example --source db1:3306 --user kingbus --password-file source.password")
     first = shell.directory / "cluster" / f"{shell.network}1"
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     replicate(db2, Upstream(3306, password=(first / "repl.password").read_text(), host=f"{shell.network}1"))
     db1.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)")
 
-    (grow,) = me.blocks("## From one node to three")
-    me.set_up(grow)
+    (grow,) = admin.blocks("## From one node to three")
+    admin.set_up(grow)
     shell.wait_voters(3)
-    me.follow("## Change a password")
+    admin.follow("## Change a password")
     db1.sql("INSERT INTO shop.t VALUES (2)")
     wait_caught_up(db1, db2)
-    me.follow("## Retire a replica")
+    admin.follow("## Retire a replica")
     db2.sql("START REPLICA")
-    me.type("touch kingbus-0.2.0-py3-none-any.whl")
-    me.follow("## Rolling upgrade", UPGRADING)
-    me.follow("## Promote a replica")
+    admin.type("touch kingbus-0.2.0-py3-none-any.whl")
+    admin.follow("## Rolling upgrade", UPGRADING)
+    admin.follow("## Promote a replica")
     db2.sql("INSERT INTO shop.t VALUES (3)", "CREATE DATABASE other")
     replicate(db1, Upstream(3306, password=(first / "repl.password").read_text().strip(), host=f"{shell.network}2"))
     wait_caught_up(db2, db1)
-    me.servers.update(db1=db2, db2=db1)
+    admin.servers.update(db1=db2, db2=db1)
 
-    grow, remove = me.blocks("## Replace a node")
-    me.set_up(grow)
+    grow, remove = admin.blocks("## Replace a node")
+    admin.set_up(grow)
     shell.wait_voters(4)
-    me.type(remove)
+    admin.type(remove)
     shell.wait_voters(3)
 
-    dump, export, restore = me.blocks("## Back up without an archive")
-    me.type(dump)
-    me.type(export)
+    dump, export, restore = admin.blocks("## Back up without an archive")
+    admin.type(dump)
+    admin.type(export)
     db2.sql(
         "INSERT INTO shop.t VALUES (4)", "CREATE TABLE other.t (a INT PRIMARY KEY)", "INSERT INTO other.t VALUES (1)"
     )
     db2.sql("ALTER USER kingbus IDENTIFIED BY 'newer'")
     wait_until(lambda: shell.executed() == executed(db2), 120, "the cluster to have it, too")
-    me.type(export)
-    me.type(restore)
+    admin.type(export)
+    admin.type(restore)
     assert differences(db2, db3) == []

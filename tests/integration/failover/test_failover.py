@@ -57,12 +57,12 @@ FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-of
     ],
 )
 def test_failover_loses_no_acknowledged_commit(begin, release, faults):
-    stage, dice = begin(release, servers=3), random.Random(17)
+    stage, rng = begin(release, servers=3), random.Random(17)
     with Ledger(
         stage.app_proxy.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02
     ) as ledger:
         for fault in faults:
-            run_round(stage, ledger, fault, dice)
+            run_round(stage, ledger, fault, rng)
     assert ledger.missing(stage.wait_source()) == []
 
 
@@ -111,21 +111,21 @@ def test_next_leader_acknowledges_waiting_commit(begin: Callable[..., FailoverEn
     stage = begin(release)
     source = stage.servers[0]
     stage.cut_off(source)
-    told: list[str] = []
+    results: list[str] = []
 
     def write() -> None:
         with closing(connect(source.port, user=APPLICATION, password="")) as connection:
             connection.cursor().execute(f"INSERT INTO {TABLE} VALUES (1, 1)")
-        told.append("committed")
+        results.append("committed")
 
     writing = threading.Thread(target=write, daemon=True)
     writing.start()
     wait_until(lambda: has_waiting_commit(source), 30, "the commit to wait")
     stage.cluster.wait_leader().kill()
-    assert not told
+    assert not results
     stage.heal()
     writing.join(60)
-    assert told == ["committed"]
+    assert results == ["committed"]
 
 
 def test_failover_from_unprotected_source_needs_accept_loss(
@@ -195,7 +195,7 @@ def test_stale_leader_cannot_make_server_writable(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """The leader is paused just before it makes a server writable, and resumes when that is a replica again."""
-    assert not late_leader(begin, monkeypatch, tmp_path)
+    assert not stale_leader_makes_writable(begin, monkeypatch, tmp_path)
 
 
 @pytest.mark.long
@@ -203,7 +203,7 @@ def test_stale_leader_makes_server_writable_without_deadline(
     begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("FAILOVER_UNGUARDED", "lease")
-    assert late_leader(begin, monkeypatch, tmp_path)
+    assert stale_leader_makes_writable(begin, monkeypatch, tmp_path)
 
 
 def pausing(monkeypatch: pytest.MonkeyPatch, directory: Path, at: str | None = None) -> Path:
@@ -216,33 +216,35 @@ def pausing(monkeypatch: pytest.MonkeyPatch, directory: Path, at: str | None = N
     return pause
 
 
-def late_leader(begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> bool:
+def stale_leader_makes_writable(
+    begin: Callable[..., FailoverEnv], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> bool:
     """Return whether two servers are writable at once, even briefly."""
     pause = pausing(monkeypatch, tmp_path)
     stage = begin(MYSQL, servers=3)
     _, second, third = stage.servers
     leader = stage.cluster.wait_leader()
     pause.touch()
-    ordering = threading.Thread(target=lambda: quiet_order(stage, leader, second), daemon=True)
-    ordering.start()
+    promoting = threading.Thread(target=lambda: try_promote(stage, leader, second), daemon=True)
+    promoting.start()
     wait_until(lambda: not pause.exists(), 60, "the leader to be about to open it")
     others = [node for node in stage.cluster.nodes if node is not leader]
     stage.cluster.wait_leader(among=others)
     wait_until(
         lambda: others[0].http_status(f"/v1/source/primary/{stage.name(second)}") == 200, 60, "the next one to do it"
     )
-    wait_until(lambda: quiet_order(stage, others[0], third), 60, "the third to take over", interval=0.2)
+    wait_until(lambda: try_promote(stage, others[0], third), 60, "the third to take over", interval=0.2)
     wait_until(lambda: second.value("SELECT @@super_read_only") == 1, 60, "the second to be closed")
     opened = threading.Event()
     watching = threading.Thread(target=lambda: watch(second, opened), daemon=True)
     watching.start()
     leader.resume()
     watching.join()
-    ordering.join(60)
+    promoting.join(60)
     return opened.is_set()
 
 
-def quiet_order(stage: FailoverEnv, node: object, server: Server) -> bool:
+def try_promote(stage: FailoverEnv, node: object, server: Server) -> bool:
     """Request a promotion and ignore the response."""
     with suppress(CommandRefused, OSError):
         send_command(node, "POST", "/v1/source/promote", {"to": stage.name(server)})  # type: ignore[arg-type]
@@ -250,17 +252,17 @@ def quiet_order(stage: FailoverEnv, node: object, server: Server) -> bool:
     return False
 
 
-def order_until(condition: Callable[[], bool], stage: FailoverEnv, node: object, server: Server, what: str) -> None:
+def promote_until(condition: Callable[[], bool], stage: FailoverEnv, node: object, server: Server, what: str) -> None:
     """Request a promotion until it reaches a given point, retrying after a refusal."""
-    ordering = threading.Thread()
+    promoting = threading.Thread()
 
     def has_got_there() -> bool:
-        nonlocal ordering
+        nonlocal promoting
         if condition():
             return True
-        if not ordering.is_alive():
-            ordering = threading.Thread(target=quiet_order, args=(stage, node, server), daemon=True)
-            ordering.start()
+        if not promoting.is_alive():
+            promoting = threading.Thread(target=try_promote, args=(stage, node, server), daemon=True)
+            promoting.start()
         return False
 
     wait_until(has_got_there, 90, what, interval=0.1)
@@ -352,15 +354,15 @@ def test_documented_haproxy_config_routes_to_the_source(
 
 def test_unrelated_server_is_left_unchanged(begin: Callable[..., FailoverEnv], pool: Pool) -> None:
     """The server is listed by mistake, and has the same admin account."""
-    stage, stranger = begin(MARIADB), pool.server("mariadb-10.11")
-    stranger.sql(*accounts(stranger.binaries))
+    stage, unrelated = begin(MARIADB), pool.server("mariadb-10.11")
+    unrelated.sql(*accounts(unrelated.binaries))
     managed = dict(stage.settings)
     named = dict(managed["failover"])  # type: ignore[call-overload]
-    stage.restart_with(**managed | {"failover": named | {"candidates": [f"127.0.0.1:{stranger.port}"]}})
+    stage.restart_with(**managed | {"failover": named | {"candidates": [f"127.0.0.1:{unrelated.port}"]}})
     wait_until(lambda: "would start unfenced" in str(stage.view()), 90, "a look at it", found=lambda: str(stage.view()))
     stage.wait_source()
     time.sleep(2)  # time for an unwanted change to happen
-    assert stranger.sql("SELECT @@read_only, @@init_connect, @@rpl_semi_sync_master_enabled") == [(0, "", 0)]
+    assert unrelated.sql("SELECT @@read_only, @@init_connect, @@rpl_semi_sync_master_enabled") == [(0, "", 0)]
 
 
 def test_events_are_enabled_despite_leader_loss_during_promotion(
@@ -377,7 +379,7 @@ def test_events_are_enabled_despite_leader_loss_during_promotion(
     wait_until(lambda: source.value("SELECT COUNT(*) FROM ledger.beats"), 60, "the event to run")
     leader = stage.cluster.wait_leader()
     pause.touch()
-    order_until(lambda: not pause.exists(), stage, leader, other, "the leader to be about to enable it")
+    promote_until(lambda: not pause.exists(), stage, leader, other, "the leader to be about to enable it")
     leader.kill()
     before = other.value("SELECT COUNT(*) FROM ledger.beats")
     wait_until(lambda: other.value("SELECT COUNT(*) FROM ledger.beats") != before, 60, "the event to run there")
@@ -430,16 +432,16 @@ def test_failover_after_force_new_cluster_warns_of_loss(
     """The source is lost together with the majority that has acknowledged its last commit."""
     stage = begin(MARIADB)
     source, other = stage.servers
-    left = stage.cluster.followers(stage.cluster.wait_leader())[0]
-    wait_until(lambda: left.executed() == executed(source), 60, "it to have what the other server may have")
+    survivor = stage.cluster.followers(stage.cluster.wait_leader())[0]
+    wait_until(lambda: survivor.executed() == executed(source), 60, "it to have what the other server may have")
     other.sql("STOP SLAVE")
-    left.kill()
+    survivor.kill()
     source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")
     source.kill()
     stage.cluster.kill()
-    left.launch()
+    survivor.launch()
     wait_until(
-        lambda: left.request("POST", "/v1/init", {"from_this_log": True})[0] in range(200, 300), 60, "a new cluster"
+        lambda: survivor.request("POST", "/v1/init", {"from_this_log": True})[0] in range(200, 300), 60, "a new cluster"
     )
     other.sql("START SLAVE")
     wait_until(lambda: "'able': True" in str(stage.view()), 60, "a candidate", found=lambda: str(stage.view()))
@@ -462,12 +464,12 @@ def test_interrupted_promotion_ends_with_a_source_despite_new_request(
     source, other = stage.servers
     leader = stage.cluster.wait_leader()
     pause.touch()
-    order_until(lambda: not pause.exists(), stage, leader, other, "the log to name it")
+    promote_until(lambda: not pause.exists(), stage, leader, other, "the log to name it")
     leader.kill()
 
     def is_answered() -> bool:
-        said = refusal(stage, source)
-        return not said or "is no longer a replica" in said
+        message = refusal(stage, source)
+        return not message or "is no longer a replica" in message
 
     wait_until(is_answered, 60, "the order to be taken")
     assert stage.wait_source() in (source, other)
@@ -483,7 +485,7 @@ def test_restarted_source_does_not_wait_for_blocked_candidate(begin: Callable[..
         source.kill()
         wait_unprotected_reason(stage, "cannot poll")
         node = stage.cluster.running[0]
-        order_until(lambda: "apply the whole log" in str(stage.view()), stage, node, other, "the promotion to wait")
+        promote_until(lambda: "apply the whole log" in str(stage.view()), stage, node, other, "the promotion to wait")
         source.start()
         wait_until(lambda: source.value("SELECT @@offline_mode") == 0, 60, "the source to be opened")
 
@@ -518,8 +520,8 @@ def test_a_source_that_filters_its_binlog_is_not_protected(begin: Callable[..., 
 def test_concurrent_promotions_leave_all_servers_replicating(begin: Callable[..., FailoverEnv]) -> None:
     stage = begin(MARIADB, servers=3)
     leader = stage.cluster.wait_leader()
-    with ThreadPoolExecutor() as people:
-        assert any(list(people.map(lambda to: quiet_order(stage, leader, to), stage.servers[1:], timeout=120)))
+    with ThreadPoolExecutor() as threads:
+        assert any(list(threads.map(lambda to: try_promote(stage, leader, to), stage.servers[1:], timeout=120)))
     source = stage.wait_source()
     others = [one for one in stage.servers if one is not source]
     wait_until(lambda: all(map(status, others)), 60, "the others to replicate", found=lambda: str(stage.view()))
@@ -560,7 +562,7 @@ def test_server_lost_during_promotion_triggers_automatic_failover(
     source, other = stage.servers
     leader = stage.cluster.wait_leader()
     pause.touch()
-    order_until(lambda: not pause.exists(), stage, leader, other, "the leader to be about to open it")
+    promote_until(lambda: not pause.exists(), stage, leader, other, "the leader to be about to open it")
     other.kill()
     leader.kill()
     assert stage.wait_source() is source

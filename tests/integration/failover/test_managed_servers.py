@@ -41,14 +41,14 @@ def test_fence_and_make_writable_ignore_session_defaults(
 ) -> None:
     server = pool.server(SOURCE[flavor])
     server.sql(*accounts(server.binaries), f"SET GLOBAL {default}")
-    with closing(connect(server.port, user=APPLICATION, password="")) as client, managed(server, tmp_path) as ours:
-        assert ours.poll().access_mode is AccessMode.READ_WRITE
-        ours.set_read_only()
-        ours.fence()
+    with closing(connect(server.port, user=APPLICATION, password="")) as client, managed(server, tmp_path) as admin:
+        assert admin.poll().access_mode is AccessMode.READ_WRITE
+        admin.set_read_only()
+        admin.fence()
         with pytest.raises(pymysql.err.OperationalError):
             client.cursor().execute("SELECT 1")
-        ours.make_writable()
-        assert ours.poll().access_mode is AccessMode.READ_WRITE
+        admin.make_writable()
+        assert admin.poll().access_mode is AccessMode.READ_WRITE
 
 
 def test_access_mode_changes_despite_corrupt_mariadb_event_table(pool: Pool, tmp_path: Path) -> None:
@@ -57,11 +57,11 @@ def test_access_mode_changes_despite_corrupt_mariadb_event_table(pool: Pool, tmp
     server.sql(*accounts(server.binaries), "ALTER TABLE mysql.event DROP COLUMN body_utf8")
     server.stop()
     server.start()
-    with managed(server, tmp_path) as ours:
-        ours.set_read_only()
-        assert ours.poll().access_mode is AccessMode.READ_ONLY
-        ours.make_writable(events=True)
-        assert ours.poll().access_mode is AccessMode.READ_WRITE
+    with managed(server, tmp_path) as admin:
+        admin.set_read_only()
+        assert admin.poll().access_mode is AccessMode.READ_ONLY
+        admin.make_writable(events=True)
+        assert admin.poll().access_mode is AccessMode.READ_WRITE
 
 
 @pytest.mark.parametrize(("release", "admitted"), [("mariadb-10.11", True), ("mariadb-11.8", False)])
@@ -70,11 +70,11 @@ def test_super_admits_reader_to_fenced_mariadb_only_before_11(pool, tmp_path, re
     server.sql(*accounts(server.binaries), "CREATE USER reader@'%'", "GRANT SUPER ON *.* TO reader@'%'")
     endpoint = Address("127.0.0.1", server.port)
     failover = Failover(admin_user_file=tmp_path / "unused")
-    with managed(server, tmp_path) as ours:
-        complaint = ours.check_replication_user(
+    with managed(server, tmp_path) as admin:
+        complaint = admin.check_replication_user(
             endpoint, SourceSettings(endpoints=(endpoint,), user="reader", failover=failover)
         )
-        ours.fence()
+        admin.fence()
     try:
         with closing(connect(server.port, user="reader", password="")) as reader:
             gets_in = bool(reader.cursor().execute("SELECT 1"))
@@ -96,8 +96,8 @@ def test_enabling_event_keeps_charset_collation_and_sql_mode(pool, tmp_path, rel
             connection.query(create.format(name))
     columns = "EVENT_NAME, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION, SQL_MODE, TIME_ZONE, EVENT_DEFINITION"
     before = server.sql(f"SELECT {columns} FROM information_schema.EVENTS ORDER BY 1")
-    with managed(server, tmp_path) as ours:
-        enabled, errors = ours.enable_events(())
+    with managed(server, tmp_path) as admin:
+        enabled, errors = admin.enable_events(())
     assert (sorted(enabled), errors) == (["`shop`.`bin`", "`shop`.`größe`"], [])
     assert server.sql(f"SELECT {columns} FROM information_schema.EVENTS WHERE STATUS = 'ENABLED' ORDER BY 1") == before
 
@@ -113,10 +113,10 @@ def test_documented_grants_suffice_and_replicate_across_versions(pool, tmp_path,
     wait_caught_up(source, replica)
     for server, privilege in ((source, source_release), (replica, replica_release)):
         privilege = "SET_USER_ID" if privilege == MYSQL_8_0 else "SET_ANY_DEFINER"
-        with managed(server, tmp_path) as ours:
-            assert f"GRANT {privilege} ON *.* is missing" in str(ours.poll().blockers)
+        with managed(server, tmp_path) as admin:
+            assert f"GRANT {privilege} ON *.* is missing" in str(admin.poll().blockers)
             server.sql(*(one.replace("SET_ANY_DEFINER", privilege) for one in on_each_server))
-        with managed(server, tmp_path) as ours:
-            assert ours.poll().blockers == ()
+        with managed(server, tmp_path) as admin:
+            assert admin.poll().blockers == ()
     source.sql("CREATE DATABASE afterwards")
     wait_caught_up(source, replica)

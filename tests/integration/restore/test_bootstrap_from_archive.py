@@ -24,10 +24,10 @@ from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_s
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
-BEGIN, SOURCES = blocks("docs/archive.md", "## When all nodes are lost")
+BOOTSTRAP, SOURCES = blocks("docs/archive.md", "## When all nodes are lost")
 
 
-def typed(line: str, nodes: Sequence[NodeProcess]) -> str:
+def run_cli(line: str, nodes: Sequence[NodeProcess]) -> str:
     """Run a command line against the first node and return its output."""
     for node in nodes:
         line = line.replace(f"{node.name}:7401", node.raft_address)
@@ -38,7 +38,7 @@ def typed(line: str, nodes: Sequence[NodeProcess]) -> str:
     return " ".join(done.output.split())
 
 
-def lose(nodes: Sequence[NodeProcess]) -> None:
+def lose_disks(nodes: Sequence[NodeProcess]) -> None:
     """Kill the nodes and restart them with empty data directories."""
     for node in nodes:
         node.kill()
@@ -50,7 +50,7 @@ def lose(nodes: Sequence[NodeProcess]) -> None:
         node.start(ready=False)
 
 
-def is_put_off(replica: Server, node: NodeProcess) -> bool:
+def is_retrying(replica: Server, node: NodeProcess) -> bool:
     """Return whether the replica has reconnected after a retryable error for being ahead of the node."""
     now = status(replica)
     assert now is not None
@@ -81,16 +81,16 @@ def test_replicas_ahead_of_archive_resume_after_bootstrap(pool: Pool, store: Obj
     workload.small()
     first.converge(*replicas)
 
-    lose(cluster.nodes)
+    lose_disks(cluster.nodes)
     to_store.target_port, to_source.target_port = store.port, 1
-    init, *others = BEGIN.splitlines()
-    assert "the archive ends at" in typed(init, cluster.nodes)
+    init, *others = BOOTSTRAP.splitlines()
+    assert "the archive ends at" in run_cli(init, cluster.nodes)
     assert "waiting for 3 voters (now 1)" in str(first.node.status(local=True))
     for line in others:
-        typed(line, cluster.nodes)
+        run_cli(line, cluster.nodes)
 
     wait_until(
-        lambda: all(map(is_put_off, replicas, cluster.nodes)),
+        lambda: all(map(is_retrying, replicas, cluster.nodes)),
         90,
         "the replicas to be put off, while the source is away",
     )
@@ -118,21 +118,21 @@ def test_old_source_stays_fenced_after_unarchived_failover(pool: Pool, store: Ob
     def primaries() -> list[Server]:
         return [one for one in servers if node.http_status(f"/v1/source/primary/127.0.0.1:{one.port}") == 200]
 
-    def wait_told(words: str) -> None:
+    def wait_protection(words: str) -> None:
         wait_until(lambda: words in str(node.status()["protected"]), 60, words, found=lambda: str(node.status()))
 
-    def begin_anew() -> None:
-        assert "replication is stopped. The last known source" in typed("kingbus init --from-archive", [node])
-        wait_told("kingbus source start")
+    def bootstrap() -> None:
+        assert "replication is stopped. The last known source" in run_cli("kingbus init --from-archive", [node])
+        wait_protection("kingbus source start")
         assert primaries() == []
 
-    wait_told("'protected'")
+    wait_protection("'protected'")
     wait_archived(node)
     assert "set raft.listen" in str(node.request("POST", "/v1/init", {"from_archive": True}))
-    lose([node])
-    begin_anew()
-    typed(start, [node])
-    wait_told("'protected'")
+    lose_disks([node])
+    bootstrap()
+    run_cli(start, [node])
+    wait_protection("'protected'")
     assert primaries() == [old]
 
     old.sql("CREATE DATABASE archived")  # the claim on the archive lasts until new binlogs are archived
@@ -140,13 +140,13 @@ def test_old_source_stays_fenced_after_unarchived_failover(pool: Pool, store: Ob
     to_store.target_port = 1
     to_store.cut_now()
     old.kill()
-    wait_told("the source was protected when it was last seen")
-    typed("kingbus source promote", [node])
+    wait_protection("the source was protected when it was last seen")
+    run_cli("kingbus source promote", [node])
     new.sql("CREATE DATABASE acknowledged")
-    lose([node])
+    lose_disks([node])
     old.start()
     to_store.target_port = store.port
-    begin_anew()
-    typed(switch, [node])
+    bootstrap()
+    run_cli(switch, [node])
     wait_until(lambda: (primaries(), node.executed()) == ([new], executed(new)), 60, "the new one to be the source")
     assert old.value("SELECT @@read_only") == 1

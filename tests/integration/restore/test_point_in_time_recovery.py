@@ -35,7 +35,7 @@ PAGE = "docs/restore.md"
 DUMP = {Flavor.MYSQL: "### From mysqldump", Flavor.MARIADB: "### From mariadb-dump"}
 
 
-def typed(directory: Path, text: str, server: Server) -> str:
+def run_recipe(directory: Path, text: str, server: Server) -> str:
     """Run commands from the page with local addresses and directories, in a shell that defines its `replay`."""
     port, shell = ReservedPort(), Shell(directory, server)
     text = f"{blocks(PAGE, '## Replay the binlogs')[0]}\n{text}".replace("/var/lib/mysql", str(server.data))
@@ -50,9 +50,9 @@ def typed(directory: Path, text: str, server: Server) -> str:
 def refusal(directory: Path, server: Server, end: str = "") -> str:
     """Run `replay`, which must fail, and return its errors without the statement that a client may quote."""
     before = executed(server)
-    told = typed(directory, f"! replay {end}", server)
+    output = run_recipe(directory, f"! replay {end}", server)
     assert executed(server) == before
-    return "\n".join(re.findall(r"^(?:ERROR|Error).*", told, flags=re.MULTILINE))
+    return "\n".join(re.findall(r"^(?:ERROR|Error).*", output, flags=re.MULTILINE))
 
 
 def archiving(pool: Pool, source: Server) -> NodeProcess:
@@ -70,15 +70,15 @@ class Accident:
 
     def __init__(self, pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
         self.flavor = flavor
-        self.folder = pool.directory / flavor
-        self.folder.mkdir()
+        self.directory = pool.directory / flavor
+        self.directory.mkdir()
         self.source = source = pool.server(SOURCE[flavor])
         source.sql("CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)", "CREATE TABLE shop.log (id SERIAL)")
         source.stop()
-        shutil.copytree(source.data, self.folder / "cold")
+        shutil.copytree(source.data, self.directory / "cold")
         source.start()
         archive = store.settings(url=f"s3://binlogs/accident-{flavor}")
-        (self.folder / "kingbus.yaml").write_text(yaml.safe_dump({"archive": archive}))
+        (self.directory / "kingbus.yaml").write_text(yaml.safe_dump({"archive": archive}))
         self.node = pool.node(source, {"archive": archive, "storage": TINY_STORAGE})
         self._write("orders")
         self.type(blocks(PAGE, DUMP[flavor])[0], source)
@@ -86,14 +86,14 @@ class Accident:
             self.type(blocks(PAGE, "### From the clone plugin")[0], source, "clone")
         self._write("orders")
         self._write("log")
-        self.moment, self.gtids, self.then = str(datetime.now()), executed(source), table_sums(source)
+        self.target_time, self.gtids, self.sums_before = str(datetime.now()), executed(source), table_sums(source)
         source.sql("DROP TABLE shop.orders")
         self.drop = last_gtid(source)
         self._write("log")
         with connect(self.node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD) as connection:
             connection.query(f"PURGE BINARY LOGS TO '{source.binary_logs()[-1]}'")
         self._write("log")
-        self.last = table_sums(source)
+        self.sums_after = table_sums(source)
         self.node.kill()
         source.kill()
 
@@ -102,16 +102,16 @@ class Accident:
         wait_gtids_archived(self.source, self.node)
 
     def type(self, text: str, server: Server, backup: str = "") -> str:
-        return typed(self.folder, text.replace("/backup/mysql", str(self.folder / backup)), server)
+        return run_recipe(self.directory, text.replace("/backup/mysql", str(self.directory / backup)), server)
 
     def server(self, directory: Path, options: Options | None = None) -> Server:
         """Return a new server that is not started yet."""
         return Server(self.source.binaries, directory, server_id=77, options=options)
 
     def replay(self, server: Server) -> None:
-        recipe = blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.moment)
+        recipe = blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.target_time)
         self.type(f"export LC_ALL=C\n{recipe}", server)  # as in cron or a container: the client chooses latin1
-        assert (table_sums(server), executed(server), status(server)) == (self.then, self.gtids, None)
+        assert (table_sums(server), executed(server), status(server)) == (self.sums_before, self.gtids, None)
 
 
 @pytest.fixture(scope="module")
@@ -138,7 +138,7 @@ def loaded(accident: Accident, pool: Pool) -> Server:
     return server
 
 
-def wait_told(log: Path, what: str) -> None:
+def wait_logged(log: Path, what: str) -> None:
     wait_until(lambda: what in log.read_text(), 60, repr(what), found=log.read_text)
 
 
@@ -162,8 +162,8 @@ def test_replay_refuses_server_that_does_not_match_archive(pool: Pool, flavor: F
     else:
         assert "This server is not at the restore target" in refusal(pool.directory, server)
         assert "1236" in str(status(server))
-    typed(pool.directory, blocks(PAGE, DUMP[flavor])[0], source)
-    typed(pool.directory, blocks(PAGE, DUMP[flavor])[1], server)
+    run_recipe(pool.directory, blocks(PAGE, DUMP[flavor])[0], source)
+    run_recipe(pool.directory, blocks(PAGE, DUMP[flavor])[1], server)
     assert "the archive begins after that time" in refusal(pool.directory, server, "--until 48h")
     assert "past the end" in refusal(pool.directory, server, f"--before-gtid {last_gtid(source)}")
     server.sql(f"SET GLOBAL server_id = {source.server_id}")
@@ -175,7 +175,7 @@ def test_replay_refuses_server_that_does_not_match_archive(pool: Pool, flavor: F
     if flavor is Flavor.MYSQL:
         server.sql("CREATE DATABASE its_own")
         client = f"""mysql() {{ command mysql "$@" --init-command="SET @besides = '{other}'"; }}"""
-        typed(pool.directory, f"{client}; replay", server)
+        run_recipe(pool.directory, f"{client}; replay", server)
 
 
 def test_restore_with_deleted_domain_and_out_of_order_sequence_numbers(pool: Pool) -> None:
@@ -183,22 +183,22 @@ def test_restore_with_deleted_domain_and_out_of_order_sequence_numbers(pool: Poo
     node, row = archiving(pool, source), "INSERT INTO shop.orders VALUES ()"
     dump, load = blocks(PAGE, DUMP[Flavor.MARIADB])
     source.sql("SET GLOBAL gtid_strict_mode = 0", "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)")
-    typed(pool.directory, dump.replace("backup", "before"), source)
+    run_recipe(pool.directory, dump.replace("backup", "before"), source)
     source.sql("SET gtid_domain_id = 7", row, row, "SET gtid_domain_id = 0", "DELETE FROM shop.orders LIMIT 1")
     wait_gtids_archived(source, node)
     purge(source)
     source.sql("FLUSH BINARY LOGS DELETE_DOMAIN_ID = (7)")
-    typed(pool.directory, dump.replace("backup", "unclear"), source)
+    run_recipe(pool.directory, dump.replace("backup", "unclear"), source)
     source.sql(row)
-    typed(pool.directory, dump.replace("backup", "after"), source)
+    run_recipe(pool.directory, dump.replace("backup", "after"), source)
     source.sql(row, "FLUSH BINARY LOGS", *[row] * 50, "SET server_id = 999, gtid_seq_no = 2", row)
     wait_until(lambda: "0-999-2" in node.executed(), 60, "the node to have all")
     wait_archived(node)
-    typed(pool.directory, load.replace("backup", "unclear"), server)
+    run_recipe(pool.directory, load.replace("backup", "unclear"), server)
     assert f"add 7-{source.server_id}-2 to" in refusal(pool.directory, server)
     for backup in ("before", "after"):
         server.sql("SET GLOBAL gtid_strict_mode = 0", "RESET MASTER")
-        typed(pool.directory, f"{load.replace('backup', backup)}\nreplay", server)
+        run_recipe(pool.directory, f"{load.replace('backup', backup)}\nreplay", server)
         assert table_sums(server) == table_sums(source)
         assert f"-{server.server_id}-" not in str(server.value("SELECT @@gtid_binlog_state"))
 
@@ -210,7 +210,7 @@ def test_mariadb_replay_waits_while_connecting_and_fails_when_stopped(mariadb: A
         sleep 2; kill -0 $!
         mariadb -h restored -e 'STOP SLAVE SQL_THREAD'; ! wait $!"""
     with restoring(mariadb.node, pool.directory / "restore.log", f"--sql={pool.directory}/restore.sql"):
-        assert "PASSWORD" not in typed(pool.directory, script, server)
+        assert "PASSWORD" not in run_recipe(pool.directory, script, server)
 
 
 def test_sql_file_is_private_and_removed_on_exit(mariadb: Accident, tmp_path: Path) -> None:
@@ -237,7 +237,7 @@ def test_restore_from_cold_copy_or_clone(accident: Accident, pool: Pool, backup:
 def test_restore_skips_drop_table_and_applies_purged_binlogs(accident: Accident, loaded: Server) -> None:
     (recipe,) = blocks(PAGE, "### With MySQL" if accident.flavor is Flavor.MYSQL else "### With MariaDB")
     accident.type(re.sub(r"[-\w:]+4712", accident.drop, recipe), loaded)
-    assert table_sums(loaded) == accident.then | accident.last
+    assert table_sums(loaded) == accident.sums_before | accident.sums_after
 
 
 @pytest.mark.parametrize(
@@ -255,20 +255,20 @@ def test_restore_drill_detects_unusable_backup(mysql: Accident, pool: Pool, dama
     pod = job["spec"]["template"]["spec"]
     (binlogs, database), (drill,) = pod["initContainers"], pod["containers"]
     server = pool.add(mysql.server(pool.directory, dict(one[2:].split("=") for one in database["args"])))
-    (pool.directory / "backup.sql").write_text((mysql.folder / "backup.sql").read_text() + damage)
+    (pool.directory / "backup.sql").write_text((mysql.directory / "backup.sql").read_text() + damage)
     script = f"""kingbus {shlex.join(binlogs["args"])} --cache-dir /drill/ &
         QUERY='SELECT COUNT(*) FROM shop.log' {shlex.join(drill["command"])} || echo it has failed
         kill $!; wait $!"""
     script = re.sub(r"/(drill|backup)/", f"{pool.directory}/", script).replace("/etc/kingbus/config/", "")
-    told = mysql.type(script, server)
-    assert (expected in told, "it has failed" in told) == (True, bool(damage)), told
+    output = mysql.type(script, server)
+    assert (expected in output, "it has failed" in output) == (True, bool(damage)), output
 
 
 def test_restore_needs_only_the_archive_config_section(mariadb: Accident, tmp_path: Path) -> None:
-    told = mariadb.type(blocks(PAGE, "## What can be restored")[0], mariadb.source)
-    assert re.fullmatch(r"Can be restored: any backup, .*\nRead .*: no problems.\n", told), told
+    output = mariadb.type(blocks(PAGE, "## What can be restored")[0], mariadb.source)
+    assert re.fullmatch(r"Can be restored: any backup, .*\nRead .*: no problems.\n", output), output
     node, log = copy.copy(mariadb.node), tmp_path / "restore.log"
-    node.directory = mariadb.folder
+    node.directory = mariadb.directory
     with restoring(node, log, "--until=0s") as port:
         assert "The archive ends at 2" in log.read_text()
         user, password = re.findall(r"_(?:USER|PASSWORD)='(\w+)'", log.read_text())
@@ -281,14 +281,14 @@ def test_source_server_id_is_refused_and_restart_stops_at_target(accident: Accid
     server.sql(f"SET GLOBAL server_id = {accident.source.server_id}")
     with restoring(accident.node, log, "--before-gtid", accident.drop) as port:
         replicate(server, Upstream(port))
-        wait_told(log, "set another server_id in its my.cnf")
+        wait_logged(log, "set another server_id in its my.cnf")
         for number in (78, 79):
             server.stop()
             server.server_id = number
             server.start()
-            wait_told(log, f"(server_id {number}): has received everything")
+            wait_logged(log, f"(server_id {number}): has received everything")
             wait_applied(server, accident.gtids)
-            assert table_sums(server) == accident.then
+            assert table_sums(server) == accident.sums_before
 
 
 def test_server_uuid_of_any_source_is_refused(pool: Pool, store: ObjectStore) -> None:
@@ -302,12 +302,12 @@ def test_server_uuid_of_any_source_is_refused(pool: Pool, store: ObjectStore) ->
         with restoring(second.node, log, *end) as port:
             for twin in (first.source, second.source):
                 replicate(twin, Upstream(port))
-                wait_told(log, f"This server has server_uuid {twin.value('SELECT @@server_uuid')!s}")
+                wait_logged(log, f"This server has server_uuid {twin.value('SELECT @@server_uuid')!s}")
     newer = pool.server(SOURCE[Flavor.MYSQL])
     newer.sql(f"SET GLOBAL gtid_purged = '{second.source.value('SELECT @@server_uuid')!s}:1'")
     with restoring(second.node, log, "--until-gtid", early) as port:
         replicate(newer, Upstream(port))
-        wait_told(log, "past the end")
+        wait_logged(log, "past the end")
 
 
 def test_archive_gap_is_reported_and_blocks_only_older_backups(pool: Pool) -> None:
@@ -330,7 +330,7 @@ def test_archive_gap_is_reported_and_blocks_only_older_backups(pool: Pool) -> No
     assert (found.returncode, found.stdout.count("Can be restored")) == (1, 2), found
     with restoring(chain.node, log) as port:
         replicate(older, Upstream(port))
-        wait_told(log, f"Backups from before {chain.source.binary_logs()[-1]} are refused")
+        wait_logged(log, f"Backups from before {chain.source.binary_logs()[-1]} are refused")
         wait_until(lambda: (now := status(older)) and "1236" in now.broken, 60, "its refusal", found=log.read_text)
         replicate(newer, Upstream(port))
         wait_applied(newer, executed(chain.source))
@@ -348,7 +348,7 @@ def test_restore_reports_store_outage_and_retries(pool: Pool, store: ObjectStore
         line.target_port = 1  # a closed port
         line.cut_now()
         replicate(server, Upstream(port))
-        wait_told(log, "wait and retry")
+        wait_logged(log, "wait and retry")
         line.target_port = store.port
         wait_applied(server, executed(chain.source))
 
@@ -376,7 +376,7 @@ def test_transactions_given_up_by_forced_switch_are_not_applied(pool: Pool, flav
     old.sql("CREATE DATABASE shop", "CREATE TABLE shop.stock (id INT PRIMARY KEY)")
     wait_caught_up(old, new)
     promote(new)
-    typed(pool.directory, dump, new)
+    run_recipe(pool.directory, dump, new)
     old.sql("INSERT INTO shop.stock VALUES (1)")
     lost = last_gtid(old)
     wait_gtids_archived(old, node)
@@ -394,11 +394,11 @@ def test_transactions_given_up_by_forced_switch_are_not_applied(pool: Pool, flav
         new.sql("INSERT INTO shop.stock VALUES (3)")
         wait_until(lambda: last_gtid(third) in node.executed(), 60, "the node to have that, too")
     wait_archived(node)
-    typed(pool.directory, load, server)
+    run_recipe(pool.directory, load, server)
     assert "A forced source switch gave up" in refusal(pool.directory, server)
     server.sql(f"SET GLOBAL gtid_{'purged' if flavor is Flavor.MYSQL else 'slave_pos'} = '+{lost}'")
     for _ in range(2):  # the second time as a backup taken after the switch
-        typed(pool.directory, "replay", server)
+        run_recipe(pool.directory, "replay", server)
     assert table_sums(server) == table_sums(new)
 
 
@@ -407,10 +407,10 @@ def test_replay_applies_account_changes_made_after_dump(pool: Pool, flavor: Flav
     source, server = (pool.server(SOURCE[flavor]) for _ in range(2))
     node, (dump, load) = archiving(pool, source), blocks(PAGE, DUMP[flavor])
     source.sql("CREATE USER app IDENTIFIED BY 'old'")
-    typed(pool.directory, dump, source)
+    run_recipe(pool.directory, dump, source)
     source.sql("GRANT SELECT ON shop.* TO app", "ALTER USER app IDENTIFIED BY 'new'")
     wait_gtids_archived(source, node)
-    typed(pool.directory, f"{load}\nreplay", server)
+    run_recipe(pool.directory, f"{load}\nreplay", server)
     server.connect(user="app", password="new").close()
 
 
@@ -423,4 +423,4 @@ def test_replay_ignores_replication_delay_of_backup(accident: Accident, loaded: 
 def test_server_with_running_event_scheduler_is_refused(accident: Accident, loaded: Server) -> None:
     event = "CREATE EVENT shop.fees ON SCHEDULE EVERY 1 DAY DO SET @fee = 1"
     loaded.sql("SET sql_log_bin = 0", event, "SET GLOBAL event_scheduler = ON")
-    assert "runs the scheduled events" in refusal(accident.folder, loaded)
+    assert "runs the scheduled events" in refusal(accident.directory, loaded)

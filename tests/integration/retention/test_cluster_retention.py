@@ -32,7 +32,7 @@ def lab(tmp_path: Path) -> Iterator[Lab]:
         yield lab
 
 
-class Keepers:
+class RetentionCluster:
     """Three nodes, each with a retention controller and the log indexes that its replicas need."""
 
     def __init__(self, lab: Lab) -> None:
@@ -47,22 +47,22 @@ class Keepers:
         assert leader.cluster.leader_term().wait_committed(
             leader.cluster.leader_term().propose(entries), new_deadline()
         )
-        self.keepers = {node.name: self._keeper(node) for node in self.nodes}
+        self.controllers = {node.name: self._controller(node) for node in self.nodes}
         # The steps above need only a majority. Wait until the third node has caught up and all know the leader.
         lab.settle()
         poll_until(lambda: all(node.cluster.leader == leader.name for node in self.nodes), "all follow the leader")
 
-    def _keeper(self, node: Node) -> RetentionController:
+    def _controller(self, node: Node) -> RetentionController:
         ask = RequiredIndexes(node.cluster, lambda: self.replicas[node.name])
         return RetentionController(
             node.log, node.cluster, RetentionPolicy(max_bytes=1), source_clock=lambda: None, required_indexes=ask
         )
 
-    def orders(self, node: Node) -> AdminCommands:
+    def commands(self, node: Node) -> AdminCommands:
         """Build the node's admin commands without a source, which purging does not need."""
-        nobody: Any = None
+        unused: Any = None
         config: Any = SimpleNamespace(admin=AdminSettings())
-        return AdminCommands(config, node.log, node.cluster, nobody, self.keepers[node.name], nobody, nobody)
+        return AdminCommands(config, node.log, node.cluster, unused, self.controllers[node.name], unused, unused)
 
     def start_of(self, file_id: int) -> int:
         self.lab.settle()
@@ -75,46 +75,46 @@ class Keepers:
 
 
 def test_all_nodes_purge_the_same_and_only_the_leader_decides(lab: Lab) -> None:
-    story = Keepers(lab)
+    cluster = RetentionCluster(lab)
     leader = lab.leader()
-    for node in story.nodes:
+    for node in cluster.nodes:
         if node is not leader:
-            assert story.keepers[node.name].run_once() == NOTHING
-    story.keepers[leader.name].run_once()
-    found = story.oldest_files()
+            assert cluster.controllers[node.name].run_once() == NOTHING
+    cluster.controllers[leader.name].run_once()
+    found = cluster.oldest_files()
     assert len(set(found)) == 1
     assert found[0][0] == "binlog.000009"
-    assert len({node.log.first_index for node in story.nodes}) == 1
+    assert len({node.log.first_index for node in cluster.nodes}) == 1
     lab.check_equal()
 
 
 def test_purge_on_follower_is_forwarded_and_visible_locally(lab: Lab) -> None:
-    story = Keepers(lab)
+    cluster = RetentionCluster(lab)
     leader = lab.leader()
-    orders = {node.name: story.orders(node) for node in story.nodes}
-    follower, other = (node for node in story.nodes if node is not leader)
-    assert orders[follower.name].purge_for_client("binlog.000003", None) == PurgeOutcome("binlog.000003", 2, 0)
+    commands = {node.name: cluster.commands(node) for node in cluster.nodes}
+    follower, other = (node for node in cluster.nodes if node is not leader)
+    assert commands[follower.name].purge_for_client("binlog.000003", None) == PurgeOutcome("binlog.000003", 2, 0)
     assert next(LogReader(follower.directory).files()).name == "binlog.000003"
-    story.replicas[other.name] = [story.start_of(5)]
-    assert orders[follower.name].purge_for_client("binlog.000008", None) == PurgeOutcome("binlog.000005", 2, 3)
-    kept = orders[follower.name].purge_for_client("binlog.000008", None)
+    cluster.replicas[other.name] = [cluster.start_of(5)]
+    assert commands[follower.name].purge_for_client("binlog.000008", None) == PurgeOutcome("binlog.000005", 2, 3)
+    kept = commands[follower.name].purge_for_client("binlog.000008", None)
     assert kept == PurgeOutcome("binlog.000005", 0, 3)
     assert kept.readers == 1
-    story.replicas[other.name] = []
-    assert orders[follower.name].purge_for_client(None, 1.0) is None
+    cluster.replicas[other.name] = []
+    assert commands[follower.name].purge_for_client(None, 1.0) is None
     for node in (leader, follower):
-        with pytest.raises(CommandRejected, match=r"there is no binlog binlog\.000001") as declined:
-            orders[node.name].purge_for_client("binlog.000001", None)
-        assert declined.value.status == HTTPStatus.NOT_FOUND
-    assert orders[leader.name].purge_for_client("binlog.000006", None) == PurgeOutcome("binlog.000006", 1, 0)
-    assert len(set(story.oldest_files())) == 1
+        with pytest.raises(CommandRejected, match=r"there is no binlog binlog\.000001") as rejected:
+            commands[node.name].purge_for_client("binlog.000001", None)
+        assert rejected.value.status == HTTPStatus.NOT_FOUND
+    assert commands[leader.name].purge_for_client("binlog.000006", None) == PurgeOutcome("binlog.000006", 1, 0)
+    assert len(set(cluster.oldest_files())) == 1
 
 
 def test_purge_works_on_deposed_leader_with_truncated_entries(lab: Lab) -> None:
-    story = Keepers(lab)
+    cluster = RetentionCluster(lab)
     deposed = lab.leader()
-    others = [node for node in story.nodes if node is not deposed]
-    orders = {node.name: story.orders(node) for node in story.nodes}
+    others = [node for node in cluster.nodes if node is not deposed]
+    commands = {node.name: cluster.commands(node) for node in cluster.nodes}
     lab.network.partition([deposed.address], [node.address for node in others])
     deposed.cluster.leader_term().propose([note(f"nobody gets this {number}") for number in range(50)])
     leader = lab.leader(others)
@@ -122,33 +122,33 @@ def test_purge_works_on_deposed_leader_with_truncated_entries(lab: Lab) -> None:
     lab.network.heal()
     poll_until(lambda: deposed.cluster.leader == leader.name, "it follows")
     lab.settle()
-    assert orders[deposed.name].purge_for_client("binlog.000003", None) == PurgeOutcome("binlog.000003", 2, 0)
+    assert commands[deposed.name].purge_for_client("binlog.000003", None) == PurgeOutcome("binlog.000003", 2, 0)
 
 
 def test_binlogs_needed_by_replicas_of_any_node_are_kept(lab: Lab) -> None:
-    story = Keepers(lab)
+    cluster = RetentionCluster(lab)
     leader = lab.leader()
-    follower = next(node for node in story.nodes if node is not leader)
-    story.replicas[follower.name] = [story.start_of(5), story.start_of(4) + 3]
-    story.replicas[leader.name] = [story.start_of(7)]
-    decision = story.keepers[leader.name].run_once()
-    assert decision.held == story.start_of(4) + 3
-    found = story.oldest_files()
+    follower = next(node for node in cluster.nodes if node is not leader)
+    cluster.replicas[follower.name] = [cluster.start_of(5), cluster.start_of(4) + 3]
+    cluster.replicas[leader.name] = [cluster.start_of(7)]
+    decision = cluster.controllers[leader.name].run_once()
+    assert decision.held == cluster.start_of(4) + 3
+    found = cluster.oldest_files()
     assert len(set(found)) == 1
     assert "binlog.000001" < found[0][0] <= "binlog.000004"
     follower.stop()  # its replicas disconnect too
     poll_until(
         lambda: sum(member.reachable for member in leader.cluster.members()) == 2, "the leader knows that it is gone"
     )
-    assert story.keepers[leader.name].run_once().held == story.start_of(7)
+    assert cluster.controllers[leader.name].run_once().held == cluster.start_of(7)
 
 
 def test_unresponsive_node_blocks_retention(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     released = threading.Event()
     monkeypatch.setattr(connected_replicas, "_TIMEOUT", 1.0)
-    story = Keepers(lab)
+    cluster = RetentionCluster(lab)
     leader = lab.leader()
-    follower = next(node for node in story.nodes if node is not leader)
+    follower = next(node for node in cluster.nodes if node is not leader)
 
     def hang(_connection: socket.socket, _peer: Hello) -> None:
         released.wait(60)
@@ -156,6 +156,6 @@ def test_unresponsive_node_blocks_retention(lab: Lab, monkeypatch: pytest.Monkey
     follower.cluster.serve_streams(connected_replicas.STREAM, hang)
     try:
         assert EVERYTHING in RequiredIndexes(leader.cluster, list)()
-        assert story.keepers[leader.name].run_once().cut is None
+        assert cluster.controllers[leader.name].run_once().cut is None
     finally:
         released.set()

@@ -20,7 +20,7 @@ from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 
-def ask(node: NodeProcess, statement: str) -> list[list[str]]:
+def query(node: NodeProcess, statement: str) -> list[list[str]]:
     """Run a statement on the node, and return the rows as text."""
     connection = pymysql.connect(host="127.0.0.1", port=node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
     with connection, connection.cursor() as cursor:
@@ -34,7 +34,7 @@ def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[s
 
 
 def logs(node: NodeProcess) -> list[str]:
-    return [row[0] for row in ask(node, "SHOW BINARY LOGS")]
+    return [row[0] for row in query(node, "SHOW BINARY LOGS")]
 
 
 def io_error(replica: Server) -> str:
@@ -61,7 +61,7 @@ def test_a_purge_at_the_node_is_the_same_as_at_the_source(chain: Chain) -> None:
     files = three_files(chain)
     assert logs(chain.node) == files
     purge = f"PURGE BINARY LOGS TO '{files[-2]}'"
-    ask(chain.node, purge)
+    query(chain.node, purge)
     assert logs(chain.node) == files[-2:]
 
     def purged_at_source() -> bool:
@@ -72,13 +72,13 @@ def test_a_purge_at_the_node_is_the_same_as_at_the_source(chain: Chain) -> None:
     wait_until(purged_at_source, 60, "the source to purge", found=lambda: str(chain.source.binary_logs()))
     if chain.source.flavor is Flavor.MYSQL:
         gone = "SELECT @@GLOBAL.gtid_purged"
-        assert ask(chain.node, gone)[0][0] == text(chain.source.value(gone)) != ""
+        assert query(chain.node, gone)[0][0] == text(chain.source.value(gone)) != ""
     behind_node, behind_source = (chain.pool.server(SOURCE[chain.source.flavor]) for _ in range(2))
     replicate(behind_node, chain.upstream)
     replicate(behind_source, Upstream(chain.source.port))
-    told = refusal(behind_node)
-    assert told == refusal(behind_source)
-    assert chain.source.flavor is Flavor.MARIADB or "the missing transactions are '" in told
+    error = refusal(behind_node)
+    assert error == refusal(behind_source)
+    assert chain.source.flavor is Flavor.MARIADB or "the missing transactions are '" in error
     chain.node.stop()
     chain.node.start()
     assert logs(chain.node) == files[-2:]
@@ -89,7 +89,7 @@ def test_purge_names_disconnected_replica_that_it_cuts_off(chain: Chain) -> None
     replica = chain.replica()
     chain.converge(replica)
     word = "REPLICA" if chain.source.flavor is Flavor.MYSQL else "SLAVE"
-    place = chain.source.sql("SHOW BINARY LOGS")[-1]
+    position = chain.source.sql("SHOW BINARY LOGS")[-1]
 
     def left() -> dict[str, object] | None:
         (one,) = json.loads(kingbus(chain.node, "replicas", "list", "--all", "-o", "json").stdout)
@@ -97,7 +97,7 @@ def test_purge_names_disconnected_replica_that_it_cuts_off(chain: Chain) -> None
 
     replica.sql(f"STOP {word}")
     one = wait_until(left, 60, "the replica to have left")
-    assert (one["file"], one["position"], one["error"]) == (text(place[0]), place[1], None)
+    assert (one["file"], one["position"], one["error"]) == (text(position[0]), position[1], None)
     chain.node.stop()
     chain.node.start()
     assert left() == one
@@ -115,14 +115,14 @@ def test_purge_names_disconnected_replica_that_it_cuts_off(chain: Chain) -> None
 
 def test_purge_before_date_keeps_the_current_file(chain: Chain) -> None:
     files = three_files(chain)
-    ask(chain.node, "PURGE BINARY LOGS BEFORE '2001-01-01'")
+    query(chain.node, "PURGE BINARY LOGS BEFORE '2001-01-01'")
     assert logs(chain.node) == files
-    ask(chain.node, "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
+    query(chain.node, "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
     assert logs(chain.node) == files[-1:]
     chain.workload.small()
     chain.wait_node()
     with pytest.raises(ClientError, match="Target log not found in binlog index") as caught:
-        ask(chain.node, f"PURGE BINARY LOGS TO '{files[0]}'")
+        query(chain.node, f"PURGE BINARY LOGS TO '{files[0]}'")
     assert caught.value.args[0] == 1373
 
 
@@ -166,10 +166,10 @@ def test_disconnected_replica_keeps_binlogs_and_status_shows_expiry(pool: Pool) 
         chain.workload.blobs((250_000,))
         chain.workload.flush_logs()
 
-    def told() -> str:
+    def health() -> str:
         return str(chain.node.status()["verdict"])
 
-    wait_until(lambda: "(user repl) needs are purged in 5 h" in told(), 60, "a warning", found=told)
+    wait_until(lambda: "(user repl) needs are purged in 5 h" in health(), 60, "a warning", found=health)
     replica.sql("START REPLICA")
     chain.converge(replica)
     wait_purged_locally(chain.node)

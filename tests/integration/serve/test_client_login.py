@@ -57,7 +57,7 @@ class Setting:
         errors = "".join(line for line in done.stderr.splitlines(keepends=True) if "[Warning]" not in line)
         return done.stdout + errors + (f"(exit code {done.returncode})" if done.returncode else "")
 
-    def ask(self, binaries: ServerBinaries, user: str, *options: str, password: str = PASSWORD) -> str:
+    def log_in(self, binaries: ServerBinaries, user: str, *options: str, password: str = PASSWORD) -> str:
         """Log in with the command-line client and return the output of SELECT USER()."""
         program = "mysql" if binaries.flavor is Flavor.MYSQL else "mariadb"
         return self.run(binaries, program, *options, f"-u{user}", f"-p{password}", "-NBe", "SELECT USER()").strip()
@@ -89,7 +89,7 @@ def test_the_mysql_client_logs_in(setting: Setting, user: str, tls: str) -> None
     options = [f"--ssl-mode={tls}", "--get-server-public-key"]
     if tls.startswith("VERIFY"):
         options.append(f"--ssl-ca={setting.node.data / 'keys' / 'ca.pem'}")
-    assert setting.ask(ensure("mysql-8.4"), user, *options) == f"{user}@127.0.0.1"
+    assert setting.log_in(ensure("mysql-8.4"), user, *options) == f"{user}@127.0.0.1"
 
 
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
@@ -102,14 +102,14 @@ def test_the_mariadb_client_logs_in(setting: Setting, release: str, user: str, t
     if setting.source.flavor is Flavor.MYSQL:
         # Only a MariaDB server can authenticate itself with the password instead of a verifiable certificate.
         options.append("--skip-ssl-verify-server-cert")
-    assert setting.ask(binaries, user, *options) == f"{user}@127.0.0.1"
+    assert setting.log_in(binaries, user, *options) == f"{user}@127.0.0.1"
 
 
 def test_wrong_password_or_unknown_user_gets_error_1045(setting: Setting) -> None:
     for release, user in (("mysql-8.4", "stored_sha2"), ("mysql-8.4", "nobody"), ("mariadb-10.11", "native")):
-        said = setting.ask(ensure(release), user, password="wrong")
-        assert "ERROR 1045 (28000)" in said
-        assert f"Access denied for user '{user}'@'127.0.0.1' (using password: YES)" in said
+        output = setting.log_in(ensure(release), user, password="wrong")
+        assert "ERROR 1045 (28000)" in output
+        assert f"Access denied for user '{user}'@'127.0.0.1' (using password: YES)" in output
 
 
 def test_admin_tool_and_client_status_queries_work(setting: Setting) -> None:
@@ -118,14 +118,14 @@ def test_admin_tool_and_client_status_queries_work(setting: Setting) -> None:
     if mysql:
         assert "mysqld is alive" in setting.run(setting.source.binaries, "mysqladmin", *login, "ping", "status")
     else:
-        said = setting.run(setting.source.binaries, "mariadb-admin", "--skip-ssl", *login, "ping", "status")
-        assert "is alive" in said
+        output = setting.run(setting.source.binaries, "mariadb-admin", "--skip-ssl", *login, "ping", "status")
+        assert "is alive" in output
     client = "mysql" if mysql else "mariadb"
     script = "SHOW BINARY LOGS; SHOW MASTER STATUS; SHOW PROCESSLIST; SELECT @@version_comment; SHOW WARNINGS"
-    said = setting.run(setting.source.binaries, client, *login, "-e", script)
-    assert setting.source.binary_logs()[0] in said
-    assert "Kingbus" in said
-    assert "(exit code" not in said
+    output = setting.run(setting.source.binaries, client, *login, "-e", script)
+    assert setting.source.binary_logs()[0] in output
+    assert "Kingbus" in output
+    assert "(exit code" not in output
 
 
 @pytest.mark.parametrize("user", ["both", "stored_sha2"])
@@ -136,7 +136,7 @@ def test_the_binlog_tool_fetches_over_tls(setting: Setting, user: str, tmp_path:
     if setting.source.flavor is Flavor.MARIADB and user == "stored_sha2":
         tls.append(f"--plugin-dir={binaries.directory / 'root/usr/lib/mysql/plugin'}")
     program = binaries.binlog.name
-    said = setting.run(
+    output = setting.run(
         binaries,
         program,
         *tls,
@@ -148,7 +148,7 @@ def test_the_binlog_tool_fetches_over_tls(setting: Setting, user: str, tmp_path:
         f"-r{tmp_path}/",
         names[0],
     )
-    assert "(exit code" not in said, said
+    assert "(exit code" not in output, output
     for name in names[:-1]:  # the last one is open on the source
         assert (tmp_path / name).stat().st_size == (setting.source.data / name).stat().st_size
 

@@ -30,7 +30,7 @@ BEFORE, ROWS = 80, 310
 """The number of single-row transactions, and the number of rows in the big transaction after them."""
 BEYOND = 1 << 32
 CORE_MEMORY = 300 << 20
-PATIENCE = 1200.0
+TIMEOUT = 1200.0
 SOURCE: dict[Flavor, Options] = {
     Flavor.MYSQL: {"max-binlog-size": "1G", "binlog-cache-size": "16M"},
     Flavor.MARIADB: {"max-binlog-size": "1G", "binlog-cache-size": "16M", "plugin-load-add": "ha_blackhole.so"},
@@ -84,7 +84,7 @@ def test_file_over_4_gib_matches_source_and_replicates(chain: Chain, tmp_path: P
     sizes = listed(source.port)
     big, after = list(sizes)[-2:]
     assert sizes[big] > BEYOND
-    chain.wait_node(PATIENCE)
+    chain.wait_node(TIMEOUT)
     assert listed(node.port) == sizes
     directory = tmp_path / "fetched"
     fetch_files(source.binaries, node.port, directory, [big])
@@ -92,7 +92,7 @@ def test_file_over_4_gib_matches_source_and_replicates(chain: Chain, tmp_path: P
     shutil.rmtree(directory)
 
     all_of_it = chain.replica(options=REPLICA[source.flavor])
-    wait_caught_up(source, all_of_it, PATIENCE)
+    wait_caught_up(source, all_of_it, TIMEOUT)
     if source.flavor is Flavor.MYSQL:
         behind.sql(f"SET GLOBAL gtid_purged = CONCAT('+', GTID_SUBTRACT('{left_out}', @@GLOBAL.gtid_executed))")
     replicate(behind, chain.upstream, FilePosition(after, 4))

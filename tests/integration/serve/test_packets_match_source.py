@@ -79,7 +79,7 @@ def file_sizes(chain: Chain) -> dict[str, int]:
     return {text(row[0]): int(text(row[1])) for row in chain.source.sql("SHOW BINARY LOGS")}
 
 
-def some(values: Sequence[int], count: int) -> list[int]:
+def sample(values: Sequence[int], count: int) -> list[int]:
     """Return about `count` evenly spaced values, including the first and the last."""
     return sorted({values[n * (len(values) - 1) // (count - 1)] for n in range(count)}) if values else []
 
@@ -88,7 +88,7 @@ def mysql_gtid_requests(chain: Chain) -> Iterator[Request]:
     everything = GtidSet.parse(executed(chain.source))
     uuid = text(chain.source.value("SELECT @@server_uuid"))
     count = int(executed(chain.source).replace(uuid, "").split(":")[1].split(",")[0].partition("-")[2])
-    parts = {f"1-{n}": f"{uuid}:1-{n}" for n in some(range(1, count + 1), 12)}
+    parts = {f"1-{n}": f"{uuid}:1-{n}" for n in sample(range(1, count + 1), 12)}
     parts |= {"with a hole": f"{uuid}:1-5:9-{count - 7}", "only a late one": f"{uuid}:{count - 3}"}
     parts |= {"tagged": f"{uuid}:1-{count // 2}:blue:1-2"}
     parts |= {"a stranger": f"{uuid}:1-7,00000000-1111-2222-3333-444444444444:1-9"}
@@ -112,9 +112,9 @@ def mysql_file_requests(chain: Chain) -> Iterator[Request]:
         for statements in (CRC32, NONE, ()):
             yield Request(f"{name}, {statements}", file_command(name), statements)
     sizes = file_sizes(chain)
-    for name in some_files(names):
+    for name in sample_files(names):
         starts = positions(chain, name)
-        for start in some(starts, 15):
+        for start in sample(starts, 15):
             yield Request(f"{name} at {start}", file_command(name, start), CRC32)
             yield Request(f"{name} at {start}, NONE", file_command(name, start), NONE)
         yield Request(f"{name} at its end", file_command(name, sizes[name]), CRC32)
@@ -127,7 +127,7 @@ def mysql_file_requests(chain: Chain) -> Iterator[Request]:
     yield Request("another base name", file_command("other.000001"), CRC32)
 
 
-def some_files(names: Sequence[str]) -> list[str]:
+def sample_files(names: Sequence[str]) -> list[str]:
     """Return the second file, the middle one and the last."""
     return [names[1], names[len(names) // 2], names[-1]]
 
@@ -136,7 +136,7 @@ def mariadb_gtid_requests(chain: Chain) -> Iterator[Request]:
     source = chain.source
     states = {"nothing": "", "everything": executed(source)}
     for file in source.binary_logs():
-        for start in some(positions(chain, file)[3:], 4):
+        for start in sample(positions(chain, file)[3:], 4):
             state = text(source.value(f"SELECT BINLOG_GTID_POS('{file}', {start})"))
             states[f"at {file} {start}"] = state
     for name, state in states.items():
@@ -163,9 +163,9 @@ def mariadb_file_requests(chain: Chain) -> Iterator[Request]:
             for flags in (NON_BLOCK, NON_BLOCK | SEND_ANNOTATE_ROWS):
                 yield Request(f"{name}, {statements}, flags {flags}", file_command(name, 4, flags), statements)
     sizes = file_sizes(chain)
-    for name in some_files(names):
+    for name in sample_files(names):
         starts = positions(chain, name)
-        for start in some(starts, 15):
+        for start in sample(starts, 15):
             yield Request(f"{name} at {start}", file_command(name, start), CAPABLE)
         yield Request(f"{name} at its end", file_command(name, sizes[name]), CAPABLE)
         yield Request(f"{name} past its end", file_command(name, sizes[name] + 1), CAPABLE)

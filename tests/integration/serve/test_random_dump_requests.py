@@ -51,17 +51,17 @@ class Origin:
         self.server = server
         self.names = server.binary_logs()
         self.files = {name: list(events_of((server.data / name).read_bytes())) for name in self.names}
-        self.places = {
+        self.positions = {
             name: list(itertools.accumulate(map(len, events), initial=4)) for name, events in self.files.items()
         }
         self.purged = ""
-        facts: dict[str, Json] = {}
+        metadata: dict[str, Json] = {}
         if server.flavor is Flavor.MYSQL:
             self.purged = text(server.value("SELECT @@gtid_purged")).replace("\n", "")
             source: Json = {"server_uuid": text(server.value("SELECT @@server_uuid"))}
-            facts = {"cluster_uuid": CLUSTER_UUID, "source": source, "purged": self.purged}
+            metadata = {"cluster_uuid": CLUSTER_UUID, "source": source, "purged": self.purged}
         self.logs = [
-            ServedLog(directory / str(target), server.flavor, target=target, metadata=facts) for target in TARGETS
+            ServedLog(directory / str(target), server.flavor, target=target, metadata=metadata) for target in TARGETS
         ]
         for log in self.logs:
             log.settings = replace(log.settings, server_id=server.server_id)
@@ -73,12 +73,12 @@ class Origin:
         found = []
         for request in requests:
             theirs = _canonical(dump(self.server.port, request.command, request.statements()))
-            differ = [log for log in self.logs if _canonical(_ask(log, request)) != theirs]
+            differ = [log for log in self.logs if _canonical(_dump_log(log, request)) != theirs]
             found += [str(request)] * bool(differ)
         assert not found, f"seed {SEED}, {len(found)} answers differ:\n" + "\n".join(found[:20])
 
 
-def _ask(log: ServedLog, request: Request) -> Dump:
+def _dump_log(log: ServedLog, request: Request) -> Dump:
     parse = parse_binlog_dump if request.command[0] == 0x12 else parse_binlog_dump_gtid
     answer = log.run(parse(request.command[1:]), request.variables)
     sequences = iter(answer.sequences)
@@ -132,12 +132,12 @@ def mariadb(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Orig
 def test_random_mysql_gtid_requests_match_source(mysql: Origin) -> None:
     random = Random(SEED)
     everything, purged = GtidSet.parse(executed(mysql.server)), GtidSet.parse(mysql.purged)
-    mysql.check(mysql_by_gtid(random, everything, purged, mysql.places) for _ in range(150))
+    mysql.check(mysql_by_gtid(random, everything, purged, mysql.positions) for _ in range(150))
 
 
 def test_random_mysql_position_requests_match_source(mysql: Origin) -> None:
     random = Random(SEED)
-    mysql.check(mysql_by_position(random, mysql.places) for _ in range(150))
+    mysql.check(mysql_by_position(random, mysql.positions) for _ in range(150))
 
 
 def _mariadb_gtids(origin: Origin) -> list[str]:
@@ -160,4 +160,4 @@ def test_random_mariadb_gtid_requests_match_source(mariadb: Origin) -> None:
 
 def test_random_mariadb_position_requests_match_source(mariadb: Origin) -> None:
     random = Random(SEED)
-    mariadb.check(mariadb_by_position(random, mariadb.places) for _ in range(150))
+    mariadb.check(mariadb_by_position(random, mariadb.positions) for _ in range(150))

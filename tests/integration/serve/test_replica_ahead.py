@@ -36,7 +36,7 @@ class Site:
     def source(self) -> Server:
         return self.workload.source
 
-    def level(self) -> None:
+    def wait_caught_up(self) -> None:
         """Wait until every node has caught up with the source."""
         for node in self.cluster.nodes:
             Chain(self.pool, self.workload, node).wait_node()
@@ -60,14 +60,14 @@ def code_of(answer: Dump) -> int:
     return int.from_bytes(end[1:3], "little") if end[:1] == b"\xff" else 0
 
 
-def sent_away(node: NodeProcess) -> float:
+def retryable_errors(node: NodeProcess) -> float:
     """Return how many dumps have ended with error 1053, after which replicas reconnect."""
     with urllib.request.urlopen(f"http://127.0.0.1:{node.admin_port}/metrics", timeout=30) as response:
         found = re.search(rb'kingbus_replica_errors_total{code="1053"} (\S+)', response.read())
     return float(found[1]) if found else 0.0
 
 
-def ask_from_next(port: int, source: Server) -> Dump:
+def dump_ahead(port: int, source: Server) -> Dump:
     """Request a dump as a replica that has one more of the source's own transactions than the source has."""
     if source.flavor is Flavor.MYSQL:
         held = GtidSet.parse(executed(source))
@@ -83,11 +83,11 @@ def ask_from_next(port: int, source: Server) -> Dump:
 
 @pytest.mark.long(but="mysql")
 def test_replica_ahead_of_source_gets_fatal_error_from_every_node(site: Site) -> None:
-    site.level()
-    natively = ask_from_next(site.source.port, site.source).end
+    site.wait_caught_up()
+    natively = dump_ahead(site.source.port, site.source).end
     assert natively is not None
     for node in site.leader_and_follower():
-        answer = ask_from_next(node.port, site.source).end
+        answer = dump_ahead(node.port, site.source).end
         assert answer is not None
         assert answer.payload == natively.payload, f"{node.name} answers {answer.payload!r}"
 
@@ -96,7 +96,7 @@ def test_replica_ahead_of_source_gets_fatal_error_from_every_node(site: Site) ->
 def test_replica_ahead_of_lagging_node_retries_and_resumes(site: Site) -> None:
     """Replicas of the source are repointed to a follower that does not have their transactions yet."""
     source = site.source
-    site.level()
+    site.wait_caught_up()
     leader, follower = site.leader_and_follower()
     replicas = [site.pool.server(SOURCE[source.flavor]) for _ in range(2)]
     for replica in replicas:
@@ -116,7 +116,7 @@ def test_replica_ahead_of_lagging_node_retries_and_resumes(site: Site) -> None:
             replica.sql("STOP REPLICA IO_THREAD", few, "START REPLICA IO_THREAD")
 
     often = 2 * ATTEMPTS if source.flavor is Flavor.MYSQL else 2
-    wait_until(lambda: sent_away(follower) > often, 90, "the replicas to come again and again")
+    wait_until(lambda: retryable_errors(follower) > often, 90, "the replicas to come again and again")
     leader.command("POST", "/v1/source/start")
     site.workload.small(3)
     for replica in replicas:

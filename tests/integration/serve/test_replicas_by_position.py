@@ -39,7 +39,7 @@ def end_of(source: Server) -> int:
     return int(text(source.sql("SHOW BINARY LOGS")[-1][1]))
 
 
-def stands_at(replica: Server) -> tuple[str, int]:
+def read_position(replica: Server) -> tuple[str, int]:
     now = status(replica)
     assert now is not None
     return now.source_file, now.read_position
@@ -51,7 +51,7 @@ def test_replica_by_position_skips_duplicate_range_after_switch(chain: Chain, tm
     replicas = [chain.replica(FilePosition(), release) for release in chain.releases]
     # A downstream cluster also counts bytes.
     endpoint = f"127.0.0.1:{chain.node.port}"
-    further = chain.pool.node(chain.source, {"source": {"endpoints": [endpoint], "server_id": 4321}})
+    downstream = chain.pool.node(chain.source, {"source": {"endpoints": [endpoint], "server_id": 4321}})
     chain.workload.small(20)
     chain.converge(*replicas)
     before = files(chain)[-1]["name"]
@@ -61,20 +61,22 @@ def test_replica_by_position_skips_duplicate_range_after_switch(chain: Chain, tm
     wait_until(lambda: files(chain)[-1]["name"] != before, 60, "the new source's file")
     file = str(files(chain)[-1]["name"])
     for replica in replicas:
-        wait_until(lambda r=replica: stands_at(r)[0] == file, 60, f"{replica!r} to come to {file}")  # type: ignore[misc]
+        wait_until(lambda r=replica: read_position(r)[0] == file, 60, f"{replica!r} to come to {file}")  # type: ignore[misc]
         restart_receiver(replica)
     moved.workload.small(3)
     moved.converge(*replicas)
-    assert [stands_at(replica) for replica in replicas] == [(file, end_of(moved.source))] * len(replicas)
+    assert [read_position(replica) for replica in replicas] == [(file, end_of(moved.source))] * len(replicas)
 
     for replica in replicas:
         restart_receiver(replica)
-    further.kill()
-    further.start(ready=False)
+    downstream.kill()
+    downstream.start(ready=False)
     moved.workload.small(3)
     moved.converge(*replicas)
     whole = exported(moved.node, file)
-    wait_until(lambda: exported(further, file) == whole, 60, f"{further!r} to hold the same", found=further.executed)
+    wait_until(
+        lambda: exported(downstream, file) == whole, 60, f"{downstream!r} to hold the same", found=downstream.executed
+    )
 
     # The API reports the stored size. SHOW BINARY LOGS reports the end position, for clients that use positions.
     assert files(chain)[-1]["size"] == len(exported(moved.node, file))
@@ -110,7 +112,7 @@ def test_replica_disconnected_at_rotate_resumes_in_next_file(chain: Chain) -> No
     moved.workload.flush_logs()
     moved.workload.small(3)
     moved.converge(replica)
-    assert stands_at(replica)[0] == files(moved)[-1]["name"]
+    assert read_position(replica)[0] == files(moved)[-1]["name"]
 
 
 def test_replica_of_new_source_moves_to_node_by_listed_file_name(chain: Chain) -> None:
@@ -120,17 +122,17 @@ def test_replica_of_new_source_moves_to_node_by_listed_file_name(chain: Chain) -
     chain.wait_node()
     moved = switch_to(chain, second)
     moved.workload.small(3)
-    stranger = chain.pool.server(chain.releases[0])
-    replicate(stranger, Upstream(second.port), FilePosition())
-    wait_caught_up(second, stranger)
-    file, position = stands_at(stranger)
+    replica = chain.pool.server(chain.releases[0])
+    replicate(replica, Upstream(second.port), FilePosition())
+    wait_caught_up(second, replica)
+    file, position = read_position(replica)
     moved.wait_node()
     assert [one["source_name"] for one in files(moved)[:-1]] == [None] * (len(files(moved)) - 1)
     (name,) = (str(one["name"]) for one in files(moved) if one["source_name"] == file)
     assert name != file
-    replicate(stranger, moved.upstream, FilePosition(name, position))
+    replicate(replica, moved.upstream, FilePosition(name, position))
     moved.workload.small(3)
-    moved.converge(stranger)
+    moved.converge(replica)
 
 
 @pytest.mark.long(but="mariadb")
@@ -157,4 +159,4 @@ def test_replicas_by_position_survive_repeated_switches(chain: Chain) -> None:
         chain.converge(steady)
     chain.converge(*replicas)
     names_served = [one["name"] for one in files(chain)]
-    assert stands_at(steady) == stands_at(restless) == (names_served[-1], end_of(chain.source))
+    assert read_position(steady) == read_position(restless) == (names_served[-1], end_of(chain.source))

@@ -21,7 +21,7 @@ OPTIONS = {"report-password": SECRET, "default-time-zone": "+09:00", "auto-incre
 WITHHELD = {"datadir", "socket", "report_password"}
 
 
-def ask(server, statement):
+def query(server, statement):
     """Return the column types and the rows."""
     opened = connect(server.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
     with closing(opened) as connection, connection.cursor() as cursor:
@@ -30,16 +30,16 @@ def ask(server, statement):
 
 
 def value(server, name):
-    return ask(server, f"SELECT @@GLOBAL.{name}")[1][0][0]
+    return query(server, f"SELECT @@GLOBAL.{name}")[1][0][0]
 
 
-def stored_facts(node):
+def stored_metadata(node):
     with closing(LogReader(node.data / "log")) as reader:
         return reader.metadata()
 
 
 def assert_same_variables(source, node):
-    theirs, ours = (dict(ask(server, "SHOW GLOBAL VARIABLES")[1]) for server in (source, node))
+    theirs, ours = (dict(query(server, "SHOW GLOBAL VARIABLES")[1]) for server in (source, node))
     assert ours.keys() - NODE_VARIABLES == theirs.keys() - NODE_VARIABLES
     assert ours.keys() >= theirs.keys()
     withheld = {name for name in theirs.keys() - NODE_VARIABLES if ours[name] != theirs[name]}
@@ -50,10 +50,10 @@ def assert_same_variables(source, node):
     select = "SELECT " + ", ".join(f"@@GLOBAL.{name}" for name in names)
     expected, found = (
         dict(zip(names, zip(types, row, strict=True), strict=True))
-        for types, (row,) in (ask(server, select) for server in (source, node))
+        for types, (row,) in (query(server, select) for server in (source, node))
     )
     assert found == expected
-    theirs, ours = (dict(ask(server, "SHOW SESSION VARIABLES")[1]) for server in (source, node))
+    theirs, ours = (dict(query(server, "SHOW SESSION VARIABLES")[1]) for server in (source, node))
     assert ours.keys() >= theirs.keys()
 
 
@@ -69,12 +69,12 @@ def test_node_has_every_variable_of_the_source_with_its_type(chain):
 
 
 def test_log_holds_no_secrets_or_paths_and_stays_small(chain):
-    facts = stored_facts(chain.node)
-    decoded = repr(stored_variables(facts))
+    metadata = stored_metadata(chain.node)
+    decoded = repr(stored_variables(metadata))
     assert "'auto_increment_increment': 7" in decoded
     assert SECRET not in decoded
     assert "/" not in decoded
-    assert len(json.dumps(facts)) < 10_000
+    assert len(json.dumps(metadata)) < 10_000
 
 
 @pytest.mark.long(but="mariadb")
@@ -110,5 +110,5 @@ def test_source_switch_stores_the_variables_with_the_new_source(pool, flavor):
     second.sql("SET GLOBAL auto_increment_offset = 3", "SET GLOBAL sql_select_limit = 100")
     assert value(chain.node, "auto_increment_offset") == 1
     switch_to(chain, second)
-    variables = stored_variables(stored_facts(chain.node)).global_values
+    variables = stored_variables(stored_metadata(chain.node)).global_values
     assert (variables["auto_increment_offset"], variables["time_zone"]) == (3, "SYSTEM")

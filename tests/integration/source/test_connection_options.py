@@ -65,8 +65,8 @@ def test_a_compressed_stream_cut_anywhere_leaves_no_gap(algorithm: str, pool: Po
     work.everything()
     proxy = pool.proxy(source.port)
     ingest = Ingest(tmp_path / "ingest", source, port=proxy.port, entry_bytes=5_000)
-    chance = random.Random(4)
-    proxy.cut_after([chance.randrange(3_000, 60_000) for _ in range(30)])
+    rng = random.Random(4)
+    proxy.cut_after([rng.randrange(3_000, 60_000) for _ in range(30)])
     with ingest.running(compression=[algorithm], tls={"mode": "disabled"}) as running:
         running.wait_all()
         work.everything()
@@ -148,15 +148,15 @@ def outcome(ingest: Ingest, mode: str, **files: Path) -> str:
 def test_each_tls_mode_verifies_as_mysql_does(release: str, pool: Pool, tmp_path: Path, reads: Reads) -> None:
     """The modes match MySQL's --ssl-mode. One source has a certificate for its address, and one for another name."""
     right, other = certificate(tmp_path / "right", ["127.0.0.1"]), certificate(tmp_path / "other", ["db.example"])
-    ca, stranger = Path(str(right["ssl-ca"])), Authority(tmp_path / "stranger").ca
+    ca, other_ca = Path(str(right["ssl-ca"])), Authority(tmp_path / "stranger").ca
     ingest = ingest_of(pool, tmp_path, release, right)
     assert outcome(ingest, "disabled") == "in clear"
     for mode in ("preferred", "required", "verify-ca", "verify-identity"):
         assert outcome(ingest, mode, ca=ca).startswith("TLSv1")
     for mode in ("preferred", "required"):  # these modes do not verify the certificate
-        assert outcome(ingest, mode, ca=stranger).startswith("TLSv1")
+        assert outcome(ingest, mode, ca=other_ca).startswith("TLSv1")
     for mode in ("verify-ca", "verify-identity"):
-        assert "certificate verification failed" in (refusal := outcome(ingest, mode, ca=stranger))
+        assert "certificate verification failed" in (refusal := outcome(ingest, mode, ca=other_ca))
         assert "check source.tls.ca" in refusal
 
     ca = Path(str(other["ssl-ca"]))
@@ -222,8 +222,10 @@ def test_full_authentication_sends_password_only_to_trusted_source(demand: str, 
         for mode, settings in ways:
             administrator.execute("FLUSH PRIVILEGES")  # this also empties the authentication cache
             with ingest.running(tls={"mode": "verify-ca", "ca": source.data / "ca.pem"}) as running:
-                told = running.wait_for(SourceState.REFUSED).error or ""
-                assert "asks for the password over TLS" in told  # the cache stays empty, because no login has succeeded
+                error = running.wait_for(SourceState.REFUSED).error or ""
+                assert (
+                    "asks for the password over TLS" in error
+                )  # the cache stays empty, because no login has succeeded
             with ingest.running(**unknown) as running:
                 assert "asks for the password itself" in (running.wait_for(SourceState.REFUSED).error or "")
             with ingest.running(tls={"mode": mode, "ca": source.data / "ca.pem"}, **settings) as running:

@@ -91,13 +91,13 @@ def test_restored_source_that_reused_gtids_is_refused(pool: Pool, flavor: Flavor
     for what in ("old", "old", "old"):
         source.sql(f"INSERT INTO w.events (what) VALUES ('{what}')")
     chain.converge(replica)
-    second = until_the_next(source)
+    second = wait_next_second(source)
     held = chain.node.executed()
     chain.node.pause()
     restore(source, before)
     for what in ("new", "new", "new", "new"):
         source.sql(f"INSERT INTO w.events (what) VALUES ('{what}')")
-    assert second < until_the_next(source)
+    assert second < wait_next_second(source)
     chain.node.resume()
     wait_source_status(chain.node, state="refused")
     for _ in range(2):  # file positions show that it differs, and a retry by GTIDs must not accept it
@@ -130,7 +130,7 @@ def test_replay_is_not_suggested_once_source_has_reused_gtids(pool: Pool) -> Non
     assert f"has reused {last[0].partition(':')[0]}:{int(last[2]) + 2} for a different" in refused.stderr
 
 
-def until_the_next(server: Server) -> int:
+def wait_next_second(server: Server) -> int:
     """Return the current second and wait for the next: MariaDB records commit times in whole seconds."""
     second = int(text(server.sql("SELECT UNIX_TIMESTAMP()")[0][0]))
     server.sql("SELECT SLEEP(1.1)")

@@ -139,8 +139,8 @@ def test_connection_cuts_leave_no_gap(source: Server, pool: Pool, tmp_path: Path
     proxy = pool.proxy(source.port)
     ingest = Ingest(tmp_path / "ingest", source, port=proxy.port, entry_bytes=5_000)
     size = sum(int(str(row["File_size"])) for row in source.table("SHOW BINARY LOGS"))
-    chance = random.Random(2)
-    proxy.cut_after([chance.randrange(2_000, size // 3) for _ in range(40)])
+    rng = random.Random(2)
+    proxy.cut_after([rng.randrange(2_000, size // 3) for _ in range(40)])
     # MariaDB 11.8.6 can hang by itself when a semi-sync dump is cut: its thread stays "Killed, Waiting to finalize
     # termination" and no further dump begins. It has been seen with semi-sync only.
     semi_sync = source.flavor is Flavor.MYSQL

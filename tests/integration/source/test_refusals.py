@@ -120,9 +120,9 @@ def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
     before = chain.node.executed()
     chain.node.stop()
     chain.source.sql("RESET BINARY LOGS AND GTIDS" if chain.source.flavor is Flavor.MYSQL else "RESET MASTER")
-    anew = Workload(chain.source).create()
+    workload = Workload(chain.source).create()
     for _ in range(rounds):
-        anew.everything()
+        workload.everything()
     chain.node.start(ready=False)
     wait_refused(chain.node, "reset")
     assert chain.node.executed() == before

@@ -18,7 +18,7 @@ def endpoint(of: NodeProcess | Server) -> str:
     return f"127.0.0.1:{of.port}"
 
 
-def behind(chain: Chain, node: NodeProcess, server_id: int) -> NodeProcess:
+def start_downstream(chain: Chain, node: NodeProcess, server_id: int) -> NodeProcess:
     """Start another cluster that replicates from `node`."""
     settings = {"source": {"endpoints": [endpoint(node)], "server_id": server_id}}
     return chain.pool.node(chain.source, settings)
@@ -34,7 +34,7 @@ def switch(node: NodeProcess, to: NodeProcess | Server) -> str:
     return ""
 
 
-def told(node: NodeProcess) -> dict[str, object]:
+def source_status(node: NodeProcess) -> dict[str, object]:
     source = node.status()["source"]
     assert isinstance(source, dict)
     return source
@@ -48,8 +48,8 @@ def wait_has_all(node: NodeProcess, source: Server) -> None:
 @pytest.mark.long(but="mysql")
 def test_cluster_chain_works_and_cycle_is_refused(chain: Chain) -> None:
     first = chain.node
-    second = behind(chain, first, 4321)
-    third = behind(chain, second, 4322)
+    second = start_downstream(chain, first, 4321)
+    third = start_downstream(chain, second, 4322)
     chain.workload.small(3)
     wait_has_all(third, chain.source)
 
@@ -57,9 +57,12 @@ def test_cluster_chain_works_and_cycle_is_refused(chain: Chain) -> None:
     assert "replicates from this cluster" in switch(first, second)
     assert "replicates from this cluster" in switch(first, third)
     wait_until(
-        lambda: told(first)["state"] == "connected", 60, "the source to be read on", found=lambda: str(told(first))
+        lambda: source_status(first)["state"] == "connected",
+        60,
+        "the source to be read on",
+        found=lambda: str(source_status(first)),
     )
-    assert told(first)["endpoint"] == endpoint(chain.source)
+    assert source_status(first)["endpoint"] == endpoint(chain.source)
     chain.workload.small(3)
     wait_has_all(third, chain.source)
 
@@ -83,7 +86,11 @@ def test_cycle_from_concurrent_switches_is_detected(chain: Chain) -> None:
 
     refused = {node for node, answer in answers.items() if answer}
     if not refused:  # neither knew of the other's new source yet
-        refused = {wait_until(lambda: found_out(first, second), 60, "one to find out", found=lambda: str(told(first)))}
+        refused = {
+            wait_until(
+                lambda: cycle_reporter(first, second), 60, "one to find out", found=lambda: str(source_status(first))
+            )
+        }
     assert all("replicates from this cluster" in answer for answer in answers.values() if answer), answers
     for node in refused:
         assert switch(node, chain.source) == ""
@@ -92,5 +99,5 @@ def test_cycle_from_concurrent_switches_is_detected(chain: Chain) -> None:
         wait_has_all(node, chain.source)
 
 
-def found_out(*nodes: NodeProcess) -> NodeProcess | None:
-    return next((node for node in nodes if "replicates from this cluster" in str(told(node)["error"])), None)
+def cycle_reporter(*nodes: NodeProcess) -> NodeProcess | None:
+    return next((node for node in nodes if "replicates from this cluster" in str(source_status(node)["error"])), None)

@@ -102,15 +102,15 @@ def test_status_reports_source_that_stopped_using_semi_sync(synchronous: Chain) 
     """The source has timed out or wants more replicas than it has, so its commits may exist only on its own disk."""
     source, word = synchronous.source, "source" if synchronous.source.flavor is Flavor.MYSQL else "master"
 
-    def told() -> str:
+    def health() -> str:
         synchronous.workload.small(1)
         return str(synchronous.node.status()["verdict"])
 
-    assert "all is well" in told()
+    assert "all is well" in health()
     source.sql(f"SET GLOBAL rpl_semi_sync_{word}_enabled = OFF")
-    wait_until(lambda: "does not wait for semi-sync" in told(), 60, "the node to say so", found=told)
+    wait_until(lambda: "does not wait for semi-sync" in health(), 60, "the node to say so", found=health)
     source.sql(f"SET GLOBAL rpl_semi_sync_{word}_enabled = ON")
-    wait_until(lambda: "all is well" in told(), 60, "the source to wait again", found=told)
+    wait_until(lambda: "all is well" in health(), 60, "the source to wait again", found=health)
 
 
 @pytest.mark.parametrize("release", ["mysql-8.4", pytest.param("mysql-8.0", marks=pytest.mark.long)])

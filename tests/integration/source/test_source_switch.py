@@ -140,11 +140,11 @@ def test_switch_over_anonymous_transactions_needs_force(pool: Pool) -> None:
     chain.workload.small(1)
     chain.node.command("POST", "/v1/source/start")
 
-    def verdict() -> str:
+    def health() -> str:
         return str(chain.node.status()["verdict"])
 
-    wait_until(lambda: "transactions without a GTID" in verdict(), 60, "the source to be refused", found=verdict)
-    assert "source switch" not in verdict()
+    wait_until(lambda: "transactions without a GTID" in health(), 60, "the source to be refused", found=health)
+    assert "source switch" not in health()
     to = f"127.0.0.1:{chain.source.port}"
     refused = run_source_command(chain.node, "switch", to)
     assert refused.returncode == 1
@@ -257,11 +257,11 @@ def wait_refused(replica: Server, missing: str) -> None:
     mysql = replica.flavor is Flavor.MYSQL
     wanted = f"the missing transactions are '{missing}'" if mysql else "Could not find GTID state requested by slave"
 
-    def told_so() -> bool:
+    def is_refused() -> bool:
         now = status(replica)
         return now is not None and wanted in now.io_error
 
-    wait_until(told_so, 90, "the replica to be told what it lacks", found=lambda: str(status(replica)))
+    wait_until(is_refused, 90, "the replica to be told what it lacks", found=lambda: str(status(replica)))
 
 
 @pytest.mark.long(but="mariadb")
@@ -425,7 +425,7 @@ def test_dns_change_is_followed_only_to_a_caught_up_server(
 ) -> None:
     source = pool.server(SOURCE[flavor])
     work = Workload(source).create()
-    second, stranger = caught_up_replica(source, pool), pool.server(SOURCE[flavor])
+    second, unrelated = caught_up_replica(source, pool), pool.server(SOURCE[flavor])
     names["db.example"] = source.port
     ingest = Ingest(tmp_path / "ingest", source)
     with ingest.running(endpoints=[Address("db.example", 3306)]) as running:
@@ -435,7 +435,7 @@ def test_dns_change_is_followed_only_to_a_caught_up_server(
         wait_caught_up(source, second)
         promote(second)
 
-        names["db.example"] = stranger.port  # a wrong DNS record
+        names["db.example"] = unrelated.port  # a wrong DNS record
         source.stop()
         refused = running.wait_for(SourceState.REFUSED)
         assert refused.missing == held

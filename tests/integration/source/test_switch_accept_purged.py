@@ -23,14 +23,14 @@ EOF = b"\xfe"
 def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
     """Replicas, mysqlbinlog and other clusters that read by file and position could not detect the gap themselves."""
     second = start_candidate(chain)
-    live, resting = chain.replica(FilePosition()), chain.replica(FilePosition(), chain.releases[-1])
+    live, stopped = chain.replica(FilePosition()), chain.replica(FilePosition(), chain.releases[-1])
     endpoint = f"127.0.0.1:{chain.node.port}"
-    further = chain.pool.node(chain.source, {"source": {"endpoints": [endpoint], "server_id": 4321}})
+    downstream = chain.pool.node(chain.source, {"source": {"endpoints": [endpoint], "server_id": 4321}})
     chain.workload.small(3)
-    chain.converge(live, resting)
+    chain.converge(live, stopped)
     held = chain.node.executed()
-    wait_until(lambda: further.executed() == held, 60, f"{further!r} to have it all", found=further.executed)
-    resting.sql(f"STOP {replica_keyword(resting)}")
+    wait_until(lambda: downstream.executed() == held, 60, f"{downstream!r} to have it all", found=downstream.executed)
+    stopped.sql(f"STOP {replica_keyword(stopped)}")
     chain.node.command("POST", "/v1/source/stop")
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
@@ -41,17 +41,20 @@ def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
         second.sql("FLUSH BINARY LOGS")
     purge(second, to=announced)
     promote(second)
-    order = {"endpoints": [f"127.0.0.1:{second.port}"], "accept_purged": True}
-    chain.node.command("POST", "/v1/source/switch", order)
+    request = {"endpoints": [f"127.0.0.1:{second.port}"], "accept_purged": True}
+    chain.node.command("POST", "/v1/source/switch", request)
     Chain(chain.pool, chain.workload.at(second), chain.node).workload.small(3)
 
     refusal = wait_refused(live, missing)
-    resting.sql(f"START {replica_keyword(resting)}")
-    assert wait_refused(resting, missing) == refusal
+    stopped.sql(f"START {replica_keyword(stopped)}")
+    assert wait_refused(stopped, missing) == refusal
     wait_until(
-        lambda: missing in str(told(further)["error"]), 60, "the other cluster to say so", found=further.log_tail
+        lambda: missing in str(source_status(downstream)["error"]),
+        60,
+        "the other cluster to say so",
+        found=downstream.log_tail,
     )
-    assert further.executed() == held
+    assert downstream.executed() == held
 
     before = dumped(chain, "")
     assert before.end is not None
@@ -65,10 +68,12 @@ def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
     assert after.end.payload[:1] == EOF
 
     if chain.source.flavor is Flavor.MARIADB:
-        further.command("POST", "/v1/source/stop")
+        downstream.command("POST", "/v1/source/stop")
         wait_until(lambda: purged(chain, behind[1]), 60, "the files before the gap to go")
-    further.command("POST", "/v1/source/switch", order | {"endpoints": [endpoint]})
-    wait_until(lambda: further.executed() == executed(second), 60, "the other cluster to go on", found=further.executed)
+    downstream.command("POST", "/v1/source/switch", request | {"endpoints": [endpoint]})
+    wait_until(
+        lambda: downstream.executed() == executed(second), 60, "the other cluster to go on", found=downstream.executed
+    )
 
 
 def purged(chain: Chain, to: str) -> bool:
@@ -97,7 +102,7 @@ def wait_refused(replica: Server, missing: str) -> str:
     return error
 
 
-def told(node: NodeProcess) -> dict[str, object]:
+def source_status(node: NodeProcess) -> dict[str, object]:
     source = node.status()["source"]
     assert isinstance(source, dict)
     return source

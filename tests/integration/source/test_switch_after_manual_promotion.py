@@ -34,23 +34,23 @@ def write(source: Server, *what: str) -> None:
         source.sql(f"INSERT INTO w.events VALUES ('{one}')")
 
 
-def switch(chain: Chain, to: Server, *words: str) -> subprocess.CompletedProcess[str]:
-    return run_source_command(chain.node, "switch", f"127.0.0.1:{to.port}", *words)
+def switch(chain: Chain, to: Server, *flags: str) -> subprocess.CompletedProcess[str]:
+    return run_source_command(chain.node, "switch", f"127.0.0.1:{to.port}", *flags)
 
 
-def taken(chain: Chain, to: Server, *words: str) -> Chain:
-    done = switch(chain, to, *words)
+def switch_ok(chain: Chain, to: Server, *flags: str) -> Chain:
+    done = switch(chain, to, *flags)
     assert done.returncode == 0, done.stderr
     return Chain(chain.pool, chain.workload.at(to), chain.node)
 
 
-def refused(chain: Chain, to: Server, *words: str) -> str:
-    done = switch(chain, to, *words)
+def switch_refused(chain: Chain, to: Server, *flags: str) -> str:
+    done = switch(chain, to, *flags)
     assert done.returncode == 1, done.stdout
     return done.stderr
 
 
-def obey(server: Server, refusal: str) -> None:
+def run_suggested_statement(server: Server, refusal: str) -> None:
     """Run the statement that the refusal suggests."""
     statement = re.search(r"SET GLOBAL [a-z_]+ = '[^']+'", refusal)
     assert statement is not None, refusal
@@ -70,15 +70,15 @@ def test_server_without_log_replica_updates_is_refused(pool: Pool, flavor: Flavo
     replicate(second, Upstream(chain.source.port))
     chain.wait_node()
     wait_caught_up(chain.source, second)
-    assert "does not log what it replicates" in refused(chain, second)
+    assert "does not log what it replicates" in switch_refused(chain, second)
     chain.node.stop()
     write(chain.source, "missed")
     wait_caught_up(chain.source, second)
     promote(second)
     chain.source.kill()
     chain.node.start(ready=False)
-    for words in ((), ("--force",)):
-        assert "has purged binary logs that Kingbus needs" in refused(chain, second, *words)
+    for flags in ((), ("--force",)):
+        assert "has purged binary logs that Kingbus needs" in switch_refused(chain, second, *flags)
 
 
 @pytest.mark.long(but="mysql")
@@ -86,11 +86,11 @@ def test_replica_of_the_cluster_is_refused_until_promoted(pool: Pool, flavor: Fl
     chain = start(pool, flavor)
     own, other = chain.replica(), chain.replica()
     chain.converge(own, other)
-    assert "is a replica of this cluster" in refused(chain, own)
+    assert "is a replica of this cluster" in switch_refused(chain, own)
     write(chain.source, "more")
     chain.converge(own, other)
     promote(own)
-    chain = taken(chain, own)
+    chain = switch_ok(chain, own)
     write(own, "and more")
     chain.converge(other)
 
@@ -104,10 +104,10 @@ def test_reader_with_candidates_server_id_does_not_block_switch(pool: Pool, flav
     reader = chain.replica(options={"server-id": second.server_id})
     chain.converge(reader)
     if flavor is Flavor.MARIADB:  # MySQL reports its own source, so no ID check is needed
-        assert f"kingbus replicas kill server-{second.server_id}" in refused(chain, second)
+        assert f"kingbus replicas kill server-{second.server_id}" in switch_refused(chain, second)
     chain.source.kill()
     promote(second)
-    taken(chain, second)
+    switch_ok(chain, second)
 
 
 def test_gtids_loaded_from_a_dump_are_no_gap_after_switch(pool: Pool) -> None:
@@ -120,7 +120,7 @@ def test_gtids_loaded_from_a_dump_are_no_gap_after_switch(pool: Pool) -> None:
     write(chain.source, "one")
     wait_caught_up(chain.source, second)
     promote(second)
-    chain = taken(chain, second)
+    chain = switch_ok(chain, second)
     write(second, "two")
     restart(by_gtid, by_file)
     for replica in (by_gtid, by_file):
@@ -137,8 +137,8 @@ def test_strict_mode_replicas_continue_after_forced_switch(pool: Pool) -> None:
     promote(second)
     write(chain.source, "lost", "lost")
     chain.converge(*replicas)
-    obey(second, refused(chain, second, "--force"))
-    taken(chain, second, "--force")
+    run_suggested_statement(second, switch_refused(chain, second, "--force"))
+    switch_ok(chain, second, "--force")
     write(second, "new", "new")
     for replica in replicas:
         wait_caught_up(second, replica)
@@ -155,7 +155,7 @@ def test_switch_after_reset_master_replays_no_old_rows(pool: Pool, when: str) ->
     chain.converge(*replicas)
     wait_caught_up(first, second)
     promote(second)
-    chain = taken(chain, second)
+    chain = switch_ok(chain, second)
     follow(first, second)
     write(second, "three")
     wait_caught_up(second, first)
@@ -164,11 +164,11 @@ def test_switch_after_reset_master_replays_no_old_rows(pool: Pool, when: str) ->
     first.sql("SELECT SLEEP(1.1)", "RESET MASTER")  # MariaDB records commit times in whole seconds
     if when == "after":
         write(first, "four")
-        assert "for a different transaction" in refused(chain, first)
+        assert "for a different transaction" in switch_refused(chain, first)
         assert written(replicas[0]) == ["begin", "one", "three", "two"]
         return
-    obey(first, refused(chain, first))
-    taken(chain, first)
+    run_suggested_statement(first, switch_refused(chain, first))
+    switch_ok(chain, first)
     write(first, "four")
     for replica in replicas:
         wait_caught_up(first, replica)
@@ -190,20 +190,20 @@ def test_replayed_transactions_reach_no_replica_twice(pool: Pool, flavor: Flavor
     write(first, "newest", "newest")
     chain.converge(replica)
     first.kill()
-    position = re.search(r"It is at (\S+)\. ", refused(chain, second))
+    position = re.search(r"It is at (\S+)\. ", switch_refused(chain, second))
     if early:
         write(second, "early")
     else:
-        chain = taken(chain, second, "--force")
+        chain = switch_ok(chain, second, "--force")
         write(second, "later")
         wait_caught_up(second, replica)
     command = REPLAY_MISSING[flavor].replace("0-1-10", position[1] if position else "?")
     Runbook(chain, replica).run(command, second)
     assert written(second).count("newest") == 2
     if early and flavor is Flavor.MARIADB:
-        assert "has errant transactions up to" in refused(chain, second)
+        assert "has errant transactions up to" in switch_refused(chain, second)
         return
-    taken(chain, second)
+    switch_ok(chain, second)
     write(second, "last")
     wait_caught_up(second, replica)
     assert written(replica) == written(second)

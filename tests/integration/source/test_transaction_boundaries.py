@@ -61,7 +61,7 @@ def files(server: Server) -> Iterator[list[bytes]]:
         yield list(split_file((Path(server.data) / name).read_bytes()))
 
 
-def said_by(server: Server) -> ExecutedSet:
+def executed_on(server: Server) -> ExecutedSet:
     if server.flavor == "mysql":
         return GtidSet.parse(text(server.value("select @@gtid_executed")))
     state = executed_set(Flavor.MARIADB)
@@ -89,4 +89,4 @@ def test_executed_transactions_are_those_of_the_server(server: Server) -> None:
             data[EVENT_AT + 17] &= ~EventFlag.BINLOG_IN_USE & 0xFF  # set in an open file without updating the checksum
             assert BlockVerifier().verify(data, packets) is None
     assert transactions == gtid_events > 100
-    assert executed == said_by(server)
+    assert executed == executed_on(server)

@@ -15,8 +15,8 @@ from kingbus_node.demo.servers.replication import FilePosition, executed, status
 from kingbus_node.demo.waiting import wait_until
 
 
-def switch(chain: Chain, to: Server, **words: bool) -> None:
-    chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{to.port}"], **words})
+def switch(chain: Chain, to: Server, **options: bool) -> None:
+    chain.node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{to.port}"], **options})
 
 
 def is_refused(replica: Server) -> Callable[[], str]:
@@ -48,15 +48,15 @@ def accept(replica: Server, gtids: str) -> None:
 @pytest.mark.long(but="mysql")
 def test_log_reset_undoes_switch_to_wrong_server(chain: Chain) -> None:
     right, wrong = chain.source, chain.pool.server(SOURCE[chain.source.flavor])
-    careful, careless, counting = chain.replica(), chain.replica(), chain.replica(FilePosition())
+    careful, careless, by_position = chain.replica(), chain.replica(), chain.replica(FilePosition())
     chain.workload.small(3)
-    chain.converge(careful, careless, counting)
+    chain.converge(careful, careless, by_position)
     wrong.sql(*(f"CREATE DATABASE wrong_{number}" for number in range(30)))
     old = executed(wrong)
     purge(wrong)
     switch(chain, wrong, force=True, accept_purged=True)
     wrong.sql("CREATE DATABASE wrong")
-    for replica in (careful, careless, counting):
+    for replica in (careful, careless, by_position):
         wait_refused(replica)
     accept(careless, old)
     wait_until(
@@ -74,8 +74,8 @@ def test_log_reset_undoes_switch_to_wrong_server(chain: Chain) -> None:
     error = wait_refused(careless)
     if right.flavor is Flavor.MYSQL:
         assert f"this server discarded in a log reset: '{text(wrong.value('SELECT @@server_uuid'))}:1-31'" in error
-    restart(counting)
-    assert "Could not find first log file name" in wait_refused(counting)
+    restart(by_position)
+    assert "Could not find first log file name" in wait_refused(by_position)
     chain.node.kill()
     chain.node.start()
     chain.workload.small(3)

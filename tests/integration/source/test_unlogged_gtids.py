@@ -19,13 +19,13 @@ from kingbus_node.demo.waiting import wait_until
 ELSEWHERE = "8a94f357-aab4-11df-86ab-c80aa9429562:1-100"
 
 
-def ask_mysql(port: int, held: str) -> Dump:
+def dump_mysql(port: int, held: str) -> Dump:
     return dump(port, gtid_command(GtidSet.parse(held).encode()), ["SET @source_binlog_checksum = 'CRC32'"])
 
 
-def ended(port: int) -> bytes:
+def final_packet(port: int) -> bytes:
     """Return the final packet of a dump for an empty MySQL replica."""
-    end = ask_mysql(port, "").end
+    end = dump_mysql(port, "").end
     return b"" if end is None else end.payload
 
 
@@ -34,16 +34,16 @@ def test_replica_must_have_unlogged_gtid_purged_transactions(pool: Pool) -> None
     chain = Chain.start(pool, Flavor.MYSQL)
     chain.workload.small(3)
     chain.wait_node()
-    assert ask_mysql(chain.node.port, "").events
+    assert dump_mysql(chain.node.port, "").events
     chain.source.sql(f"SET GLOBAL gtid_purged = '+{ELSEWHERE}'")
     chain.workload.small(1)
-    refusal = ask_mysql(chain.source.port, "").end
+    refusal = dump_mysql(chain.source.port, "").end
     assert refusal is not None
     assert ELSEWHERE.encode() in refusal.payload
-    assert ended(chain.node.port) == refusal.payload
-    assert ask_mysql(chain.node.port, ELSEWHERE).events
+    assert final_packet(chain.node.port) == refusal.payload
+    assert dump_mysql(chain.node.port, ELSEWHERE).events
     chain.source.kill()
-    assert ended(chain.node.port) == refusal.payload, "the log remembers it"
+    assert final_packet(chain.node.port) == refusal.payload, "the log remembers it"
 
 
 def gtids_from(port: int, position: str) -> list[str]:
@@ -105,26 +105,26 @@ def test_dropped_domain_is_sent_once_a_later_source_has_it(pool: Pool) -> None:
     chain.wait_node()
     node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{second.port}"], "force": True})
     assert_answers_alike(Chain(pool, chain.workload.at(second), node))
-    place = executed(second)
+    position = executed(second)
     follow(first, second)
     wait_caught_up(second, first)
     promote(first)
     node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{first.port}"]})
     chain.workload.small(2)
     chain.wait_node()
-    expected = gtids_from(first.port, place)
+    expected = gtids_from(first.port, position)
     assert any(gtid.startswith("7-") for gtid in expected)
-    assert sorted(gtids_from(node.port, place)) == sorted(expected)
+    assert sorted(gtids_from(node.port, position)) == sorted(expected)
 
 
 def assert_answers_alike(chain: Chain) -> None:
     """Assert that a replica built from a fresh dump of the source gets the same GTIDs from node and source."""
     chain.workload.small(1)
-    place = executed(chain.source)
-    assert "7-" not in place
+    position = executed(chain.source)
+    assert "7-" not in position
     chain.workload.small(2)
-    expected = gtids_from(chain.source.port, place)
+    expected = gtids_from(chain.source.port, position)
     assert expected
     last = chain.node.executed
     wait_until(lambda: expected[-1] in last(), 60, f"the node to have {expected[-1]}", found=last)
-    assert gtids_from(chain.node.port, place) == expected
+    assert gtids_from(chain.node.port, position) == expected

@@ -46,7 +46,7 @@ REPLICA = Replica(
     sent_bytes=4096,
     connection=7,
 )
-AWAY = replace(REPLICA, id="w0-8", file="binlog.000001", position=300, connected=False, last_seen=1700000000)
+DISCONNECTED = replace(REPLICA, id="w0-8", file="binlog.000001", position=300, connected=False, last_seen=1700000000)
 """A disconnected replica that needs the oldest file."""
 STATUS = Status(
     node="node-1",
@@ -74,15 +74,15 @@ class FakeNode:
     killed: list[str] = field(default_factory=list)
     broken: bool = False
     log_directory: Path = Path("/nowhere")
-    mendable: set[str] = field(default_factory=set)
-    births: list[BootstrapRequest] = field(default_factory=list)
-    mended: list[str] = field(default_factory=list)
-    damages: list[str] = field(default_factory=list)
+    repairable: set[str] = field(default_factory=set)
+    bootstraps: list[BootstrapRequest] = field(default_factory=list)
+    repaired: list[str] = field(default_factory=list)
+    corruptions: list[str] = field(default_factory=list)
     killing_fails: bool = False
     killable: set[str] = field(default_factory=lambda: {REPLICA.id})
-    left: list[Replica] = field(default_factory=list)
-    leaders: Health | None = None
-    cut_off: str | None = None
+    disconnected: list[Replica] = field(default_factory=list)
+    health_of_leader: Health | None = None
+    stale: str | None = None
     primary: str = "db1:3306"
 
     def is_primary(self, server: str) -> bool:
@@ -114,32 +114,32 @@ class FakeNode:
         return iter([b"\xfebin", str(position).encode()])
 
     def report_corruption(self, corruptions: Sequence[Mapping[str, Json]]) -> None:
-        self.damages += [str(damage["file"]) for damage in corruptions]
+        self.corruptions += [str(corruption["file"]) for corruption in corruptions]
 
     def bootstrap_from_archive(self, request: BootstrapRequest) -> BootstrapResult:
-        self.births.append(request)
-        if len(self.births) == 1:
+        self.bootstraps.append(request)
+        if len(self.bootstraps) == 1:
             return BootstrapResult("", "7", fetching=True)
         return BootstrapResult(request.cluster_id or "a-new-one", "7", warnings=["the archive reaches up to noon"])
 
     def repair(self, segment: str) -> RepairResult:
-        if segment not in self.mendable:
+        if segment not in self.repairable:
             raise CommandRejected(409, "nobody has an intact copy: no other member is connected")
-        self.mended.append(segment)
+        self.repaired.append(segment)
         return RepairResult(segment, "node-2")
 
     def stale_reason(self) -> str | None:
-        return self.cut_off
+        return self.stale
 
     def leader_health(self) -> Health | None:
-        return self.leaders
+        return self.health_of_leader
 
     def disconnected_replicas(self) -> Sequence[Replica]:
-        return self.left
+        return self.disconnected
 
     def forget_replica(self, replica_id: str) -> bool:
-        before, self.left = self.left, [one for one in self.left if one.id != replica_id]
-        return len(self.left) < len(before)
+        before, self.disconnected = self.disconnected, [one for one in self.disconnected if one.id != replica_id]
+        return len(self.disconnected) < len(before)
 
     def kill_replica(self, replica_id: str) -> bool:
         if self.killing_fails:
@@ -184,66 +184,66 @@ PROMOTED = PromotionResult(
 
 
 @dataclass
-class FakeOrders:
+class FakeCommands:
     """A fake `AdminCommands` that records its calls."""
 
-    told: list[tuple[object, ...]] = field(default_factory=list)
+    calls: list[tuple[object, ...]] = field(default_factory=list)
     refusal: CommandRejected | None = None
 
-    def _note(self, *order: object) -> None:
+    def _record(self, *call: object) -> None:
         if self.refusal is not None:
             raise self.refusal
-        self.told.append(order)
+        self.calls.append(call)
 
     def bootstrap(self, cluster_id: str | None, disk: str | None, voters: int) -> NewCluster:
-        self._note("found", cluster_id, disk, voters)
+        self._record("found", cluster_id, disk, voters)
         return NewCluster(cluster_id or "a-new-one", int(disk or "7"))
 
     def bootstrap_from_log(self) -> NewCluster:
-        self._note("found again")
+        self._record("found again")
         return NewCluster("another", 7)
 
     def source(self) -> SourceDetails:
-        self._note("source")
+        self._record("source")
         return SOURCE
 
     def set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
-        self._note("set", dict(changes))
+        self._record("set", dict(changes))
         return SOURCE
 
     def stop_source(self) -> None:
-        self._note("stop")
+        self._record("stop")
 
     def start_source(self) -> None:
-        self._note("start")
+        self._record("start")
 
     def switch_source(
         self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, begin_anew: bool = False
     ) -> SourceDetails:
-        self._note("switch", dict(changes), force, accept_purged, begin_anew)
+        self._record("switch", dict(changes), force, accept_purged, begin_anew)
         return SOURCE
 
     def primary(self) -> Primary:
-        self._note("primary")
+        self._record("primary")
         return PRIMARY
 
     def promote(self, to: str | None, *, lossy: bool, rehearse: bool) -> PromotionResult:
-        self._note("promote", to, lossy, rehearse)
+        self._record("promote", to, lossy, rehearse)
         return PROMOTED
 
     def rejoin(self, server: str) -> None:
-        self._note("readmit", server)
+        self._record("readmit", server)
 
     def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
-        self._note("add", name, address, role, priority)
+        self._record("add", name, address, role, priority)
 
     def remove_member(self, name: str) -> None:
-        self._note("remove", name)
+        self._record("remove", name)
 
     def transfer(self, to: str | None) -> str:
-        self._note("transfer", to)
+        self._record("transfer", to)
         return to or "node-2"
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome:
-        self._note("purge", to, before, *(["dry run"] if dry_run else []))
+        self._record("purge", to, before, *(["dry run"] if dry_run else []))
         return PurgeOutcome(to or "b.000002", 1, 0)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from unit.admin.fakes import REPLICA, STATUS, FakeNode, FakeOrders
+from unit.admin.fakes import REPLICA, STATUS, FakeCommands, FakeNode
 
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminServer
@@ -22,9 +22,9 @@ from kingbus_node.util.addresses import Address
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     status: int
-    kind: str
+    content_type: str
     body: bytes
     headers: dict[str, str]
 
@@ -35,7 +35,7 @@ class Answer:
         return value
 
 
-NOBODY: Any = None
+NO_COMMANDS: Any = None
 """A placeholder for `AdminCommands`, for tests that send no commands."""
 
 
@@ -43,7 +43,7 @@ NOBODY: Any = None
 def serving(
     node: FakeNode,
     token_file: Path | None = None,
-    orders: FakeOrders | None = None,
+    commands: FakeCommands | None = None,
     name: str = "node-1",
     tls: AdminTls | None = None,
     advertise: str | None = None,
@@ -52,8 +52,8 @@ def serving(
     metrics.attach(node)
     listen = Address("127.0.0.1", 0)
     settings = AdminSettings(listen=listen, token_file=token_file, tls=tls or AdminTls(), advertise=advertise)
-    told: Any = orders or FakeOrders()
-    server = AdminServer(settings, name, node, told, metrics)
+    fake: Any = commands or FakeCommands()
+    server = AdminServer(settings, name, node, fake, metrics)
     server.start()
     try:
         yield server
@@ -68,7 +68,7 @@ def ask(
     method: str = "GET",
     body: object = None,
     headers: Mapping[str, str] | None = None,
-) -> Answer:
+) -> Response:
     sent = {"Authorization": f"Bearer {token}"} if token is not None else {}
     data = None if body is None else json.dumps(body).encode()
     if data is not None:
@@ -77,12 +77,12 @@ def ask(
     request = urllib.request.Request(url, data, {**sent, **(headers or {})}, method=method)
     try:
         with urllib.request.urlopen(request, timeout=60) as response:
-            return Answer(
+            return Response(
                 response.status, response.headers["Content-Type"] or "", response.read(), dict(response.headers)
             )
     except urllib.error.HTTPError as error:
         with error:
-            return Answer(error.code, error.headers["Content-Type"], error.read(), dict(error.headers))
+            return Response(error.code, error.headers["Content-Type"], error.read(), dict(error.headers))
 
 
 NAMES = ("node-1", "node-2", "node-3")
@@ -94,12 +94,12 @@ class Trio:
 
     servers: dict[str, AdminServer]
     nodes: dict[str, FakeNode]
-    orders: dict[str, FakeOrders]
+    commands: dict[str, FakeCommands]
 
-    def ask(self, node: str, path: str, token: str | None = None, method: str = "GET", body: object = None) -> Answer:
+    def ask(self, node: str, path: str, token: str | None = None, method: str = "GET", body: object = None) -> Response:
         return ask(self.servers[node], path, token, method, body)
 
-    def knows(self, node: str, urls: dict[str, str | None], leader: str | None = "node-1") -> None:
+    def set_view(self, node: str, urls: dict[str, str | None], leader: str | None = "node-1") -> None:
         """Set a node's view of the members and the leader."""
         members = [
             Member(name, f"10.0.0.{at}:7401", "leader" if name == leader else "follower", None, True, 0, urls[name])
@@ -114,9 +114,9 @@ class Trio:
 def trio(token: Path | None = None) -> Iterator[Trio]:
     with ExitStack() as stack:
         nodes = {name: FakeNode() for name in NAMES}
-        orders = {name: FakeOrders() for name in NAMES}
-        servers = {name: stack.enter_context(serving(nodes[name], token, orders[name], name)) for name in NAMES}
-        made = Trio(servers, nodes, orders)
+        commands = {name: FakeCommands() for name in NAMES}
+        servers = {name: stack.enter_context(serving(nodes[name], token, commands[name], name)) for name in NAMES}
+        made = Trio(servers, nodes, commands)
         urls: dict[str, str | None] = {name: f"http://{server.address}" for name, server in servers.items()}
         for number, name in enumerate(NAMES, 1):
             made.nodes[name].now = replace(
@@ -127,5 +127,5 @@ def trio(token: Path | None = None) -> Iterator[Trio]:
                 if number == 1
                 else Source("db", "stopped", None, False, None, "binlog.000002", 900),
             )
-            made.knows(name, urls)
+            made.set_view(name, urls)
         yield made

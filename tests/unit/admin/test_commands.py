@@ -41,7 +41,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
-HELD = GtidSet.parse(f"{UUID}:1-9")
+EXECUTED = GtidSet.parse(f"{UUID}:1-9")
 
 
 def config() -> Config:
@@ -57,7 +57,7 @@ class Cluster:
     leads: bool = True
     commits: bool = True
     refusal: Exception | None = None
-    told: list[tuple[object, ...]] = field(default_factory=list)
+    calls: list[tuple[object, ...]] = field(default_factory=list)
     expected_voters = 0
     cluster_id = "a-cluster"
 
@@ -101,51 +101,51 @@ class Cluster:
         self, name: str, address: str, *, role: MemberKind = "voter", priority: int = 0, deadline: float
     ) -> None:
         assert deadline > time.monotonic()
-        self._note("add", name, address, role, priority)
+        self._record("add", name, address, role, priority)
 
     def remove_member(self, name: str, _deadline: float) -> None:
-        self._note("remove", name)
+        self._record("remove", name)
 
     def transfer(self, name: str | None, _deadline: float) -> str:
-        self._note("transfer", name)
+        self._record("transfer", name)
         return "node-2"
 
-    def _note(self, *order: object) -> None:
+    def _record(self, *command: object) -> None:
         if self.refusal is not None:
             raise self.refusal
-        self.told.append(order)
+        self.calls.append(command)
 
 
 @dataclass
-class Work:
+class FakeIngest:
     """A fake `IngestManager` that records its calls."""
 
     metadata: Metadata
-    told: list[str] = field(default_factory=list)
+    calls: list[str] = field(default_factory=list)
     settles: bool = True
     why_not: str | None = None
 
     def ask_source(self, _what: str, _seconds: float) -> int | None:
         return None
 
-    def reload_settings(self, _reign: FakeLeaderTerm, _index: int) -> None:
-        self.told.append("reconsider")
+    def reload_settings(self, _leader_term: FakeLeaderTerm, _index: int) -> None:
+        self.calls.append("reconsider")
 
-    def pause(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
-        self.told.append("pause")
+    def pause(self, _leader_term: FakeLeaderTerm, _timeout: float) -> bool:
+        self.calls.append("pause")
         return self.settles
 
     def switch_source(self, switch: Switch, leader_term: FakeLeaderTerm, _timeout: float) -> str | None:
-        self.told.append("take")
+        self.calls.append("take")
         if self.why_not is None:
             self.metadata.update(leader_term, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
         return self.why_not
 
     def resume(self) -> None:
-        self.told.append("resume")
+        self.calls.append("resume")
 
-    def await_applied(self, _reign: FakeLeaderTerm, _timeout: float) -> bool:
-        self.told.append("obeyed")
+    def await_applied(self, _leader_term: FakeLeaderTerm, _timeout: float) -> bool:
+        self.calls.append("obeyed")
         return self.settles
 
     def status(self) -> SourceStatus:
@@ -161,7 +161,7 @@ class Work:
 
 
 @dataclass
-class Keeper:
+class FakeRetention:
     """A fake retention controller with one file to purge."""
 
     def purge(self, to: str | None, before: float | None, *, dry_run: bool) -> PurgeOutcome | None:
@@ -176,21 +176,21 @@ class Bench:
     """An `AdminCommands` with its fake collaborators."""
 
     cluster: Cluster
-    work: Work
-    orders: AdminCommands
+    ingest: FakeIngest
+    commands: AdminCommands
     readers: ConnectionTable
-    asked: list[SourceSettings] = field(default_factory=list)
-    answers: list[Preflight | Exception] = field(default_factory=list)
-    meanwhile: Callable[[], object] = lambda: None
+    checked: list[SourceSettings] = field(default_factory=list)
+    results: list[Preflight | Exception] = field(default_factory=list)
+    during_preflight: Callable[[], object] = lambda: None
     """Called while the new source is being checked."""
 
-    def survey(
+    def preflight(
         self, settings: SourceSettings, _who: ReplicaIdentity, flavor: Flavor | None, *_held: object
     ) -> Preflight:
         assert flavor is Flavor.MYSQL
-        self.asked.append(settings)
-        self.meanwhile()
-        answer = self.answers.pop(0) if len(self.answers) > 1 else self.answers[0]
+        self.checked.append(settings)
+        self.during_preflight()
+        answer = self.results.pop(0) if len(self.results) > 1 else self.results[0]
         if isinstance(answer, Exception):
             raise answer
         return answer
@@ -202,10 +202,10 @@ class Bench:
         return dict(value)
 
 
-FOUND = Preflight(
+PREFLIGHT = Preflight(
     Address("db2", 3306),
     SourceInfo(
-        Flavor.MYSQL, "9.7.4", 2, UUID, ChecksumAlgorithm.CRC32, semi_sync=False, clock_offset=0.0, executed=HELD,
+        Flavor.MYSQL, "9.7.4", 2, UUID, ChecksumAlgorithm.CRC32, semi_sync=False, clock_offset=0.0, executed=EXECUTED,
         purged=GtidSet(),
     ),
     missing="",
@@ -215,85 +215,85 @@ FOUND = Preflight(
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
-    state = LogState(flavor=Flavor.MYSQL, executed=HELD, purged=GtidSet())
+    state = LogState(flavor=Flavor.MYSQL, executed=EXECUTED, purged=GtidSet())
     state.metadata[KEY_SETTINGS] = seed(config())
     log = MemoryLog()
     log.folded = state
-    cluster, work = Cluster(log), Work(Metadata(log))
+    cluster, ingest = Cluster(log), FakeIngest(Metadata(log))
     readers = ConnectionTable()
-    parts: tuple[Any, Any] = cluster, work
+    parts: tuple[Any, Any] = cluster, ingest
     switching = SourceSwitcher(config(), log, *parts, readers.reports)
-    keeper: Any = Keeper()
-    orders = AdminCommands(
-        config(), log, *parts, keeper, switching, FailoverController(config(), log, *parts, switching)
+    retention: Any = FakeRetention()
+    commands = AdminCommands(
+        config(), log, *parts, retention, switching, FailoverController(config(), log, *parts, switching)
     )
-    made = Bench(cluster, work, orders, readers, answers=[FOUND])
-    monkeypatch.setattr(module, "run_preflight", made.survey)
+    made = Bench(cluster, ingest, commands, readers, results=[PREFLIGHT])
+    monkeypatch.setattr(module, "run_preflight", made.preflight)
     monkeypatch.setattr(module, "check_gtid_reuse", lambda *_: "")
     monkeypatch.setattr(module, "STALL_TIMEOUT", 0.0)
     return made
 
 
 def test_settings_change_is_proposed_and_applied(bench: Bench) -> None:
-    bench.orders.set_source({"semi_sync": False})
+    bench.commands.set_source({"semi_sync": False})
     assert bench.settings["semi_sync"] is False
     assert bench.settings["endpoints"] == ["db1:3306"]
-    assert bench.work.told == ["reconsider", "obeyed"]
+    assert bench.ingest.calls == ["reconsider", "obeyed"]
 
 
 def test_unchanged_settings_are_not_proposed(bench: Bench) -> None:
-    bench.orders.start_source()
-    bench.orders.set_source({"semi_sync": True})
-    assert "reconsider" not in bench.work.told
+    bench.commands.start_source()
+    bench.commands.set_source({"semi_sync": True})
+    assert "reconsider" not in bench.ingest.calls
 
 
 def test_stop_and_start_are_kept_in_the_log(bench: Bench) -> None:
-    bench.orders.stop_source()
+    bench.commands.stop_source()
     assert bench.settings["stopped"] is True
-    assert bench.work.told == ["reconsider", "obeyed"]
-    assert bench.orders.source().settings.stopped
-    bench.orders.start_source()
+    assert bench.ingest.calls == ["reconsider", "obeyed"]
+    assert bench.commands.source().settings.stopped
+    bench.commands.start_source()
     assert bench.settings["stopped"] is False
 
 
 def test_switch_pauses_ingest_and_checks_the_new_source(bench: Bench) -> None:
-    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
-    assert bench.asked[0].endpoints == (Address("db2", 3306),)
+    bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert bench.checked[0].endpoints == (Address("db2", 3306),)
     assert bench.settings["endpoints"] == ["db2:3306"]
-    assert bench.work.told == ["pause", "take"]
+    assert bench.ingest.calls == ["pause", "take"]
 
 
 def test_switch_is_rolled_back_if_the_new_source_cannot_be_read(bench: Bench) -> None:
-    before, bench.work.why_not = bench.settings, "connection refused"
+    before, bench.ingest.why_not = bench.settings, "connection refused"
     with pytest.raises(CommandRejected, match="cannot replicate from the new source: connection refused") as refused:
-        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+        bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert refused.value.status == 409
     assert bench.settings == before
-    assert bench.work.told == ["pause", "take", "resume"]
+    assert bench.ingest.calls == ["pause", "take", "resume"]
 
 
 def test_switch_waits_for_the_new_source_to_catch_up(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "STALL_TIMEOUT", 60.0)
     monkeypatch.setattr(module, "_POLL_INTERVAL", 0.0)
-    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9"), replace(FOUND, missing=f"{UUID}:9"), FOUND]
-    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
-    assert len(bench.asked) == 3
+    bench.results = [replace(PREFLIGHT, missing=f"{UUID}:8-9"), replace(PREFLIGHT, missing=f"{UUID}:9"), PREFLIGHT]
+    bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert len(bench.checked) == 3
     assert bench.settings["accept_missing"] == ""
 
 
 def test_switch_to_source_with_missing_gtids_is_refused(bench: Bench) -> None:
-    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
+    bench.results = [replace(PREFLIGHT, missing=f"{UUID}:8-9")]
     before = bench.settings
     with pytest.raises(CommandRejected, match=f"db2:3306 lacks {UUID}:8-9") as refused:
-        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+        bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert (refused.value.status, refused.value.extra) == (409, {"missing": f"{UUID}:8-9"})
     assert bench.settings == before
-    assert bench.work.told == ["pause", "resume"]
+    assert bench.ingest.calls == ["pause", "resume"]
 
 
 def test_forced_switch_records_the_missing_gtids(bench: Bench) -> None:
-    bench.answers = [replace(FOUND, missing=f"{UUID}:8-9")]
-    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
+    bench.results = [replace(PREFLIGHT, missing=f"{UUID}:8-9")]
+    bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert bench.settings["accept_missing"] == f"{UUID}:8-9"
 
 
@@ -301,24 +301,24 @@ def test_switch_to_possible_own_mariadb_replica_needs_force(bench: Bench) -> Non
     """Finding its server_id among the readers proves nothing, because readers choose their own ids."""
     reader = bench.readers.open(0, "10.0.0.9", 4711)
     bench.readers.apply_message(0, {"op": "login", "id": reader, "user": "cdc"})
-    bench.readers.apply_message(0, {"op": "dump", "id": reader, "server_id": FOUND.info.server_id})
-    mariadb = replace(FOUND.info, flavor=Flavor.MARIADB, replicates=True)
-    bench.answers = [replace(FOUND, info=mariadb)]
+    bench.readers.apply_message(0, {"op": "dump", "id": reader, "server_id": PREFLIGHT.info.server_id})
+    mariadb = replace(PREFLIGHT.info, flavor=Flavor.MARIADB, replicates=True)
+    bench.results = [replace(PREFLIGHT, info=mariadb)]
     with pytest.raises(CommandRejected, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):
-        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
-    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
-    for nobodys in (replace(mariadb, replicates=False), replace(FOUND.info, replicates=True)):
-        bench.answers = [replace(FOUND, info=nobodys)]
-        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+        bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=True)
+    for unrelated in (replace(mariadb, replicates=False), replace(PREFLIGHT.info, replicates=True)):
+        bench.results = [replace(PREFLIGHT, info=unrelated)]
+        bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
 
 
 def test_switch_to_source_with_purged_gtids_needs_accept_purged(bench: Bench) -> None:
-    bench.answers = [replace(FOUND, purged=f"{UUID}:10-12")]
+    bench.results = [replace(PREFLIGHT, purged=f"{UUID}:10-12")]
     for force in (False, True):
         with pytest.raises(CommandRejected, match="has purged binary logs that Kingbus needs") as refused:
-            bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=force)
+            bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=force)
         assert refused.value.status == 409
-    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False, accept_purged=True)
+    bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False, accept_purged=True)
     assert bench.settings["endpoints"] == ["db2:3306"]
 
 
@@ -330,17 +330,17 @@ def test_switch_to_source_with_purged_gtids_needs_accept_purged(bench: Bench) ->
     ],
 )
 def test_switch_reports_preflight_errors_and_resumes(bench: Bench, error: Exception, status: int, told: str) -> None:
-    bench.answers = [error]
+    bench.results = [error]
     with pytest.raises(CommandRejected, match=told) as refused:
-        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
+        bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert refused.value.status == status
-    assert bench.work.told[-1] == "resume"
+    assert bench.ingest.calls[-1] == "resume"
 
 
 def test_switch_times_out_if_pending_entries_do_not_commit(bench: Bench) -> None:
-    bench.work.settles = False
+    bench.ingest.settles = False
     with pytest.raises(CommandRejected, match="check that there is a quorum") as refused:
-        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=True)
+        bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert refused.value.status == 504
     assert bench.settings["endpoints"] == ["db1:3306"]
 
@@ -351,11 +351,11 @@ def test_switch_aborts_if_leadership_changes_during_preflight(bench: Bench) -> N
     def overtaken() -> None:
         bench.cluster.current.ended = True
 
-    before, bench.meanwhile = bench.settings, overtaken
+    before, bench.during_preflight = bench.settings, overtaken
     with pytest.raises(LeaderlessError):
-        bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+        bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert bench.settings == before
-    assert bench.work.told[-1] == "resume"
+    assert bench.ingest.calls[-1] == "resume"
 
 
 def test_source_commands_during_a_switch_get_503(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -363,87 +363,87 @@ def test_source_commands_during_a_switch_get_503(bench: Bench, monkeypatch: pyte
     refusals: list[CommandRejected] = []
 
     def others_come() -> None:
-        for order in (
-            bench.orders.stop_source,
-            lambda: bench.orders.set_source({"semi_sync": False}),
-            lambda: bench.orders.switch_source({"endpoints": ["db3:3306"]}, force=True),
+        for command in (
+            bench.commands.stop_source,
+            lambda: bench.commands.set_source({"semi_sync": False}),
+            lambda: bench.commands.switch_source({"endpoints": ["db3:3306"]}, force=True),
         ):
             with pytest.raises(
                 CommandRejected, match=r"the source is being switched \(for 0 s so far\): try"
             ) as refused:
-                order()
+                command()
             refusals.append(refused.value)
 
-    bench.meanwhile = others_come
+    bench.during_preflight = others_come
     monkeypatch.setattr(module, "MAX_QUEUE_TIME", 0.0)
-    bench.orders.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
     assert [refusal.status for refusal in refusals] == [503] * 3
     assert bench.settings["endpoints"] == ["db2:3306"]
-    bench.orders.stop_source()
+    bench.commands.stop_source()
     assert (bench.settings["endpoints"], bench.settings["stopped"]) == (["db2:3306"], True)
 
 
 def test_concurrent_settings_changes_both_apply(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each command rewrites all settings, so the second must not read them before the first has written."""
     monkeypatch.setattr(module, "MAX_QUEUE_TIME", 60.0)
-    turn, propose, waits = bench.orders._switcher.lock._changed, bench.cluster.propose, threading.Event()
+    condition, propose, waits = bench.commands._switcher.lock._changed, bench.cluster.propose, threading.Event()
     others: list[Future[None]] = []
 
     def wait(seconds: float) -> bool:
         waits.set()
-        return threading.Condition.wait(turn, seconds)
+        return threading.Condition.wait(condition, seconds)
 
     def meanwhile(entries: Sequence[Entry]) -> int:
         if not others:
-            others.append(threads.submit(bench.orders.stop_source))
+            others.append(threads.submit(bench.commands.stop_source))
             assert waits.wait(60)
         return propose(entries)
 
-    monkeypatch.setattr(turn, "wait", wait)
+    monkeypatch.setattr(condition, "wait", wait)
     monkeypatch.setattr(bench.cluster, "propose", meanwhile)
     with ThreadPoolExecutor(1) as threads:
-        bench.orders.set_source({"semi_sync": False})
+        bench.commands.set_source({"semi_sync": False})
         others[0].result(60)
     assert (bench.settings["semi_sync"], bench.settings["stopped"]) == (False, True)
 
 
 def test_invalid_settings_are_422_and_name_the_key(bench: Bench) -> None:
     with pytest.raises(CommandRejected, match=r"source\.endpoints\.0: 'no where'") as refused:
-        bench.orders.switch_source({"endpoints": ["no where"]}, force=False)
+        bench.commands.switch_source({"endpoints": ["no where"]}, force=False)
     assert refused.value.status == 422
 
 
 def test_commit_timeout_is_504_with_unknown_outcome(bench: Bench) -> None:
     bench.cluster.commits = False
     with pytest.raises(CommandRejected, match="but may still be") as refused:
-        bench.orders.stop_source()
+        bench.commands.stop_source()
     assert refused.value.status == 504
-    assert bench.work.told == ["reconsider"]  # it takes effect as soon as it is committed
-    bench.cluster.commits, bench.work.settles = True, False
+    assert bench.ingest.calls == ["reconsider"]  # it takes effect as soon as it is committed
+    bench.cluster.commits, bench.ingest.settles = True, False
     with pytest.raises(CommandRejected, match="its last events are not committed yet"):
-        bench.orders.stop_source()
+        bench.commands.stop_source()
 
 
 def test_membership_commands_default_name_and_errors(bench: Bench) -> None:
-    bench.orders.add_member("", "10.0.0.4:7401", "learner", 5)
-    bench.orders.remove_member("node-2")
-    assert bench.orders.transfer(None) == "node-2"
-    assert bench.cluster.told == [
+    bench.commands.add_member("", "10.0.0.4:7401", "learner", 5)
+    bench.commands.remove_member("node-2")
+    assert bench.commands.transfer(None) == "node-2"
+    assert bench.cluster.calls == [
         ("add", "10.0.0.4:7401", "10.0.0.4:7401", "learner", 5), ("remove", "node-2"), ("transfer", None),
     ]  # fmt: skip
     for address in ("10.0.0.4", "10.0.0.4:0", "http://x"):
         with pytest.raises(CommandRejected, match="address: ") as refused:
-            bench.orders.add_member("", address, "voter", 0)
+            bench.commands.add_member("", address, "voter", 0)
         assert refused.value.status == 422
     bench.cluster.refusal = ChangeRefusedError("node-2 is no member")
     with pytest.raises(CommandRejected, match="node-2 is no member") as refused:
-        bench.orders.remove_member("node-2")
+        bench.commands.remove_member("node-2")
     assert refused.value.status == 409
 
 
 def test_purge_returns_its_outcome_or_404_for_unknown_file(bench: Bench) -> None:
-    assert bench.orders.purge("b.000002", None) == PurgeOutcome("b.000002", 1, 3)
-    assert bench.orders.purge(None, 1.0) is None
+    assert bench.commands.purge("b.000002", None) == PurgeOutcome("b.000002", 1, 3)
+    assert bench.commands.purge(None, 1.0) is None
     with pytest.raises(CommandRejected, match=r"there is no binlog b\.9") as refused:
-        bench.orders.purge("b.9", None)
+        bench.commands.purge("b.9", None)
     assert refused.value.status == 404

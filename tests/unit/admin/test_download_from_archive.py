@@ -6,7 +6,7 @@ import http.client
 from contextlib import closing
 
 import pytest
-from unit.admin.fakes import FakeNode, FakeOrders
+from unit.admin.fakes import FakeCommands, FakeNode
 
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminServer
@@ -23,7 +23,7 @@ class FailingNode(FakeNode):
 
 def test_archive_failure_aborts_download_without_traceback(caplog):
     settings = AdminSettings(listen=Address("127.0.0.1", 0))
-    server = AdminServer(settings, "node-1", FailingNode(), FakeOrders(), Metrics("1"))
+    server = AdminServer(settings, "node-1", FailingNode(), FakeCommands(), Metrics("1"))
     server.start()
     try:
         with closing(http.client.HTTPConnection("127.0.0.1", server.address.port, timeout=60)) as client:

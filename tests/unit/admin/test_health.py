@@ -19,98 +19,101 @@ THREE = [
     Member("node-2", "n2:7401", "follower", 42, True),
     Member("node-3", "n3:7401", "follower", 42, True),
 ]
-WELL = replace(STATUS, members=THREE)
-FOLLOWS = replace(WELL, node="node-2", role="follower", source=Source(None, "stopped", None, False, None, None, None))
+HEALTHY = replace(STATUS, members=THREE)
+FOLLOWER = replace(
+    HEALTHY, node="node-2", role="follower", source=Source(None, "stopped", None, False, None, None, None)
+)
 REFUSED = Source("db:3306", "refused", "it has purged what comes next", False, None, None, None)
 OTHER = ". If another server is the source now, run `kingbus source switch HOST:PORT`"
-ROOM = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
+FREE_SPACE = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
 CASES: list[tuple[Status, str, str]] = [
-    (WELL, "healthy", "all is well"),
-    (FOLLOWS, "healthy", "all is well"),
-    (replace(WELL, source=replace(STATUS.source, commit_wait_seconds=1.0)), "healthy", "all is well"),
-    (replace(WELL, source=replace(STATUS.source, commit_wait_seconds=4.0)), "degraded", COMMITS_WAIT),
+    (HEALTHY, "healthy", "all is well"),
+    (FOLLOWER, "healthy", "all is well"),
+    (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=1.0)), "healthy", "all is well"),
+    (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=4.0)), "degraded", COMMITS_WAIT),
     (replace(STATUS, members=STATUS.members), "healthy", "all is well"),
-    (replace(WELL, certificate_ends=int(time.time()) + 15 * 86400), "healthy", "all is well"),
+    (replace(HEALTHY, certificate_ends=int(time.time()) + 15 * 86400), "healthy", "all is well"),
     (
-        replace(WELL, certificate_ends=int(time.time()) + 5 * 86400),
+        replace(HEALTHY, certificate_ends=int(time.time()) + 5 * 86400),
         "degraded",
         "node-1: a TLS certificate expires in 5 days. Replace it, or connections will fail",
     ),
     (
-        replace(WELL, source=replace(REFUSED, error="db asks for the password itself")),
+        replace(HEALTHY, source=replace(REFUSED, error="db asks for the password itself")),
         "degraded",
         "cannot replicate from the source db:3306: db asks for the password itself",
     ),
     (
-        replace(WELL, source=replace(REFUSED, error="Access denied for user 'repl'")),
+        replace(HEALTHY, source=replace(REFUSED, error="Access denied for user 'repl'")),
         "degraded",
         "cannot replicate from the source db:3306: Access denied for user 'repl'",
     ),
     (
-        replace(WELL, source=replace(REFUSED, missing="0-1-7")),
+        replace(HEALTHY, source=replace(REFUSED, missing="0-1-7")),
         "degraded",
         f"cannot replicate from the source db:3306: it has purged what comes next{OTHER}",
     ),
     (
-        replace(WELL, source=replace(REFUSED, state="connecting", error="connection refused")),
+        replace(HEALTHY, source=replace(REFUSED, state="connecting", error="connection refused")),
         "degraded",
         f"the source db:3306 is unreachable: connection refused{OTHER}",
     ),
     (
-        replace(WELL, source=replace(REFUSED, state="stopped", error=None)),
+        replace(HEALTHY, source=replace(REFUSED, state="stopped", error=None)),
         "degraded",
         "replication from the source is stopped. To resume, run `kingbus source start`",
     ),
     (
-        replace(WELL, awaited_voters=3, waiting_for="only 1 votes: add others"),
+        replace(HEALTHY, awaited_voters=3, waiting_for="only 1 votes: add others"),
         "degraded",
         "waiting for 3 voters before replicating from the source: only 1 votes: add others",
     ),
     (
-        replace(WELL, members=[*THREE[:2], replace(THREE[2], connected=False)]),
+        replace(HEALTHY, members=[*THREE[:2], replace(THREE[2], connected=False)]),
         "degraded",
         "node-3: unreachable: one more failure stops the cluster. Start or replace it",
     ),
     (
         replace(
-            WELL, members=[*THREE, replace(THREE[1], name="node-4"), replace(THREE[2], name="node-5", connected=False)]
+            HEALTHY,
+            members=[*THREE, replace(THREE[1], name="node-4"), replace(THREE[2], name="node-5", connected=False)],
         ),
         "degraded",
         "node-5: unreachable: 1 more may fail. Start or replace it",
     ),
     (
-        replace(WELL, source=replace(REFUSED, state="connecting", error=f"{NO_SPACE}: this node's disk is full")),
+        replace(HEALTHY, source=replace(REFUSED, state="connecting", error=f"{NO_SPACE}: this node's disk is full")),
         "degraded",
         f"{NO_SPACE}: this node's disk is full",
     ),
     (
-        replace(WELL, source=replace(REFUSED, error="Access denied. Another node: `kingbus leader transfer`")),
+        replace(HEALTHY, source=replace(REFUSED, error="Access denied. Another node: `kingbus leader transfer`")),
         "degraded",
         "cannot replicate from the source db:3306: Access denied. Another node: `kingbus leader transfer`",
     ),
     (
-        replace(WELL, source=replace(REFUSED, state="connecting", error=None)),
+        replace(HEALTHY, source=replace(REFUSED, state="connecting", error=None)),
         "degraded",
         "the source db:3306 has not responded yet",
     ),
     (
-        replace(WELL, source=replace(STATUS.source, semi_sync=False, waits=False)),
+        replace(HEALTHY, source=replace(STATUS.source, semi_sync=False, waits=False)),
         "degraded",
         "the source no longer uses semi-sync: recent commits may exist only there",
     ),
     (
-        replace(WELL, source=replace(STATUS.source, clock_ahead=-7200.4)),
+        replace(HEALTHY, source=replace(STATUS.source, clock_ahead=-7200.4)),
         "degraded",
         "the clocks of node-1 and of the source are 7200 s apart",
     ),
     (
-        replace(WELL, source=replace(STATUS.source, lag_seconds=61.2)),
+        replace(HEALTHY, source=replace(STATUS.source, lag_seconds=61.2)),
         "degraded",
         "replication is 61 s behind the source",
     ),
     (
         replace(
-            WELL,
+            HEALTHY,
             members=[
                 *THREE,
                 *(replace(THREE[1], name=name, role="witness", connected=False) for name in ("w-1", "w-2")),
@@ -120,42 +123,42 @@ CASES: list[tuple[Status, str, str]] = [
         "w-1, w-2: unreachable: one more failure stops the cluster. Start or replace them",
     ),
     (
-        replace(WELL, members=THREE[:2]),
+        replace(HEALTHY, members=THREE[:2]),
         "degraded",
         "the cluster has two voters: the loss of either stops it. Add a third, or remove one",
     ),
     (
-        replace(FOLLOWS, suspended="its disk is full: 3 MiB are free"),
+        replace(FOLLOWER, suspended="its disk is full: 3 MiB are free"),
         "degraded",
-        f"node-2: cannot store new binlogs: its disk is full. {ROOM}",
+        f"node-2: cannot store new binlogs: its disk is full. {FREE_SPACE}",
     ),
     (
-        replace(FOLLOWS, storage=replace(STATUS.storage, damaged=2)),
+        replace(FOLLOWER, storage=replace(STATUS.storage, damaged=2)),
         "degraded",
         "node-2: cannot repair 2 corrupt segments. See the node's log for the reason",
     ),
     (
-        replace(FOLLOWS, ready=False, copying=CopyProgress("node-1", 5, 10)),
+        replace(FOLLOWER, ready=False, copying=CopyProgress("node-1", 5, 10)),
         "degraded",
         "node-2: copying the log from node-1",
     ),
     (
-        replace(FOLLOWS, ready=False, reasons=["it is behind"]),
+        replace(FOLLOWER, ready=False, reasons=["it is behind"]),
         "degraded",
         "node-2: not serving replicas: it is behind",
     ),
     (
-        replace(WELL, leader=None, suspended="its disk is full"),
+        replace(HEALTHY, leader=None, suspended="its disk is full"),
         "down",
         "no leader, so replication from the source has stopped: its disk is full",
     ),
     (
-        replace(WELL, quorum=False, waiting_for="a leader needs the votes of 2 of 3 nodes"),
+        replace(HEALTHY, quorum=False, waiting_for="a leader needs the votes of 2 of 3 nodes"),
         "down",
         "node-1: no quorum, not serving replicas: a leader needs the votes of 2 of 3 nodes",
     ),
     (
-        replace(FOLLOWS, leader=None, reasons=["an election is held"]),
+        replace(FOLLOWER, leader=None, reasons=["an election is held"]),
         "down",
         "no leader, so replication from the source has stopped: an election is held",
     ),
@@ -164,14 +167,14 @@ CASES: list[tuple[Status, str, str]] = [
 
 @pytest.mark.parametrize(("status", "state", "text"), CASES)
 def test_health_text_names_the_problem_and_the_remedy(status: Status, state: str, text: str) -> None:
-    verdict = assess(status)
-    assert (verdict.state, verdict.text) == (state, text)
-    assert 0 < len(verdict.summary) <= 95
+    health = assess(status)
+    assert (health.state, health.text) == (state, text)
+    assert 0 < len(health.summary) <= 95
 
 
 def test_health_of_older_nodes_is_merged_by_text():
-    def merged(*verdicts):
-        found = combine(verdicts)
+    def merged(*reports):
+        found = combine(reports)
         return found.state, found.text
 
     well, away, down = ({"state": s, "text": t} for s, t in (("healthy", "w"), ("degraded", "a"), ("down", "d")))
@@ -185,29 +188,29 @@ def test_health_of_older_nodes_is_merged_by_text():
 
 def test_same_problem_on_several_nodes_is_one_finding():
     reasons = {"a": "its disk is full", "b": "its disk is full", "c": "its disk failed"}
-    verdict = combine(asdict(assess(replace(FOLLOWS, node=node, suspended=why))) for node, why in reasons.items())
-    assert verdict.summary == "a, b, c: cannot store new binlogs"
-    assert list(map(str, verdict.findings)) == [
-        f"a, b: cannot store new binlogs: its disk is full. {ROOM}",
+    health = combine(asdict(assess(replace(FOLLOWER, node=node, suspended=why))) for node, why in reasons.items())
+    assert health.summary == "a, b, c: cannot store new binlogs"
+    assert list(map(str, health.findings)) == [
+        f"a, b: cannot store new binlogs: its disk is full. {FREE_SPACE}",
         "c: cannot store new binlogs: its disk failed",
     ]
 
 
 def test_long_node_names_do_not_push_the_problem_out_of_the_summary():
-    verdict = combine(asdict(assess(replace(WELL, node=letter * 63, quorum=False))) for letter in "abc")
-    assert (verdict.state, verdict.summary) == ("down", "3 nodes: no quorum, not serving replicas")
+    health = combine(asdict(assess(replace(HEALTHY, node=letter * 63, quorum=False))) for letter in "abc")
+    assert (health.state, health.summary) == ("down", "3 nodes: no quorum, not serving replicas")
 
 
 def test_health_round_trips_over_rpc_in_old_and_new_format():
-    verdict = assess(replace(WELL, source=replace(REFUSED, error="this; or that")))
-    assert from_rpc(to_rpc(verdict, WITH_FINDINGS)) == verdict
-    assert to_rpc(verdict, None) == ["degraded", verdict.text]
-    assert from_rpc(["degraded", verdict.text]).text == verdict.text
-    assert from_rpc(to_rpc(assess(WELL), WITH_FINDINGS)) == assess(WELL)
+    health = assess(replace(HEALTHY, source=replace(REFUSED, error="this; or that")))
+    assert from_rpc(to_rpc(health, WITH_FINDINGS)) == health
+    assert to_rpc(health, None) == ["degraded", health.text]
+    assert from_rpc(["degraded", health.text]).text == health.text
+    assert from_rpc(to_rpc(assess(HEALTHY), WITH_FINDINGS)) == assess(HEALTHY)
     assert from_rpc("nonsense") is None
 
 
 @pytest.mark.parametrize(("mode", "warns"), [("off", False), ("manual", True), ("automatic", True)])
 def test_lost_quorum_says_that_commits_hang_if_failover_is_on(mode, warns):
-    verdict = assess(replace(FOLLOWS, quorum=False, cluster_id="a", failover=mode))
-    assert (verdict.state, "commits on the source hang" in verdict.text) == ("down", warns)
+    health = assess(replace(FOLLOWER, quorum=False, cluster_id="a", failover=mode))
+    assert (health.state, "commits on the source hang" in health.text) == ("down", warns)

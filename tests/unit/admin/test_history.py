@@ -28,5 +28,5 @@ def test_only_the_leader_records_throughput_samples() -> None:
 
 def test_merge_drops_old_future_and_malformed_samples() -> None:
     now = int(time.time())
-    told = [[{"time": now - 5}, {"time": now - 4000}], None, [{"time": now + 7200}, {"time": now - 60}, 7]]
-    assert merge_samples(told) == [{"time": now - 60}, {"time": now - 5}]
+    responses = [[{"time": now - 5}, {"time": now - 4000}], None, [{"time": now + 7200}, {"time": now - 60}, 7]]
+    assert merge_samples(responses) == [{"time": now - 60}, {"time": now - 5}]

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 from unit.admin.certificates import self_signed
-from unit.admin.fakes import STATUS, FakeNode, FakeOrders
-from unit.admin.servers import NOBODY, ask, serving
+from unit.admin.fakes import STATUS, FakeCommands, FakeNode
+from unit.admin.servers import NO_COMMANDS, ask, serving
 
 from kingbus_node.admin import command_handlers, connection_limit
 from kingbus_node.admin.connection_limit import MAX_CONNECTIONS
@@ -64,7 +64,7 @@ def test_ready_is_200_and_not_ready_says_why() -> None:
         answer = ask(server, "/readyz")
         assert ask(server, "/livez").status == 200
     assert answer.status == 503
-    assert answer.kind.startswith("application/problem+json")
+    assert answer.content_type.startswith("application/problem+json")
     assert answer.json["reasons"] == ["nothing was committed yet", "the serve workers are starting"]
     assert "nothing was committed yet" in str(answer.json["detail"])
 
@@ -91,10 +91,10 @@ def test_probes_and_metrics_are_public_and_hide_users_and_addresses(tmp_path: Pa
     with serving(FakeNode(), token) as server:
         answers = [ask(server, path) for path in ("/livez", "/readyz", "/metrics")]
     assert [answer.status for answer in answers] == [200, 200, 200]
-    told = b"".join(answer.body for answer in answers)
-    assert b"10.1.2.3" not in told
-    assert b"10.9.9.9" not in told
-    assert b'repl"' not in told
+    text = b"".join(answer.body for answer in answers)
+    assert b"10.1.2.3" not in text
+    assert b"10.9.9.9" not in text
+    assert b'repl"' not in text
 
 
 def test_metrics_match_the_status() -> None:
@@ -140,7 +140,7 @@ def test_errors_are_problem_details() -> None:
         broken = ask(server, "/v1/status")
     assert [answer.status for answer in (missing, method, broken)] == [404, 405, 500]
     for answer in (missing, method, broken):
-        assert answer.kind.startswith("application/problem+json")
+        assert answer.content_type.startswith("application/problem+json")
         assert answer.json["status"] == answer.status
         assert set(answer.json) >= {"type", "title", "status", "detail"}
     assert "GET" in method.headers["Allow"]
@@ -168,7 +168,7 @@ def test_openapi_lists_paths_and_resolves_references() -> None:
         assert name in described["components"]["schemas"]
 
 
-ORDERS = [
+COMMANDS = [
     ("POST", "/v1/members", {"address": "10.0.0.4:7401"}, ("add", "", "10.0.0.4:7401", "voter", 0), 200),
     (
         "POST", "/v1/members", {"address": "h:1", "name": "n", "role": "witness", "priority": -1},
@@ -210,48 +210,48 @@ ORDERS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize(("method", "path", "body", "order", "status"), ORDERS)
+@pytest.mark.parametrize(("method", "path", "body", "order", "status"), COMMANDS)
 def test_commands_reach_the_node(method: str, path: str, body: object, order: tuple[object, ...], status: int) -> None:
-    orders = FakeOrders()
-    with serving(FakeNode(), orders=orders) as server:
+    commands = FakeCommands()
+    with serving(FakeNode(), commands=commands) as server:
         answer = ask(server, path, method=method, body=body)
     assert answer.status == status
-    assert orders.told[0] == order
+    assert commands.calls[0] == order
 
 
-@pytest.mark.parametrize(("method", "path", "body"), [order[:3] for order in ORDERS])
+@pytest.mark.parametrize(("method", "path", "body"), [order[:3] for order in COMMANDS])
 def test_commands_need_the_token(method: str, path: str, body: object, tmp_path: Path) -> None:
     (tmp_path / "token").write_text("s3cret")
-    orders = FakeOrders()
-    with serving(FakeNode(), tmp_path / "token", orders) as server:
+    commands = FakeCommands()
+    with serving(FakeNode(), tmp_path / "token", commands) as server:
         for token in (None, "", "s3cre", "s3cret1", "\xfc"):
             assert ask(server, path, token, method, body).status == 401
-        assert orders.told == []
+        assert commands.calls == []
         assert ask(server, path, "s3cret", method, body).status < 300
 
 
-@pytest.mark.parametrize(("method", "path", "body"), [order[:3] for order in ORDERS])
+@pytest.mark.parametrize(("method", "path", "body"), [order[:3] for order in COMMANDS])
 def test_cross_site_commands_are_refused(method: str, path: str, body: object) -> None:
-    orders = FakeOrders()
-    with serving(FakeNode(), orders=orders) as server:
+    commands = FakeCommands()
+    with serving(FakeNode(), commands=commands) as server:
         for headers in ({"Origin": "https://evil.example"}, {"Sec-Fetch-Site": "cross-site"}, {"Origin": "null"}):
             assert ask(server, path, method=method, body=body, headers=headers).status == 403
-        assert orders.told == []
+        assert commands.calls == []
         own = {"Origin": f"http://{server.address}", "Sec-Fetch-Site": "same-origin"}
         assert ask(server, path, method=method, body=body, headers=own).status < 300
 
 
 def test_foreign_host_header_is_refused_without_a_token(tmp_path: Path) -> None:
     """With DNS rebinding, the browser reports a foreign site's request as same-origin."""
-    orders = FakeOrders()
-    with serving(FakeNode(), orders=orders) as server:
+    commands = FakeCommands()
+    with serving(FakeNode(), commands=commands) as server:
         port = server.address.port
         theirs = {"Host": f"evil.example:{port}", "Origin": f"http://evil.example:{port}"}
         same = {"Sec-Fetch-Site": "same-origin", **theirs}
         assert ask(server, "/v1/source/stop", method="POST", headers=same).status == 403
         answer = ask(server, "/v1/status", headers={"Host": theirs["Host"]})
         assert (answer.status, "admin.token_file" in str(answer.json["detail"])) == (403, True)
-        assert orders.told == []
+        assert commands.calls == []
         for own in (f"localhost:{port}", f"LocalHost:{port}", f"127.0.0.1:{port}", f"[::1]:{port}"):
             assert ask(server, "/v1/status", headers={"Host": own}).status == 200, own
         assert ask(server, "/metrics", headers={"Host": "kingbus.example"}).status == 200
@@ -279,21 +279,21 @@ def test_foreign_host_header_is_refused_without_a_token(tmp_path: Path) -> None:
     ],
 )
 def test_invalid_command_bodies_are_refused(path: str, body: object, status: int, told: str) -> None:
-    orders = FakeOrders()
-    with serving(FakeNode(), orders=orders) as server:
+    commands = FakeCommands()
+    with serving(FakeNode(), commands=commands) as server:
         answer = ask(server, path, method="POST", body=body)
-    assert (answer.status, orders.told) == (status, [])
-    assert answer.kind.startswith("application/problem+json")
+    assert (answer.status, commands.calls) == (status, [])
+    assert answer.content_type.startswith("application/problem+json")
     assert told in str(answer.json["detail"])
     assert b"hunter2" not in answer.body
 
 
 def test_non_json_and_oversized_bodies_are_refused() -> None:
-    with serving(FakeNode(), orders=FakeOrders()) as server:
-        said = ask(
+    with serving(FakeNode(), commands=FakeCommands()) as server:
+        response = ask(
             server, "/v1/members", method="POST", body={"address": "a:1"}, headers={"Content-Type": "text/plain"}
         )
-        assert said.status == 415
+        assert response.status == 415
         for nonsense in (b"{", b"[" * 60_000):
             request = urllib.request.Request(
                 f"http://{server.address}/v1/members", nonsense, {"Content-Type": "application/json"}, method="POST"
@@ -303,12 +303,12 @@ def test_non_json_and_oversized_bodies_are_refused() -> None:
             with refused.value:
                 assert refused.value.code == 400
         huge = ask(server, "/v1/members", method="POST", body={"address": "a" * 100_000})
-        assert (huge.status, huge.kind.split(";")[0]) == (413, "application/problem+json")
+        assert (huge.status, huge.content_type.split(";")[0]) == (413, "application/problem+json")
 
 
 def test_rejection_includes_its_extra_fields() -> None:
-    orders = FakeOrders(refusal=CommandRejected(409, "it lacks 2 transactions", missing="u:7-8"))
-    with serving(FakeNode(), orders=orders) as server:
+    commands = FakeCommands(refusal=CommandRejected(409, "it lacks 2 transactions", missing="u:7-8"))
+    with serving(FakeNode(), commands=commands) as server:
         answer = ask(server, "/v1/source/switch", method="POST", body={"endpoints": ["db2:1"]})
     assert answer.status == 409
     assert (answer.json["detail"], answer.json["missing"]) == ("it lacks 2 transactions", "u:7-8")
@@ -322,7 +322,7 @@ def test_primary_check_is_200_only_for_the_primary() -> None:
 
 
 def test_the_source_is_shown_with_its_settings_and_without_a_secret() -> None:
-    with serving(FakeNode(), orders=FakeOrders()) as server:
+    with serving(FakeNode(), commands=FakeCommands()) as server:
         source = ask(server, "/v1/source").json
     assert isinstance(source["settings"], dict)
     assert source["settings"]["endpoints"] == ["10.9.9.9:3306"]
@@ -335,7 +335,7 @@ def test_a_binlog_file_is_streamed() -> None:
     with serving(FakeNode()) as server:
         whole, later = ask(server, "/v1/binlogs/binlog.000001"), ask(server, "/v1/binlogs/binlog.000001?from=156")
         wrong, missing = ask(server, "/v1/binlogs/binlog.000001?from=-1"), ask(server, "/v1/binlogs/no%2F..")
-    assert (whole.status, whole.kind, whole.body) == (200, "application/octet-stream", b"\xfebin4")
+    assert (whole.status, whole.content_type, whole.body) == (200, "application/octet-stream", b"\xfebin4")
     assert later.body == b"\xfebin156"
     assert (wrong.status, missing.status) == (400, 404)
 
@@ -351,7 +351,7 @@ def test_status_page_is_self_contained_with_strict_csp() -> None:
         page = ask(server, "/")
     text = page.body.decode()
     assert page.status == 200
-    assert page.kind == "text/html; charset=utf-8"
+    assert page.content_type == "text/html; charset=utf-8"
     assert "default-src 'none'" in page.headers["Content-Security-Policy"]
     assert "unsafe" not in page.headers["Content-Security-Policy"]
     for outside in ("http://", "https://", "//cdn", "@import", "innerHTML", " style=", " onclick="):
@@ -365,7 +365,7 @@ def test_probes_accept_head() -> None:
 
 
 def test_wildcard_address_listens_on_ipv4_and_ipv6() -> None:
-    server = AdminServer(AdminSettings(listen=Address("::", 0)), "node-1", FakeNode(), NOBODY, Metrics("1"))
+    server = AdminServer(AdminSettings(listen=Address("::", 0)), "node-1", FakeNode(), NO_COMMANDS, Metrics("1"))
     server.start()
     try:
         for host in ("127.0.0.1", "::1"):
@@ -378,7 +378,7 @@ def test_port_in_use_error_names_the_config_key() -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         listen = Address("127.0.0.1", taken.getsockname()[1])
         with pytest.raises(AdminError, match=rf"admin\.listen {listen}: .*in use"):
-            AdminServer(AdminSettings(listen=listen), "node-1", FakeNode(), NOBODY, Metrics("1")).start()
+            AdminServer(AdminSettings(listen=listen), "node-1", FakeNode(), NO_COMMANDS, Metrics("1")).start()
 
 
 def test_an_empty_token_file_is_refused_at_start(tmp_path: Path) -> None:
@@ -386,13 +386,13 @@ def test_an_empty_token_file_is_refused_at_start(tmp_path: Path) -> None:
     token.write_text("\n")
     settings = AdminSettings(listen=Address("127.0.0.1", 0), token_file=token)
     with pytest.raises(AdminError, match="expected a token in the file, found nothing"):
-        AdminServer(settings, "node-1", FakeNode(), NOBODY, Metrics("1")).start()
+        AdminServer(settings, "node-1", FakeNode(), NO_COMMANDS, Metrics("1")).start()
 
 
 def test_https_is_served_when_configured(tmp_path: Path) -> None:
     cert, key = self_signed(tmp_path)
     settings = AdminSettings.model_validate({"listen": "127.0.0.1:0", "tls": {"cert": str(cert), "key": str(key)}})
-    server = AdminServer(settings, "node-1", FakeNode(), NOBODY, Metrics("1"))
+    server = AdminServer(settings, "node-1", FakeNode(), NO_COMMANDS, Metrics("1"))
     server.start()
     try:
         context = ssl.create_default_context(cafile=str(cert))
@@ -402,52 +402,52 @@ def test_https_is_served_when_configured(tmp_path: Path) -> None:
         server.stop()
 
 
-class StandingOrders(FakeOrders):
+class BlockingCommands(FakeCommands):
     """Commands whose `stop_source` blocks until released, as it would without a quorum."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.go_on, self.waits = threading.Event(), threading.Event()
-        self.standing: list[str] = []
+        self.release, self.waits = threading.Event(), threading.Event()
+        self.blocked: list[str] = []
 
     def stop_source(self) -> None:
-        self.standing.append("stop")
+        self.blocked.append("stop")
         self.waits.set()
-        assert self.go_on.wait(60)
+        assert self.release.wait(60)
 
 
 def test_blocked_commands_do_not_delay_probes_or_reads() -> None:
     """A node without a quorum is alive: blocked commands must not make its liveness probe restart it."""
-    orders = StandingOrders()
-    with serving(FakeNode(), orders=orders) as server, ThreadPoolExecutor(60) as clients:
+    commands = BlockingCommands()
+    with serving(FakeNode(), commands=commands) as server, ThreadPoolExecutor(60) as clients:
         waiting = [clients.submit(ask, server, "/v1/source/stop", method="POST") for _ in range(50)]
-        looks = {path: clients.submit(ask, server, path) for path in ("/livez", "/readyz", "/metrics", "/v1/source")}
+        reads = {path: clients.submit(ask, server, path) for path in ("/livez", "/readyz", "/metrics", "/v1/source")}
         try:
-            for path, look in looks.items():
-                assert look.result(20).status == 200, path
+            for path, read in reads.items():
+                assert read.result(20).status == 200, path
             assert not any(order.done() for order in waiting)
         finally:
-            orders.go_on.set()
+            commands.release.set()
         assert {order.result(60).status for order in waiting} <= {204, 503}  # 503: it timed out in the queue
 
 
 def test_command_is_retried_until_there_is_a_leader() -> None:
-    class Leaderless(FakeOrders):
+    class Leaderless(FakeCommands):
         def stop_source(self) -> None:
-            self.told.append(("asked",))
-            if len(self.told) < 3:
+            self.calls.append(("asked",))
+            if len(self.calls) < 3:
                 raise LeaderlessError("there is no leader now", None)
 
-    orders = Leaderless()
-    with serving(FakeNode(), orders=orders) as server:
+    commands = Leaderless()
+    with serving(FakeNode(), commands=commands) as server:
         assert ask(server, "/v1/source/stop", method="POST").status == 204
-    assert len(orders.told) == 3
+    assert len(commands.calls) == 3
 
 
 def test_command_without_a_leader_times_out_with_503(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(command_handlers, "_START_TIMEOUT", 0.5)
-    orders = FakeOrders(refusal=LeaderlessError("there is no leader now", None))
-    with serving(FakeNode(), orders=orders) as server:
+    commands = FakeCommands(refusal=LeaderlessError("there is no leader now", None))
+    with serving(FakeNode(), commands=commands) as server:
         answer = ask(server, "/v1/source/stop", method="POST")
     assert (answer.status, answer.json["detail"]) == (503, "there is no leader now")
     assert answer.headers["Retry-After"] == "1"
@@ -455,13 +455,13 @@ def test_command_without_a_leader_times_out_with_503(monkeypatch: pytest.MonkeyP
 
 @pytest.mark.parametrize("why", ["who gave it has gone", "it is too late"])
 def test_queued_command_is_dropped_after_disconnect_or_timeout(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    orders = StandingOrders()
-    with serving(FakeNode(), orders=orders) as server, ThreadPoolExecutor(60) as clients, ExitStack() as stack:
-        standing = [
+    commands = BlockingCommands()
+    with serving(FakeNode(), commands=commands) as server, ThreadPoolExecutor(60) as clients, ExitStack() as stack:
+        blocked = [
             clients.submit(ask, server, "/v1/source/stop", method="POST") for _ in range(command_handlers._THREADS)
         ]
         try:
-            wait_until(lambda: len(orders.standing) == command_handlers._THREADS, 30, "no thread to be left")
+            wait_until(lambda: len(commands.blocked) == command_handlers._THREADS, 30, "no thread to be left")
             if why == "it is too late":
                 monkeypatch.setattr(command_handlers, "_START_TIMEOUT", 0.0)
             late = stack.enter_context(socket.create_connection((server.address.host, server.address.port)))
@@ -471,12 +471,12 @@ def test_queued_command_is_dropped_after_disconnect_or_timeout(why: str, monkeyp
                 late.close()
                 assert ask(server, "/livez").status == 200  # the server has seen the disconnect by now
         finally:
-            orders.go_on.set()
-        assert {order.result(60).status for order in standing} == {204}
+            commands.release.set()
+        assert {order.result(60).status for order in blocked} == {204}
         wait_until(server._commands._threads._work_queue.empty, 30, "its turn")
         monkeypatch.setattr(command_handlers, "_START_TIMEOUT", 30.0)
         assert ask(server, "/v1/source/switch", method="POST", body={"endpoints": ["db:1"]}).status == 200
-    assert [order[0] for order in orders.told] == ["switch"]
+    assert [order[0] for order in commands.calls] == ["switch"]
 
 
 def waiting(server: AdminServer, stack: ExitStack, context: ssl.SSLContext | None = None) -> socket.socket:
@@ -506,15 +506,15 @@ def test_connection_limit_evicts_the_oldest_idle_connection(encrypted: bool, tmp
 
 
 def test_connection_with_active_request_is_not_evicted() -> None:
-    orders = StandingOrders()
-    with serving(FakeNode(), orders=orders) as server, ExitStack() as stack, ThreadPoolExecutor(1) as clients:
+    commands = BlockingCommands()
+    with serving(FakeNode(), commands=commands) as server, ExitStack() as stack, ThreadPoolExecutor(1) as clients:
         order = clients.submit(ask, server, "/v1/source/stop", method="POST")
         try:
-            assert orders.waits.wait(60)
+            assert commands.waits.wait(60)
             idle = [waiting(server, stack) for _ in range(MAX_CONNECTIONS + 1)]
             assert [one.recv(1) for one in idle[:2]] == [b"", b""]
         finally:
-            orders.go_on.set()
+            commands.release.set()
         assert order.result(60).status == 204
 
 
@@ -540,18 +540,18 @@ def test_idle_connection_flood_does_not_lock_out_other_clients(
 
 
 def test_connecting_during_shutdown_leaks_no_socket() -> None:
-    with warnings.catch_warnings(record=True) as told:
+    with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", ResourceWarning)
         for _ in range(20):
             with ThreadPoolExecutor(1) as clients, serving(FakeNode()) as server:
                 here = threading.Barrier(2)
-                clients.submit(come_and_go, (server.address.host, server.address.port), here)
+                clients.submit(connect_and_close, (server.address.host, server.address.port), here)
                 here.wait(60)
         gc.collect()
-    assert not [str(one.message) for one in told if issubclass(one.category, ResourceWarning)]
+    assert not [str(one.message) for one in caught if issubclass(one.category, ResourceWarning)]
 
 
-def come_and_go(where: tuple[str, int], here: threading.Barrier) -> None:
+def connect_and_close(where: tuple[str, int], here: threading.Barrier) -> None:
     here.wait(60)
     for _ in range(3):
         with suppress(ConnectionError):

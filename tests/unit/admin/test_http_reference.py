@@ -8,7 +8,7 @@ from typing import Any
 
 from support import golden
 from support.paths import ROOT
-from unit.admin.fakes import FakeNode, FakeOrders
+from unit.admin.fakes import FakeCommands, FakeNode
 
 from kingbus_node.admin.descriptions import FIELDS, SCHEMAS
 from kingbus_node.admin.metrics import Metrics
@@ -39,12 +39,12 @@ reference is available as OpenAPI at `/openapi.json`.
 | request | purpose | handled by | token |
 |---|---|---|---|
 """
-WHO = {"any": "the receiving node", "leader": "the leader", "all": "all nodes together"}
+HANDLED_BY = {"any": "the receiving node", "leader": "the leader", "all": "all nodes together"}
 
 
 def table(routes: list[Route]) -> str:
     return "\n".join(
-        f"| `{route.method} {route.path}` | {route.summary} | {WHO[route.who]} | {'yes' if route.secured else 'no'} |"
+        f"| `{route.method} {route.path}` | {route.summary} | {HANDLED_BY[route.handled_by]} | {'yes' if route.secured else 'no'} |"
         for route in routes
     )
 
@@ -76,8 +76,8 @@ def fields(schema: Mapping[str, object]) -> str:
     for name, one in properties.items():
         assert isinstance(one, dict)
         default = "" if one.get("default") in (None, "") else f"Default: `{json.dumps(one['default'])}`."
-        told = " ".join(part for part in (str(one.get("description", "")), default) if part)
-        rows.append(f"| `{name}` | {kind(one)} | {told} |")
+        description = " ".join(part for part in (str(one.get("description", "")), default) if part)
+        rows.append(f"| `{name}` | {kind(one)} | {description} |")
     return "\n".join(rows)
 
 
@@ -92,7 +92,7 @@ def page(routes: list[Route]) -> str:
     for route in routes:
         if not route.secured:
             continue
-        lines = [f"## `{route.method} {route.path}`", f"{route.summary}. Handled by {WHO[route.who]}."]
+        lines = [f"## `{route.method} {route.path}`", f"{route.summary}. Handled by {HANDLED_BY[route.handled_by]}."]
         if route.query:
             lines.append("Query: " + "; ".join(f"`{name}`: {meaning}" for name, meaning in route.query.items()) + ".")
         for schema in (route.body_schema, route.response_schema):
@@ -124,13 +124,13 @@ def answer(route: Route, parts: dict[str, Mapping[str, object]]) -> str:
 
 
 def test_http_page_is_current() -> None:
-    orders: Any = FakeOrders()
+    orders: Any = FakeCommands()
     server = AdminServer(AdminSettings(), "node-1", FakeNode(), orders, Metrics("1"))
     golden.check(DOCS / "http.md", page(server.routes()))
 
 
 def test_every_promised_path_is_served() -> None:
-    orders: Any = FakeOrders()
+    orders: Any = FakeCommands()
     server = AdminServer(AdminSettings(), "node-1", FakeNode(), orders, Metrics("1"))
     served = {f"{route.method} {route.path}" for route in server.routes()}
     promised = """
@@ -153,7 +153,7 @@ def objects(value):
 
 
 def test_every_json_field_has_its_own_description():
-    server = AdminServer(AdminSettings(), "node-1", FakeNode(), FakeOrders(), Metrics("1"))
+    server = AdminServer(AdminSettings(), "node-1", FakeNode(), FakeCommands(), Metrics("1"))
     schemas = list(objects(document(server.routes(), secured=True)))
     found = {(schema.get("title"), name): one for schema in schemas for name, one in schema["properties"].items()}
     assert [key for key, one in found.items() if not one.get("description")] == [], "see admin/descriptions.py"

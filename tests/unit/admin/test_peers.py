@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 from unit.admin.certificates import self_signed
-from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode
-from unit.admin.servers import NAMES, Answer, ask, serving, trio
+from unit.admin.fakes import DISCONNECTED, REPLICA, STATUS, FakeNode
+from unit.admin.servers import NAMES, Response, ask, serving, trio
 
 from kingbus_node.admin import peers
 from kingbus_node.admin.peers import stranded_replicas
@@ -25,7 +25,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peers, "_TIMEOUT", 60.0)
 
 
-def ids(answer: Answer) -> list[str]:
+def ids(answer: Response) -> list[str]:
     value = json.loads(answer.body)
     rows = value if isinstance(value, list) else value["replicas"]
     return sorted(row["id"] for row in rows)
@@ -62,7 +62,7 @@ def test_unresponsive_node_is_named_and_the_others_are_shown(monkeypatch: pytest
     with trio() as cluster, socket.create_server(("127.0.0.1", 0)) as hangs:
         urls: dict[str, str | None] = {name: f"http://{server.address}" for name, server in cluster.servers.items()}
         urls["node-3"] = f"http://127.0.0.1:{hangs.getsockname()[1]}"  # accepts, and never answers
-        cluster.knows("node-2", urls)
+        cluster.set_view("node-2", urls)
         status = cluster.ask("node-2", "/v1/status")
         assert ids(status) == ["replica-1", "replica-2"]
         assert status.json["silent"] == ["node-3"]
@@ -70,11 +70,11 @@ def test_unresponsive_node_is_named_and_the_others_are_shown(monkeypatch: pytest
 
 def test_replica_list_uses_the_latest_record_of_any_node() -> None:
     def left(name: str, seen: int, **more: object) -> Replica:
-        return replace(AWAY, id=name, last_seen=seen, **more)  # type: ignore[arg-type]
+        return replace(DISCONNECTED, id=name, last_seen=seen, **more)  # type: ignore[arg-type]
 
     with trio() as cluster:
-        cluster.nodes["node-1"].left = [left("moved", 10), left("replica-2", 50), left("gone", 30, user="new")]
-        cluster.nodes["node-2"].left = [left("gone", 20, user="old"), left("moved", 40, file=None, error="no")]
+        cluster.nodes["node-1"].disconnected = [left("moved", 10), left("replica-2", 50), left("gone", 30, user="new")]
+        cluster.nodes["node-2"].disconnected = [left("gone", 20, user="old"), left("moved", 40, file=None, error="no")]
         assert ids(cluster.ask("node-3", "/v1/replicas")) == ["replica-1", "replica-2", "replica-3"]
         everyone = json.loads(cluster.ask("node-3", "/v1/replicas?all=true").body)
     connected = {one["id"] for one in everyone if one["connected"]}
@@ -86,21 +86,21 @@ def test_replica_list_uses_the_latest_record_of_any_node() -> None:
 @pytest.mark.parametrize("node", ["node-1", "node-2"])
 def test_purge_lists_stranded_replicas_known_to_any_node(node: str) -> None:
     with trio() as cluster:
-        left = replace(AWAY, position=300)
-        cluster.nodes["node-3"].left = [
+        left = replace(DISCONNECTED, position=300)
+        cluster.nodes["node-3"].disconnected = [
             left,
             replace(left, id="needs nothing old", file="binlog.000002"),
             replace(left, id="has all but the name of the next file", position=456),
             replace(left, id="asks for this file", position=456, by_gtid=False),
             replace(left, id="refused", file=None, position=None, error="more GTIDs than the source"),
         ]
-        order = {"to": "binlog.000002", "dry_run": True}
-        answer = cluster.ask(node, "/v1/binlogs/purge", method="POST", body=order).json
-        assert cluster.orders[node].told == [("purge", "binlog.000002", None, "dry run")]
+        body = {"to": "binlog.000002", "dry_run": True}
+        answer = cluster.ask(node, "/v1/binlogs/purge", method="POST", body=body).json
+        assert cluster.commands[node].calls == [("purge", "binlog.000002", None, "dry run")]
     assert (answer["names"], answer["bytes"], answer["silent"]) == (["binlog.000001"], 500, [])
     lost = answer["cut_off"]
     assert isinstance(lost, list)
-    assert [one["id"] for one in lost] == ["refused", "asks for this file", AWAY.id]
+    assert [one["id"] for one in lost] == ["refused", "asks for this file", DISCONNECTED.id]
 
 
 def test_stranded_replica_check_counts_omitted_bytes() -> None:
@@ -108,7 +108,7 @@ def test_stranded_replica_check_counts_omitted_bytes() -> None:
     but not in the file's size.
     """
     file = Binlog("binlog.100001", 500, True, left_out=100_000)
-    left = [replace(AWAY, file=file.name, position=position) for position in (100_200, 100_500)]
+    left = [replace(DISCONNECTED, file=file.name, position=position) for position in (100_200, 100_500)]
     assert stranded_replicas({"replicas": [asdict(one) for one in left]}, [file]) == [asdict(left[0])]
 
 
@@ -124,12 +124,12 @@ def test_a_replica_is_killed_wherever_it_is() -> None:
 def test_disconnected_replica_is_forgotten_on_all_nodes() -> None:
     with trio() as cluster:
         for name in ("node-1", "node-3"):
-            cluster.nodes[name].left = [AWAY]
-        path = f"/v1/replicas/{AWAY.id}?away=true"
+            cluster.nodes[name].disconnected = [DISCONNECTED]
+        path = f"/v1/replicas/{DISCONNECTED.id}?away=true"
         assert cluster.ask("node-2", path, method="DELETE").status == 204
         assert json.loads(cluster.ask("node-2", "/v1/replicas?all=true").body)[3:] == []
         answer = cluster.ask("node-2", path, method="DELETE")
-        assert (answer.status, answer.json["detail"]) == (404, f"there is no disconnected replica '{AWAY.id}'")
+        assert (answer.status, answer.json["detail"]) == (404, f"there is no disconnected replica '{DISCONNECTED.id}'")
         assert [node.killed for node in cluster.nodes.values()] == [[], [], []]
 
 
@@ -147,8 +147,8 @@ def test_kill_is_502_not_404_if_a_node_does_not_confirm() -> None:
         assert "node-1, node-3 did not" in str(answer.json["detail"])
 
 
-def health(verdict):
-    return verdict["state"], verdict["text"]
+def health(report):
+    return report["state"], report["text"]
 
 
 def test_health_is_degraded_without_the_leaders_report() -> None:
@@ -157,24 +157,26 @@ def test_health_is_degraded_without_the_leaders_report() -> None:
         members = cluster.nodes["node-2"].now.members
         unreached = [replace(one, admin=None) if one.name == "node-1" else one for one in members]
         cluster.nodes["node-2"].now = replace(cluster.nodes["node-2"].now, members=unreached)
-        verdict = cluster.ask("node-2", "/v1/status").json["verdict"]
-        assert health(verdict) == ("degraded", "leader node-1 is not responding, so the source's state is unknown")
-        for said in (Health("healthy", "all is well"), Health("degraded", "the source is away")):
-            cluster.nodes["node-2"].leaders = said
-            assert health(cluster.ask("node-2", "/v1/status").json["verdict"]) == (said.state, said.text)
+        report = cluster.ask("node-2", "/v1/status").json["verdict"]
+        assert health(report) == ("degraded", "leader node-1 is not responding, so the source's state is unknown")
+        for reported in (Health("healthy", "all is well"), Health("degraded", "the source is away")):
+            cluster.nodes["node-2"].health_of_leader = reported
+            assert health(cluster.ask("node-2", "/v1/status").json["verdict"]) == (reported.state, reported.text)
 
 
 def test_refused_replica_degrades_health_until_it_reconnects() -> None:
-    refused = replace(AWAY, file=None, error="purged", last_seen=int(time.time()) - 60)
+    refused = replace(DISCONNECTED, file=None, error="purged", last_seen=int(time.time()) - 60)
     with trio() as cluster:
-        cluster.nodes["node-3"].left = [refused]
+        cluster.nodes["node-3"].disconnected = [refused]
         answer = cluster.ask("node-2", "/v1/status")
         assert health(answer.json["verdict"]) == (
             "degraded",
-            f"a replica was refused: {AWAY.id} (10.1.2.3). For the error, run `kingbus replicas list --all`",
+            f"a replica was refused: {DISCONNECTED.id} (10.1.2.3). For the error, run `kingbus replicas list --all`",
         )
         assert ids(answer) == ["replica-1", "replica-2", "replica-3"]
-        cluster.nodes["node-1"].now = replace(cluster.nodes["node-1"].now, replicas=[replace(REPLICA, id=AWAY.id)])
+        cluster.nodes["node-1"].now = replace(
+            cluster.nodes["node-1"].now, replicas=[replace(REPLICA, id=DISCONNECTED.id)]
+        )
         assert health(cluster.ask("node-2", "/v1/status").json["verdict"]) == ("healthy", "all is well")
 
 

@@ -56,7 +56,7 @@ HERE: dict[str, str | int | None] = {
 
 
 def test_follower_merges_leaders_source_state_with_its_own_position() -> None:
-    told = {
+    response = {
         **HERE,
         "io_running": "Yes",
         "file": "b.000002",
@@ -64,13 +64,13 @@ def test_follower_merges_leaders_source_state_with_its_own_position() -> None:
         "lag_seconds": 3,
         "of a later release": 1,
     }
-    assert merge_leader_fields(HERE, told) == {**HERE, "io_running": "Yes", "lag_seconds": 3}
+    assert merge_leader_fields(HERE, response) == {**HERE, "io_running": "Yes", "lag_seconds": 3}
 
 
 def test_leader_fields_exclude_the_local_log_position() -> None:
-    told = leader_fields(HERE)
-    assert told.keys() == HERE.keys() - {"file", "position", "executed"}
-    assert merge_leader_fields({**HERE, "error": "?"}, told) == HERE
+    fields = leader_fields(HERE)
+    assert fields.keys() == HERE.keys() - {"file", "position", "executed"}
+    assert merge_leader_fields({**HERE, "error": "?"}, fields) == HERE
 
 
 @pytest.mark.parametrize("told", [None, "what?", [1], {"io_running": ["Yes"]}])

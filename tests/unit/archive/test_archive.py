@@ -33,12 +33,12 @@ from kingbus_node.store.watermark import Watermark
 
 
 @contextmanager
-def shelved(directory: Path, parcels: ArchiveCatalog) -> Iterator[ArchiveCache]:
-    shelf = ArchiveCache(directory / "archived", parcels, 1 << 30)
+def cached(directory: Path, catalog: ArchiveCatalog) -> Iterator[ArchiveCache]:
+    cache = ArchiveCache(directory / "archived", catalog, 1 << 30)
     try:
-        yield shelf
+        yield cache
     finally:
-        shelf.close()
+        cache.close()
 
 
 @pytest.mark.fuzz
@@ -49,11 +49,11 @@ def test_archived_entries_read_the_same_as_local_ones(
 ) -> None:
     with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
         patch.setattr(uploader, "MAX_OBJECT_BYTES", most)
-        parcels = catalog_in(directory / "bucket")
-        assert upload_all(directory, parcels) == story.log.visible_index
+        catalog = catalog_in(directory / "bucket")
+        assert upload_all(directory, catalog) == story.log.visible_index
         story.log.drop_segments_before(data.draw(st.integers(1, story.log.last_index)))
-        with shelved(directory, parcels) as shelf:
-            reader = LogReader(directory, remote=shelf)
+        with cached(directory, catalog) as cache:
+            reader = LogReader(directory, remote=cache)
             cursor = reader.cursor(1)
             got = bytearray()
             while (block := cursor.read(65536)) is not None:
@@ -86,7 +86,7 @@ def test_two_leaders_store_each_entry_once(tmp_path: Path) -> None:
     assert one.stored == log.last_index - 2
     assert one.step()
     found = list(catalog_in(tmp_path / "bucket").all(1))
-    assert [(about.first, about.last) for about in found] == [(1, 5), (6, 6), (7, 8)]
+    assert [(metadata.first, metadata.last) for metadata in found] == [(1, 5), (6, 6), (7, 8)]
     log.close()
 
 
@@ -121,10 +121,10 @@ def test_part_ends_where_the_next_one_begins(tmp_path: Path) -> None:
     own = catalog_in(tmp_path / "bucket", Part("a", 1), Part("b", 31))
     write(log, source.transaction())
     assert upload_all(tmp_path / "log", own) == log.last_index
-    assert [(about.first, about.last) for about in own.all(1)] == [(1, 30), (31, log.last_index)]
+    assert [(metadata.first, metadata.last) for metadata in own.all(1)] == [(1, 30), (31, log.last_index)]
     log.drop_segments_before(log.last_index)
-    with shelved(tmp_path / "log", own) as shelf:
-        reader = LogReader(tmp_path / "log", remote=shelf)
+    with cached(tmp_path / "log", own) as cache:
+        reader = LogReader(tmp_path / "log", remote=cache)
         cursor, seen = reader.cursor(1), 0
         while (block := cursor.read(1 << 20)) is not None:
             seen += len(block.records)
@@ -168,11 +168,11 @@ def test_key_file_is_reloaded_and_the_newest_key_encrypts(tmp_path: Path) -> Non
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     process = ArchiveWorker(Task(log.directory, settings, 0, theirs.detach(), "info", "text"))
     process._handle({"op": "parts", "parts": [["a", 1]], "writes": False})
-    parcels = process._open_cache().catalog
+    catalog = process._open_cache().catalog
     for text, newest in ((f"{KEY.hex()}\n{bytes(32).hex()}", bytes(32)), ("no key", bytes(32)), (KEY.hex(), KEY)):
         file.write_text(text)
         process._reload_keys()
-        assert parcels.keys.newest == Keys([newest]).newest
+        assert catalog.keys.newest == Keys([newest]).newest
     process._control.close()
     ours.close()
     log.close()
@@ -184,11 +184,11 @@ def test_flipped_bit_in_an_object_is_detected_or_harmless(tmp_path: Path) -> Non
     upload_all(tmp_path / "log", plain)
     log.close()
     (path,) = (tmp_path / "bucket" / "a").iterdir()
-    whole, told, found = path.read_bytes(), plain.entries(1), 0
+    whole, expected, found = path.read_bytes(), plain.entries(1), 0
     for at in range(len(whole)):
         path.write_bytes(whole[:at] + bytes([whole[at] ^ 0x10]) + whole[at + 1 :])
         try:
-            assert catalog_in(tmp_path / "bucket", keys=Keys()).entries(1) == told
+            assert catalog_in(tmp_path / "bucket", keys=Keys()).entries(1) == expected
         except ObjectError:
             found += 1
     assert found > 0.95 * len(whole)  # some bits of compressed data are unused
@@ -197,26 +197,26 @@ def test_flipped_bit_in_an_object_is_detected_or_harmless(tmp_path: Path) -> Non
 def test_entry_missing_from_disk_and_archive_raises_retry_later(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path / "log", segment_bytes=4096, transactions=50)
     log.drop_segments_before(log.last_index)
-    with shelved(tmp_path / "log", catalog_in(tmp_path / "bucket")) as shelf, pytest.raises(RetryLaterError):
-        LogReader(tmp_path / "log", remote=shelf).cursor(1).read(65536)
+    with cached(tmp_path / "log", catalog_in(tmp_path / "bucket")) as cache, pytest.raises(RetryLaterError):
+        LogReader(tmp_path / "log", remote=cache).cursor(1).read(65536)
     log.close()
 
 
 def test_search_skips_unreadable_objects_that_it_does_not_need(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", segment_bytes=4096, transactions=1)
-    parcels = catalog_in(tmp_path / "bucket")
+    catalog = catalog_in(tmp_path / "bucket")
     for _ in range(60):
         write(log, *(source.transaction() for _ in range(10)))
-        upload_all(log.directory, parcels)
+        upload_all(log.directory, catalog)
     for path in sorted((tmp_path / "bucket" / "a").iterdir())[1:-1]:
         path.write_bytes(b"unreadable")
     write(log, source.end_of_file(), source.file(), source.transaction())
-    upload_all(log.directory, parcels)
+    upload_all(log.directory, catalog)
     write(log, *(source.transaction() for _ in range(25)))
-    upload_all(log.directory, parcels)
+    upload_all(log.directory, catalog)
     log.drop_segments_before(log.last_index)
-    with shelved(log.directory, catalog_in(tmp_path / "bucket")) as shelf:
-        reader = LogReader(log.directory, remote=shelf)
+    with cached(log.directory, catalog_in(tmp_path / "bucket")) as cache:
+        reader = LogReader(log.directory, remote=cache)
         assert reader.first_local_index > reader.file(2).start_index
         assert reader.newest_file_where(partial(within, GtidSet.parse(executed(601)))).id == 2
     log.close()
@@ -243,18 +243,18 @@ def test_size_counts_the_remaining_objects_of_all_parts(tmp_path: Path) -> None:
     log.close()
     files = sorted((tmp_path / "bucket").glob("*/*"))
     while files:
-        parcels = catalog_in(tmp_path / "bucket", *parts)
-        newest = parcels.newest()
+        catalog = catalog_in(tmp_path / "bucket", *parts)
+        newest = catalog.newest()
         assert newest is not None
-        assert parcels.sizes(newest) == Sizes(len(files), sum(file.stat().st_size for file in files))
+        assert catalog.sizes(newest) == Sizes(len(files), sum(file.stat().st_size for file in files))
         files.pop(0).unlink()
 
 
 def test_upload_waits_for_the_interval_and_records_commit_times(tmp_path: Path) -> None:
     log, source = new_log(tmp_path / "log", transactions=3)
-    watermark, parcels = Watermark.open(log.directory), catalog_in(tmp_path / "bucket")
+    watermark, catalog = Watermark.open(log.directory), catalog_in(tmp_path / "bucket")
     patient, eager = (
-        Uploader(log.directory, watermark, parcels, CommitTimes(watermark), seconds) for seconds in (3600, 0)
+        Uploader(log.directory, watermark, catalog, CommitTimes(watermark), seconds) for seconds in (3600, 0)
     )
     assert patient.step()
     write(log, source.transaction())

@@ -49,7 +49,7 @@ PARSERS: dict[str, Parse] = {
 
 
 @st.composite
-def damaged_events(draw: st.DrawFn) -> bytes:
+def corrupt_events(draw: st.DrawFn) -> bytes:
     """Draw a real event with bytes changed, removed or inserted, usually with its size field corrected."""
     event = bytearray(draw(st.sampled_from(REAL_EVENTS)))
     for _ in range(draw(st.integers(0, 4))):
@@ -63,7 +63,7 @@ def damaged_events(draw: st.DrawFn) -> bytes:
 
 
 @pytest.mark.parametrize("parse", PARSERS.values(), ids=PARSERS)
-@given(st.one_of(st.binary(max_size=300), damaged_events(), damaged_events().map(lambda event: event[19:])))
+@given(st.one_of(st.binary(max_size=300), corrupt_events(), corrupt_events().map(lambda event: event[19:])))
 def test_event_parsers_raise_only_binlog_error(parse: Parse, data: bytes) -> None:
     with contextlib.suppress(BinlogError):
         parse(data)
@@ -107,7 +107,7 @@ def scan(data: bytearray, flavor: Flavor, cuts: list[int]) -> None:
 
 BLOCKS = st.one_of(
     st.binary(max_size=400).map(bytearray),
-    st.lists(damaged_events(), max_size=12).map(make.stream),
+    st.lists(corrupt_events(), max_size=12).map(make.stream),
     st.lists(st.sampled_from(REAL_EVENTS), max_size=12).map(make.stream),
 )
 
@@ -139,13 +139,13 @@ def test_huge_length_fields_allocate_no_memory() -> None:
 
 def test_decompression_stops_at_declared_statement_size() -> None:
     event = make.Maker().compressed_query(bytes(60 << 20))
-    lying = bytearray(event)
-    at = lying.index(b"\x84")
-    lying[at + 1 : at + 5] = (1000).to_bytes(4, "big")
+    wrong_size = bytearray(event)
+    at = wrong_size.index(b"\x84")
+    wrong_size[at + 1 : at + 5] = (1000).to_bytes(4, "big")
     tracemalloc.start()
     try:
         with pytest.raises(BinlogError, match="expected 1000 bytes of statement, found 1001"):
-            decode.Query.parse(bytes(lying), True)
+            decode.Query.parse(bytes(wrong_size), True)
         assert tracemalloc.get_traced_memory()[1] < 2 << 20
     finally:
         tracemalloc.stop()

@@ -23,7 +23,7 @@ TAGS = st.sampled_from(["", "a", "red", "_9"])
 MEMBERS = st.sets(st.tuples(UUIDS, TAGS, st.integers(1, 30)), max_size=40)
 
 
-def made(members: set[Member]) -> GtidSet:
+def gtid_set(members: set[Member]) -> GtidSet:
     out = GtidSet()
     for uuid, tag, number in members:
         out.add(parse_uuid(uuid), number, tag)
@@ -98,7 +98,7 @@ def test_format_accepts_custom_uuid_separator() -> None:
 
 @given(MEMBERS)
 def test_text_form_round_trips(members: set[Member]) -> None:
-    gtids = made(members)
+    gtids = gtid_set(members)
     assert members_of(gtids) == members
     assert GtidSet.parse(str(gtids)) == gtids
     assert GtidSet.from_json(gtids.to_json()) == gtids
@@ -107,7 +107,7 @@ def test_text_form_round_trips(members: set[Member]) -> None:
 
 @given(MEMBERS)
 def test_both_binary_forms_round_trip(members: set[Member]) -> None:
-    gtids = made(members)
+    gtids = gtid_set(members)
     assert GtidSet.decode(gtids.encode()) == gtids
     assert GtidSet.decode(gtids.encode(tagged=True)) == gtids
     if not gtids.has_tags:
@@ -117,7 +117,7 @@ def test_both_binary_forms_round_trip(members: set[Member]) -> None:
 
 @given(MEMBERS, MEMBERS)
 def test_operators_match_python_sets(first: set[Member], second: set[Member]) -> None:
-    left, right = made(first), made(second)
+    left, right = gtid_set(first), gtid_set(second)
     assert members_of(left | right) == first | second
     assert members_of(left & right) == first & second
     assert members_of(left - right) == first - second
@@ -125,21 +125,21 @@ def test_operators_match_python_sets(first: set[Member], second: set[Member]) ->
     assert left.overlaps(right) == bool(first & second)
     assert (left == right) == (first == second)
     assert (left.count, bool(left)) == (len(first), bool(first))
-    assert (left, right) == (made(first), made(second))
+    assert (left, right) == (gtid_set(first), gtid_set(second))
 
 
 @given(MEMBERS, MEMBERS)
 def test_a_delta_adds_and_a_copy_is_independent(first: set[Member], second: set[Member]) -> None:
-    gtids = made(first)
+    gtids = gtid_set(first)
     copy = gtids.copy()
-    gtids.apply_delta(made(second).encode())
+    gtids.apply_delta(gtid_set(second).encode())
     assert members_of(gtids) == first | second
     assert members_of(copy) == first
 
 
 @given(MEMBERS, st.tuples(UUIDS, TAGS, st.integers(1, 31)))
 def test_membership(members: set[Member], member: Member) -> None:
-    gtids = made(members)
+    gtids = gtid_set(members)
     uuid, tag, number = member
     assert gtids.has(parse_uuid(uuid), number, tag) == (member in members)
     found = gtids.contains_each(parse_uuid(uuid), tag, np.arange(1, 32))

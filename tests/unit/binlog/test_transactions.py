@@ -31,7 +31,9 @@ def transaction_of(found: Boundaries) -> Ints:
     return np.where(events >= first[which], which, -1)
 
 
-def fed(stream: Stream, cuts: list[int], tracker: TransactionTracker) -> list[tuple[int, make.Block, Boundaries]]:
+def feed_blocks(
+    stream: Stream, cuts: list[int], tracker: TransactionTracker
+) -> list[tuple[int, make.Block, Boundaries]]:
     """Feed a stream in blocks. Return for each block its first event's index, the block and the tracker's result."""
     out = []
     at = 0
@@ -53,7 +55,7 @@ def test_boundaries_are_exact_for_any_block_split(flavor: Flavor, data: st.DataO
     ends: list[int] = []
     safe: list[bool] = []
     abandoned: list[int] = []
-    for at, block, found in fed(stream, cuts, tracker):
+    for at, block, found in feed_blocks(stream, cuts, tracker):
         for first, last in zip(found.starts.tolist(), found.ends.tolist(), strict=True):
             expected = stream.transactions[len(ends)]
             assert expected == (at + first if first >= 0 else expected[0], at + last)
@@ -75,7 +77,7 @@ def test_deltas_hold_gtids_of_completed_transactions(flavor: Flavor, data: st.Da
     stream = data.draw(streams(flavor))
     total = executed_set(flavor)
     number = 0
-    for _, _, found in fed(stream, cuts, tracker_of(flavor)):
+    for _, _, found in feed_blocks(stream, cuts, tracker_of(flavor)):
         for k in range(len(found)):
             assert decode_executed(flavor, found.delta(k, k + 1)) == stream.deltas[number + k]
         low, high = sorted((data.draw(st.integers(0, len(found))), data.draw(st.integers(0, len(found)))))
@@ -102,7 +104,7 @@ def test_each_event_is_assigned_to_its_transaction(flavor: Flavor, data: st.Data
     for first, boundary in stream.abandoned:
         owners[first:boundary] = [-2] * (boundary - first)
     number = 0
-    for at, block, found in fed(stream, cuts, tracker_of(flavor)):
+    for at, block, found in feed_blocks(stream, cuts, tracker_of(flavor)):
         for row, owner in enumerate(transaction_of(found).tolist()):
             expected = owners[at + row]
             if expected == -2:
@@ -138,9 +140,9 @@ def test_rejected_block_leaves_tracker_unchanged(flavor: Flavor, data: st.DataOb
     tracker = tracker_of(flavor)
     head, tail = make.block(stream.events[:at]), make.block(stream.events[at:])
     tracker.feed(head.data, head.events)
-    damaged = make.block([M.format_description(algorithm=0), M.gtid(1), M.gtid(2), M.mariadb_gtid(0, 1, 1)])
+    invalid = make.block([M.format_description(algorithm=0), M.gtid(1), M.gtid(2), M.mariadb_gtid(0, 1, 1)])
     with pytest.raises(BinlogError):
-        tracker.feed(damaged.data, damaged.events)
+        tracker.feed(invalid.data, invalid.events)
     found = tracker.feed(tail.data, tail.events)
     assert at + found.ends[-1] == stream.transactions[-1][1] if len(found) else True
     assert not tracker.open

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 
 import pytest
-from unit.admin.fakes import FakeNode, FakeOrders
+from unit.admin.fakes import FakeCommands, FakeNode
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
@@ -26,11 +26,11 @@ NO_NODE = "http://127.0.0.1:1"
     ],
 )
 def test_both_names_send_the_same_command(command, new, old, expected):
-    orders = FakeOrders()
-    with serving(FakeNode(), orders=orders) as server:
+    commands = FakeCommands()
+    with serving(FakeNode(), commands=commands) as server:
         for name in (new, old):
             assert run(f"http://{server.address}", *command.format(name).split())[0] == 0
-    assert orders.told == [expected, expected]
+    assert commands.calls == [expected, expected]
 
 
 @pytest.mark.parametrize(

@@ -56,12 +56,12 @@ class Admin:
 
     def __init__(self) -> None:
         self.token: str | None = None
-        self.asked: list[tuple[str, str]] = []
+        self.requests: list[tuple[str, str]] = []
         admin = self
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
-                admin.asked.append(("GET", self.path))
+                admin.requests.append(("GET", self.path))
                 if admin.token is not None and self.headers["Authorization"] != f"Bearer {admin.token}":
                     self._answer(401, {"detail": "no"})
                 elif self.path.partition("?")[0] == "/v1/status":
@@ -78,7 +78,7 @@ class Admin:
                     self._answer(404, {"detail": "there is nothing here"})
 
             def do_DELETE(self) -> None:
-                admin.asked.append(("DELETE", self.path))
+                admin.requests.append(("DELETE", self.path))
                 if self.path == "/v1/replicas/w0-7":
                     self.send_response(204)
                     self.end_headers()
@@ -93,7 +93,7 @@ class Admin:
                 self.wfile.write(body)
 
             def log_message(self, format: str, *args: object) -> None:  # noqa: A002 - the base class's name
-                """Log nothing: the requests are in `asked`."""
+                """Log nothing: the requests are in `requests`."""
 
         self.server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server.server_address[1]}"
@@ -147,13 +147,13 @@ def test_first_reachable_node_is_used(admin: Admin) -> None:
     dead = "http://127.0.0.1:1"
     assert kingbus("status", KINGBUS_ADMIN=f"{dead}, {admin.url}").exit_code == 0
     assert kingbus("replicas", "kill", "w0-7", "--admin", f"{dead},{admin.url}").exit_code == 0
-    nobody = kingbus("status", "--admin", f"{dead},127.0.0.1:2")
-    assert nobody.exit_code == 1
-    assert f"{dead} ([Errno 111] Connection refused),\nhttp://127.0.0.1:2 (" in nobody.stderr
+    unreachable = kingbus("status", "--admin", f"{dead},127.0.0.1:2")
+    assert unreachable.exit_code == 1
+    assert f"{dead} ([Errno 111] Connection refused),\nhttp://127.0.0.1:2 (" in unreachable.stderr
     for about_one_node in (("init",), ("verify",)):
-        admin.asked.clear()
+        admin.requests.clear()
         assert dead in kingbus(*about_one_node, "--admin", f"{dead},{admin.url}").stderr
-        assert admin.asked in ([], [("GET", "/v1/status?local=true")])  # the check for an existing cluster
+        assert admin.requests in ([], [("GET", "/v1/status?local=true")])  # the check for an existing cluster
 
 
 def test_possibly_delivered_command_is_not_retried_on_another_node(admin: Admin) -> None:
@@ -167,7 +167,7 @@ def test_possibly_delivered_command_is_not_retried_on_another_node(admin: Admin)
         threading.Thread(target=hang_up, daemon=True).start()
         nodes = f"127.0.0.1:{hangs_up.getsockname()[1]},{admin.url}"
         assert kingbus("replicas", "kill", "w0-7", "--admin", nodes).exit_code == 1
-        assert admin.asked == []
+        assert admin.requests == []
         assert kingbus("replicas", "list", "--admin", nodes).exit_code == 0
 
 
@@ -231,7 +231,7 @@ def test_a_replica_is_killed_by_id_and_an_unknown_one_is_an_error(admin: Admin) 
     result = kingbus("replicas", "kill", "a/b", "--admin", admin.url)
     assert result.exit_code == 1
     assert "no replica 'x' is connected to this node" in result.stderr
-    assert admin.asked[-1] == ("DELETE", "/v1/replicas/a%2Fb")
+    assert admin.requests[-1] == ("DELETE", "/v1/replicas/a%2Fb")
 
 
 def test_the_token_comes_from_the_environment_or_a_file(admin: Admin, tmp_path: Path) -> None:
@@ -300,7 +300,7 @@ def test_unreachable_node_exits_1_with_cause_and_advice() -> None:
 def test_redirect_is_not_followed_with_the_token(admin: Admin) -> None:
     result = kingbus("status", "--admin", admin.url + "/elsewhere", KINGBUS_ADMIN_TOKEN="s3cret")
     assert result.exit_code == 1
-    assert admin.asked == [("GET", "/elsewhere/v1/status?all=true")]
+    assert admin.requests == [("GET", "/elsewhere/v1/status?all=true")]
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from pathlib import Path
 import click
 import pytest
 from click.testing import CliRunner
-from unit.admin.fakes import FakeNode, FakeOrders
+from unit.admin.fakes import FakeCommands, FakeNode
 from unit.admin.servers import serving
 
 from kingbus_node.cli import main
@@ -40,11 +40,11 @@ OLD, NEW = ({"endpoints": [{"host": host, "port": 3307}]} for host in ("db1", "d
 
 def cluster(name: str) -> dict[str, object]:
     pods = [{"pod": f"{name}-{number}"} for number in range(3)]
-    told = {"members": pods, "leader": f"{name}-2", "selector": f"instance={name}", "verdict": "Degraded: no\x1broom"}
+    status = {"members": pods, "leader": f"{name}-2", "selector": f"instance={name}", "verdict": "Degraded: no\x1broom"}
     return {
         "metadata": {"name": name},
         "spec": {"paused": False, "source": OLD},
-        "status": told | {"leader": f"{name}-2"},
+        "status": status | {"leader": f"{name}-2"},
     }
 
 
@@ -52,31 +52,31 @@ class Kubectl:
     """A fake kubectl, in a directory that is the whole PATH. One admin server stands for all pods."""
 
     def __init__(self, directory: Path) -> None:
-        self.folder, self.node = directory, FakeOrders()
+        self.directory, self.node = directory, FakeCommands()
         (directory / "kubectl").write_text(KUBECTL)
         (directory / "kubectl").chmod(0o755)
-        self.has(cluster("orders"))
+        self.set_clusters(cluster("orders"))
 
-    def has(self, *clusters: dict[str, object]) -> None:
-        (self.folder / "clusters").write_text(json.dumps({"items": clusters}))
+    def set_clusters(self, *clusters: dict[str, object]) -> None:
+        (self.directory / "clusters").write_text(json.dumps({"items": clusters}))
 
     def run(self, *words: str, program: str = "kubectl-kingbus") -> subprocess.CompletedProcess[str]:
-        command, path = [str(BIN / program), *words], os.environ | {"PATH": str(self.folder)}
+        command, path = [str(BIN / program), *words], os.environ | {"PATH": str(self.directory)}
         return subprocess.run(command, env=path, capture_output=True, text=True, timeout=60, check=False)
 
-    def asked(self) -> list[str]:
+    def calls(self) -> list[str]:
         """Return the kubectl calls since the last check."""
-        calls = self.folder / "calls"
+        calls = self.directory / "calls"
         lines = calls.read_text().splitlines() if calls.exists() else []
         calls.unlink(missing_ok=True)
         return lines
 
     def reached(self) -> list[str]:
         """Return the targets of port-forward calls since the last check."""
-        return [call.split()[-2] for call in self.asked() if "port-forward" in call]
+        return [call.split()[-2] for call in self.calls() if "port-forward" in call]
 
     def patches(self) -> list[object]:
-        return [json.loads(call.partition("--patch ")[2])["spec"] for call in self.asked() if " --patch " in call]
+        return [json.loads(call.partition("--patch ")[2])["spec"] for call in self.calls() if " --patch " in call]
 
 
 @pytest.fixture
@@ -85,7 +85,7 @@ def kubectl(tmp_path: Path) -> Iterator[Kubectl]:
     assert CliRunner().invoke(main, ["certs", "localhost", "--to", str(tmp_path)]).exit_code == 0
     (tmp_path / "token").write_text("s3cret")
     tls = AdminTls(cert=tmp_path / "localhost" / "tls.crt", key=tmp_path / "localhost" / "tls.key")
-    with serving(FakeNode(), token_file=tmp_path / "token", orders=made.node, tls=tls) as server:
+    with serving(FakeNode(), token_file=tmp_path / "token", commands=made.node, tls=tls) as server:
         (tmp_path / "port").write_text(str(server.address.port))
         yield made
 
@@ -94,7 +94,7 @@ def test_command_uses_the_only_cluster_and_passes_kubectl_options(kubectl: Kubec
     done = kubectl.run("leader", "transfer", "-n", "shop", "orders-1", "-ojson", "--context=home")
     assert (done.returncode, done.stderr) == (0, "")
     assert json.loads(done.stdout) == {"leader": "orders-1"}
-    get, *others = kubectl.asked()
+    get, *others = kubectl.calls()
     assert get == "--namespace=shop --context=home get binlogclusters -o json"
     assert all(call.startswith("--namespace=shop --context=home ") for call in others)
     assert all(" statefulset/orders " in call for call in others)
@@ -117,7 +117,7 @@ def test_pod_option_selects_a_named_pod_or_the_leader(kubectl: Kubectl) -> None:
 )
 def test_logs_selects_all_pods_or_one(kubectl: Kubectl, words: str, order: str) -> None:
     assert kubectl.run("logs", *words.split()).returncode == 0
-    assert kubectl.asked()[-1] == f"logs {order}"
+    assert kubectl.calls()[-1] == f"logs {order}"
 
 
 def test_verify_starts_at_the_first_pod_and_stops_on_failure(kubectl: Kubectl) -> None:
@@ -127,7 +127,7 @@ def test_verify_starts_at_the_first_pod_and_stops_on_failure(kubectl: Kubectl) -
 
 
 def test_cluster_must_be_named_if_there_are_several(kubectl: Kubectl) -> None:
-    kubectl.has(cluster("orders"), cluster("bills"))
+    kubectl.set_clusters(cluster("orders"), cluster("bills"))
     done = kubectl.run("leader", "transfer")
     assert (done.returncode, kubectl.reached()) == (1, [])
     assert "-c and one of: orders, bills" in done.stderr
@@ -137,7 +137,7 @@ def test_cluster_must_be_named_if_there_are_several(kubectl: Kubectl) -> None:
 
 
 def test_health_is_taken_from_the_resource_if_no_pod_is_reachable(kubectl: Kubectl) -> None:
-    (kubectl.folder / "token").unlink()  # makes the `kubectl exec` that reads it fail
+    (kubectl.directory / "token").unlink()  # makes the `kubectl exec` that reads it fail
     done = kubectl.run("status")
     assert (done.returncode, done.stdout) == (1, "")
     assert "\nDegraded: no room\n`kubectl describe blc,pod`" in done.stderr
@@ -145,7 +145,7 @@ def test_health_is_taken_from_the_resource_if_no_pod_is_reachable(kubectl: Kubec
 
 def test_source_switch_updates_the_spec(kubectl: Kubectl) -> None:
     assert kubectl.run("source", "switch", "db2:3307", "--force").returncode == 0
-    assert kubectl.node.told[0] == ("switch", {"endpoints": ["db2:3307"]}, True, False, False)
+    assert kubectl.node.calls[0] == ("switch", {"endpoints": ["db2:3307"]}, True, False, False)
     assert kubectl.patches() == [{"paused": True, "source": NEW}, {"paused": False}]
 
 
@@ -172,7 +172,7 @@ def test_commands_unsuitable_for_a_binlogcluster_are_refused(kubectl: Kubectl, w
 
 
 def test_missing_kubectl_is_reported(kubectl: Kubectl) -> None:
-    (kubectl.folder / "kubectl").unlink()
+    (kubectl.directory / "kubectl").unlink()
     assert "expected kubectl in PATH" in kubectl.run("status").stderr
 
 

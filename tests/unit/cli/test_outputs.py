@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 from support import golden
-from unit.admin.fakes import AWAY, REPLICA, STATUS, FakeNode, FakeOrders
+from unit.admin.fakes import DISCONNECTED, REPLICA, STATUS, FakeCommands, FakeNode
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
@@ -21,7 +21,7 @@ from kingbus_node.cli import main
 from kingbus_node.cli.binlogs import commands as binlogs_commands
 from kingbus_node.util.errors import CommandRejected
 
-KEPT = Path(__file__).parent / "outputs"
+GOLDEN = Path(__file__).parent / "outputs"
 
 MEMBERS = [
     Member("node-1", "10.0.0.1:7401", "leader", 1204331, True, 10, "http://10.0.0.1:8080"),
@@ -43,21 +43,21 @@ NOW = replace(
     copying=CopyProgress("node-2", 30 << 20, 120 << 20),
 )
 DAYS_AGO = int(time.time()) - 3 * 86400
-LEFT = [
-    replace(AWAY, last_seen=DAYS_AGO),
-    replace(AWAY, id="server-9", host="[fd00::1]:9", file=None, last_seen=DAYS_AGO - 86400, error="Purged."),
+DISCONNECTED_REPLICAS = [
+    replace(DISCONNECTED, last_seen=DAYS_AGO),
+    replace(DISCONNECTED, id="server-9", host="[fd00::1]:9", file=None, last_seen=DAYS_AGO - 86400, error="Purged."),
 ]
 
 
 @pytest.fixture
-def orders() -> FakeOrders:
-    return FakeOrders()
+def orders() -> FakeCommands:
+    return FakeCommands()
 
 
 @pytest.fixture
-def url(orders: FakeOrders) -> Iterator[str]:
+def url(orders: FakeCommands) -> Iterator[str]:
     """Serve a node whose peers have no admin address, and yield its URL."""
-    with serving(FakeNode(NOW, left=LEFT), orders=orders) as server:
+    with serving(FakeNode(NOW, disconnected=DISCONNECTED_REPLICAS), commands=orders) as server:
         yield f"http://{server.address}"
 
 
@@ -85,16 +85,16 @@ COMMANDS = {
     "gtid-executed": ("gtid", "executed"),
     "gtid-purged": ("gtid", "purged"),
 }
-SILENT = "node-2, node-3 did not respond: replicas connected there are not shown\n"
+NO_RESPONSE = "node-2, node-3 did not respond: replicas connected there are not shown\n"
 CUT_OFF = """\
 Cut off  these disconnected replicas will get error 1236 if they reconnect:
 REPLICA  SERVER ID  HOST      USER  SENT UP TO         NOT SENT  LAST SEEN  NODE
 w0-8     2          10.1.2.3  repl  binlog.000001:300  17 B      3.0 d ago  node-1
 No response  node-2, node-3: replicas known only to these nodes are not shown
 """
-TOLD = {
-    "replicas-list": SILENT,
-    "replicas-list-all": SILENT,
+STDERR = {
+    "replicas-list": NO_RESPONSE,
+    "replicas-list-all": NO_RESPONSE,
     "binlogs-purge": CUT_OFF,
     "leader-transfer": "leadership will soon return to node-1, with a higher raft.priority\n",
 }
@@ -104,17 +104,17 @@ TOLD = {
 @pytest.mark.parametrize("name", COMMANDS)
 def test_piped_output_matches_golden_file(name: str, url: str) -> None:
     code, out, err = run(url, *COMMANDS[name])
-    assert (code, err) == (0, TOLD.get(name, ""))
+    assert (code, err) == (0, STDERR.get(name, ""))
     assert "\x1b" not in out
-    golden.check(KEPT / f"{name}.txt", out.replace(url, "http://node"))
+    golden.check(GOLDEN / f"{name}.txt", out.replace(url, "http://node"))
 
 
 @pytest.mark.parametrize("name", ["status", "members-list", "source-show", "replicas-list", "binlogs-list"])
 def test_terminal_output_matches_golden_file(name: str, url: str) -> None:
     code, out, err = run(url, *COMMANDS[name], terminal=True)
-    assert (code, err) == (0, TOLD.get(name, ""))
+    assert (code, err) == (0, STDERR.get(name, ""))
     assert "\x1b[" in out
-    golden.check(KEPT / f"{name}.terminal.txt", "".join(line.rstrip() + "\n" for line in out.splitlines()))
+    golden.check(GOLDEN / f"{name}.terminal.txt", "".join(line.rstrip() + "\n" for line in out.splitlines()))
 
 
 @pytest.mark.parametrize("name", ["status", "members-list", "replicas-list", "binlogs-list", "source-show"])
@@ -125,14 +125,14 @@ def test_narrow_terminal_breaks_no_word(name: str, columns: str, url: str) -> No
     lines = re.sub(r"\x1b\[[\d;]*m", "", out).splitlines()
     assert code == 0
     assert max(map(len, lines)) <= int(columns)
-    told = [line for line in lines if not line.startswith("(")]  # skips the note on omitted columns
-    left = {word for line in told for word in re.findall(r"[^\s,]+", line)} - whole
+    shown = [line for line in lines if not line.startswith("(")]  # skips the note on omitted columns
+    left = {word for line in shown for word in re.findall(r"[^\s,]+", line)} - whole
     assert not [word for word in left if "…" not in word]
 
 
 def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, monkeypatch):
     finished = replace(orders.promote(None, lossy=False, rehearse=False), already_done=True)
-    monkeypatch.setattr(FakeOrders, "promote", lambda *_, **__: finished)
+    monkeypatch.setattr(FakeCommands, "promote", lambda *_, **__: finished)
     code, out, err = run(url, "source", "promote")
     assert (code, "db3:3306, previously db1:3306" in out) == (0, True)
     assert err == "Nothing was changed: db3:3306 has already replaced db1:3306. To promote again, name a server.\n"
@@ -162,10 +162,10 @@ def test_unknown_values_are_shown_as_a_dash_not_zero() -> None:
             assert command != ("status",) or "\nReceived     -\n" in printed
 
 
-def test_arguments_reach_the_admin_commands(url: str, orders: FakeOrders) -> None:
+def test_arguments_reach_the_admin_commands(url: str, orders: FakeCommands) -> None:
     for name in ("members-add", "leader-transfer", "source-set", "source-switch", "binlogs-purge"):
         assert run(url, *COMMANDS[name])[0] == 0
-    assert [order for order in orders.told if order != ("source",)] == [
+    assert [call for call in orders.calls if call != ("source",)] == [
         ("add", "", "10.0.0.4:7401", "learner", 0),
         ("transfer", "node-2"),
         ("set", {"semi_sync": False, "tls": {"mode": "required"}, "retry": {"max": "20s"}}),
@@ -179,32 +179,32 @@ def test_arguments_reach_the_admin_commands(url: str, orders: FakeOrders) -> Non
     [("n\n", ["dry run"]), ("y\n", ["dry run", "done"]), ("", ["dry run"]), (None, ["done"])],
 )
 def test_interactive_purge_lists_stranded_replicas_and_prompts(
-    answer: str | None, told: list[str], url: str, orders: FakeOrders, monkeypatch: pytest.MonkeyPatch
+    answer: str | None, told: list[str], url: str, orders: FakeCommands, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An `answer` of None stands for --yes."""
     monkeypatch.setattr(binlogs_commands, "_can_prompt", lambda: True)
     arguments = ["binlogs", "purge", "--to", "binlog.000002", *(["--yes"] if answer is None else [])]
     result = CliRunner(env={"KINGBUS_ADMIN": url}).invoke(main, arguments, input=answer)
     assert result.exit_code == ("done" not in told)
-    assert ["dry run" if "dry run" in order else "done" for order in orders.told] == told
-    assert AWAY.id in result.stderr
+    assert ["dry run" if "dry run" in call else "done" for call in orders.calls] == told
+    assert DISCONNECTED.id in result.stderr
 
 
-def test_adding_existing_members_changes_nothing(url: str, orders: FakeOrders) -> None:
+def test_adding_existing_members_changes_nothing(url: str, orders: FakeCommands) -> None:
     again = ("members", "add", "10.0.0.2:7401", "10.0.0.3:7401")
     code, out, err = run(url, *again)
     assert (code, err) == (0, "10.0.0.2:7401 is a member already\n10.0.0.3:7401 is a member already\n")
     assert out == run(url, "members", "list")[1]
-    assert orders.told == []
+    assert orders.calls == []
     why = "a leader needs the votes of 2 of 3 nodes"
-    with serving(FakeNode(replace(NOW, leader=None, quorum=False, waiting_for=why)), orders=orders) as server:
+    with serving(FakeNode(replace(NOW, leader=None, quorum=False, waiting_for=why)), commands=orders) as server:
         code, out, err = run(f"http://{server.address}", *again)
     assert (code, out) == (1, "")
     assert "the cluster has no leader" in err
     assert why in err
 
 
-def test_a_refusal_is_one_sentence_on_standard_error(url: str, orders: FakeOrders) -> None:
+def test_a_refusal_is_one_sentence_on_standard_error(url: str, orders: FakeCommands) -> None:
     orders.refusal = CommandRejected(
         409, "db2:3306 does not hold all that the log holds: it lacks u:7-8", missing="u:7-8"
     )
@@ -272,7 +272,7 @@ ESCAPES = "\u202eblocked\x1b]0;owned\x07\x1b[2J\x9b31m\rSwitched.\nAll is well."
 
 
 @pytest.mark.parametrize("terminal", [True, False])
-def test_control_characters_in_a_source_error_are_escaped(url: str, orders: FakeOrders, terminal: bool) -> None:
+def test_control_characters_in_a_source_error_are_escaped(url: str, orders: FakeCommands, terminal: bool) -> None:
     orders.refusal = CommandRejected(409, ESCAPES)
     code, _, err = run(url, "source", "switch", "db2:3306", terminal=terminal)
     assert (code, err) == (
@@ -294,8 +294,8 @@ def test_control_characters_are_escaped_in_every_output_format(form: str) -> Non
 
 @pytest.mark.parametrize("form", ["table", "json", "yaml"])
 def test_replica_list_names_unresponsive_nodes_on_stderr(url: str, form: str) -> None:
-    code, printed, told = run(url, "replicas", "list", "-o", form)
+    code, printed, err = run(url, "replicas", "list", "-o", form)
     assert code == 0
     assert REPLICA.id in printed
     assert "node-3" not in printed
-    assert told == TOLD["replicas-list"]
+    assert err == STDERR["replicas-list"]

@@ -18,7 +18,7 @@ WHY = "it has not been level with a quorum for 99 s"
 @pytest.fixture
 def old() -> Iterator[str]:
     """Yield the URL of a partitioned node."""
-    with serving(FakeNode(replace(STATUS, node="old", leader=None), cut_off=WHY)) as server:
+    with serving(FakeNode(replace(STATUS, node="old", leader=None), stale=WHY)) as server:
         yield f"http://{server.address}"
 
 

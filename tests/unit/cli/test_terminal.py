@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from unit.admin.fakes import FakeNode, FakeOrders
+from unit.admin.fakes import FakeCommands, FakeNode
 from unit.admin.servers import serving
 
 PROGRAM = Path(sys.executable).with_name("kingbus")
@@ -38,7 +38,7 @@ def test_zsh_and_fish_completion_scripts_are_printed(shell: str) -> None:
 
 
 def test_progress_goes_only_to_a_terminal_and_not_to_stdout() -> None:
-    with serving(FakeNode(), orders=FakeOrders()) as server:
+    with serving(FakeNode(), commands=FakeCommands()) as server:
         command = [str(PROGRAM), "--admin", str(server.address), "leader", "transfer", "node-2", "-o", "json"]
         ours, theirs = pty.openpty()
         try:

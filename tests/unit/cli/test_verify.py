@@ -38,22 +38,22 @@ def test_verify_reports_corruption_exits_1_and_requests_repair(tmp_path: Path) -
         path.write_bytes(content)
         code, out, err = run("-o", "json")
         assert (code, err) == (1, "")
-        (damage,) = json.loads(out)["damages"]
-        assert damage["file"] == path.name
+        (corruption,) = json.loads(out)["damages"]
+        assert corruption["file"] == path.name
         assert "Corruptions   1\n" in run()[1]
 
-        assert node.damages == 2 * [path.name], "the node hears of it each time"
+        assert node.corruptions == 2 * [path.name], "the node hears of it each time"
 
         code, out, err = run("--repair")
         assert (code, out) == (1, "")
         assert "nobody has an intact copy" in err
-        node.mendable = {path.name}
+        node.repairable = {path.name}
         code, out, err = run("--repair")
-        assert (code, err, node.mended) == (1, f"{path.name}: fetched from node-2\n", [path.name])
+        assert (code, err, node.repaired) == (1, f"{path.name}: fetched from node-2\n", [path.name])
         content[-1] ^= 1
         path.write_bytes(content)
         assert run("--repair")[::2] == (0, "")
-        assert node.mended == [path.name]
+        assert node.repaired == [path.name]
 
         node.log_directory = tmp_path / "gone"
         code, out, err = run()

@@ -59,8 +59,8 @@ def appends(draw: st.DrawFn) -> Append:
     for number in range(draw(st.integers(0, 3))):
         index = min(prev_index + 1 + number, 2**63)
         draft = Draft(draw(st.sampled_from([NOOP, Source().flavor(), Source().transaction(), Source().file()])))
-        sealed = draft.to_entry(index, min(prev_term, 2**63))
-        body = b"".join(bytes(part) for part in sealed.parts)
+        entry = draft.to_entry(index, min(prev_term, 2**63))
+        body = b"".join(bytes(part) for part in entry.parts)
         if draw(st.booleans()):
             body = body[: draw(st.integers(0, len(body)))] + draw(st.binary(max_size=3))
         entries.append(Entry(index, prev_term, draw(st.sampled_from(Kind)), (body,), len(body)))
@@ -106,9 +106,9 @@ def carried(messages: Sequence[Message]) -> Iterator[Message]:
 def test_no_message_crashes_a_node(messages: list[Message], leads: bool, seed: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         log = Log.open(Path(directory))
-        founders = Configuration.of([OWN] if leads else [OWN, PEER, "c:1"])
+        initial_members = Configuration.of([OWN] if leads else [OWN, PEER, "c:1"])
         journal = Journal(log, min_free_bytes=1)
-        journal.save_identity(Identity(journal.identity().incarnation, True, founders, "a cluster"))
+        journal.save_identity(Identity(journal.identity().incarnation, True, initial_members, "a cluster"))
         raft = Raft(OWN, journal, Settings(), Random(seed), 0.0)
         now = 0.0
         if leads:

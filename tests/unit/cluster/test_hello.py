@@ -55,13 +55,13 @@ def test_hello_round_trips(greeting: Hello | Refusal) -> None:
 @pytest.mark.fuzz
 @given(HELLOS, st.data())
 def test_corrupt_hello_is_refused(greeting: Hello, data: st.DataObject) -> None:
-    damaged = bytearray(hello.encode(greeting))
-    at = data.draw(st.integers(0, len(damaged) - 1).filter(lambda at: at != 5))  # the reserved byte
-    damaged[at] ^= data.draw(st.integers(1, 255))
+    corrupt = bytearray(hello.encode(greeting))
+    at = data.draw(st.integers(0, len(corrupt) - 1).filter(lambda at: at != 5))  # the reserved byte
+    corrupt[at] ^= data.draw(st.integers(1, 255))
     if at == 4:
         return  # the checksum omits the kind: another kind is refused, or read as a `Refusal`
     with pytest.raises(ProtocolError):
-        decode(bytes(damaged))
+        decode(bytes(corrupt))
 
 
 @pytest.mark.fuzz
@@ -88,9 +88,9 @@ def test_foreign_protocols_are_identified_by_their_first_bytes(data: bytes, told
 
 def test_malformed_nested_info_is_refused() -> None:
     sent = hello.encode(HELLO)
-    facts = b'{"admin": "a:8080"}'
-    nested = b"[" * len(facts)
-    body = sent[PREAMBLE_SIZE:].replace(facts, nested)
+    info = b'{"admin": "a:8080"}'
+    nested = b"[" * len(info)
+    body = sent[PREAMBLE_SIZE:].replace(info, nested)
     preamble = struct.pack("<4sBBHI", hello.MAGIC, 1, 0, len(body), zlib.crc32(body))
     with pytest.raises(ProtocolError):
         hello.decode(preamble, body)

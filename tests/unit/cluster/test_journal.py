@@ -65,9 +65,9 @@ class Disk:
     def propose(self, *entries: store.Entry, term: int | None = None) -> Sequence[Entry]:
         term = max(1, self.log.last_term) if term is None else term
         first = self.journal.last_index + 1
-        sealed = [Draft(entry).to_entry(index, term) for index, entry in enumerate(entries, first)]
-        self.journal.append(sealed)
-        return sealed
+        indexed = [Draft(entry).to_entry(index, term) for index, entry in enumerate(entries, first)]
+        self.journal.append(indexed)
+        return indexed
 
     def begin(self, transactions: int = 0, term: int = 1) -> None:
         self.propose(self.source.flavor(), self.source.file(), term=term)
@@ -88,7 +88,7 @@ def disk(tmp_path: Path) -> Disk:
     return Disk(tmp_path / "one", segment_bytes=4096)
 
 
-def travel(entries: Sequence[Entry], term: int = 99) -> Sequence[Entry]:
+def round_trip(entries: Sequence[Entry], term: int = 99) -> Sequence[Entry]:
     """Return the entries as another node receives them."""
     first = entries[0]
     message = decode(b"".join(bytes(part) for part in encode(Append(term, 0, first.index - 1, 0, 0, tuple(entries)))))
@@ -118,26 +118,26 @@ def test_empty_journal_implements_storage(disk: Disk) -> None:
 
 
 def test_terms_stay_correct_through_appends_and_truncations(disk: Disk) -> None:
-    dice = Random(7)
+    rng = Random(7)
     terms, term = [0], 0
     for _ in range(150):
-        if dice.random() < 0.2 and len(terms) > 1:
-            index = dice.randint(1, len(terms) - 1)
+        if rng.random() < 0.2 and len(terms) > 1:
+            index = rng.randint(1, len(terms) - 1)
             disk.journal.truncate_from(index)
             del terms[index:]
         else:
-            term = max(terms[-1], term) + dice.choice([0, 0, 0, 1, 3])
-            count = dice.randint(1, 20)
+            term = max(terms[-1], term) + rng.choice([0, 0, 0, 1, 3])
+            count = rng.randint(1, 20)
             disk.propose(*[NOOP] * count, term=term)
             terms += [term] * count
-        if dice.random() < 0.1:
-            disk.restart(kill=dice.random() < 0.5)
+        if rng.random() < 0.1:
+            disk.restart(kill=rng.random() < 0.5)
         journal = disk.journal
         assert journal.last_index == len(terms) - 1
         assert journal.term_at(len(terms)) is None
-        for index in {dice.randrange(len(terms)) for _ in range(10)} | {0, len(terms) - 1}:
+        for index in {rng.randrange(len(terms)) for _ in range(10)} | {0, len(terms) - 1}:
             assert journal.term_at(index) == terms[index]
-            wanted = dice.randint(0, terms[-1] + 1)
+            wanted = rng.randint(0, terms[-1] + 1)
             best = max(n for n in range(index + 1) if n == 0 or terms[n] <= wanted)
             assert journal.last_at_most(index, wanted) == best
     disk.log.close()
@@ -162,7 +162,7 @@ def test_entries_are_the_same_bytes_on_every_node(disk: Disk, tmp_path: Path) ->
     disk.control(Kind.CONFIGURATION, THREE.encode(), term=2)
     disk.propose(disk.source.fragment(first=True), disk.source.fragment(), CANCEL, term=2)
     while other.journal.last_index < disk.journal.last_index:
-        other.journal.append(travel(disk.journal.read(other.journal.last_index + 1, 1500)))
+        other.journal.append(round_trip(disk.journal.read(other.journal.last_index + 1, 1500)))
         other.log.sync()
     assert bytes_of(other.journal) == bytes_of(disk.journal)
     kinds = [kind for _, _, kind, _ in bytes_of(disk.journal)]
@@ -186,7 +186,7 @@ def test_read_entries_do_not_alias_the_proposers_buffer(disk: Disk) -> None:
 def test_corrupt_or_misplaced_peer_entries_are_refused_atomically(disk: Disk, tmp_path: Path) -> None:
     other = Disk(tmp_path / "two")
     disk.begin(3)
-    good = travel(disk.journal.read(1, 1 << 20))
+    good = round_trip(disk.journal.read(1, 1 << 20))
 
     def changed(entry: Entry, at: int = -3, **fields: int) -> Entry:
         data = bytearray(bytes(entry.parts[0]))
@@ -209,7 +209,7 @@ def test_corrupt_or_misplaced_peer_entries_are_refused_atomically(disk: Disk, tm
         other.journal.append(good[1:])
     bad_members = disk.journal.control_entry(Kind.CONFIGURATION, b"nonsense", 6, 1)
     with pytest.raises(ProtocolError, match="configuration"):
-        other.journal.append([*good, *travel([bad_members])])
+        other.journal.append([*good, *round_trip([bad_members])])
     assert other.journal.last_index == 0
     other.journal.append(good)
     assert bytes_of(other.journal) == bytes_of(disk.journal)
@@ -269,11 +269,11 @@ def test_term_vote_and_identity_are_durable_when_saved(tmp_path: Path) -> None:
     disk.restart(kill=True)
     assert (disk.journal.hard_state(), disk.journal.identity()) == (HardState(7, "b:1"), identity)
     disk.journal.save_hard_state(HardState(8, None))
-    founders = Configuration((Membership("a:1", incarnation=identity.incarnation),), expected_voters=3)
-    belonging = Identity(identity.incarnation, True, founders, "the first cluster")
-    disk.journal.save_identity(belonging)
+    initial_members = Configuration((Membership("a:1", incarnation=identity.incarnation),), expected_voters=3)
+    admitted = Identity(identity.incarnation, True, initial_members, "the first cluster")
+    disk.journal.save_identity(admitted)
     disk.restart(kill=True)
-    assert (disk.journal.hard_state(), disk.journal.identity()) == (HardState(8, None), belonging)
+    assert (disk.journal.hard_state(), disk.journal.identity()) == (HardState(8, None), admitted)
     disk.log.close()
     path = tmp_path / "one" / "identity"
     good = path.read_bytes()
@@ -324,7 +324,7 @@ def test_follower_resets_its_log_to_a_snapshot(disk: Disk, tmp_path: Path) -> No
     with pytest.raises(PurgedError):
         cursor.read(1 << 20)
     while other.journal.last_index < disk.journal.last_index:
-        other.journal.append(travel(disk.journal.read(other.journal.last_index + 1, 3000)))
+        other.journal.append(round_trip(disk.journal.read(other.journal.last_index + 1, 3000)))
     other.commit()
     assert bytes_of(other.journal) == bytes_of(disk.journal)
     assert other.log.state == disk.log.state
@@ -352,7 +352,7 @@ def test_snapshot_does_not_purge_archived_segments(tmp_path: Path, cancelled: bo
         other.journal.reset(origin.journal.snapshot())
         other.restart(kill=True)
         while other.journal.last_index < origin.journal.last_index:
-            other.journal.append(travel(origin.journal.read(other.journal.last_index + 1, 3000)))
+            other.journal.append(round_trip(origin.journal.read(other.journal.last_index + 1, 3000)))
         other.commit()
         assert other.log.state == LogReader(other.directory).state() == origin.log.state
     assert set(inside) == {False, True}
@@ -364,7 +364,7 @@ def test_reader_continues_after_a_log_reset(disk: Disk, tmp_path: Path) -> None:
     reader = LogReader(other.directory)
     assert reader.state().index == 0
     other.journal.reset(disk.journal.snapshot())
-    other.journal.append(travel(disk.journal.read(other.journal.last_index + 1, 3000)))
+    other.journal.append(round_trip(disk.journal.read(other.journal.last_index + 1, 3000)))
     other.commit()
     assert reader.state() == other.log.state
     assert [info.id for info in reader.files()] == [3]
@@ -440,7 +440,7 @@ def test_kill_at_any_system_call_loses_no_durable_state(
             if was_reset:
                 assert journal.snapshot() == snapshot
                 assert journal.last_index == journal.commit_floor == snapshot.index
-                journal.append(travel(origin.journal.read(snapshot.index + 1, 1 << 20)))
+                journal.append(round_trip(origin.journal.read(snapshot.index + 1, 1 << 20)))
         else:
             assert state in (HardState(2, "a:1"), HardState(3, "c:1"))
             assert journal.identity() in (identity, Identity(5, True))
@@ -558,9 +558,9 @@ def test_the_checksum_of_a_body_is_computed_by_the_proposer_only(disk: Disk, mon
         return crc32(data, value)
 
     monkeypatch.setattr(store, "crc32", counting)
-    sealed = draft.to_entry(3, 1)
-    assert isinstance(sealed, LocalEntry)
-    disk.journal.append([sealed])
+    indexed = draft.to_entry(3, 1)
+    assert isinstance(indexed, LocalEntry)
+    disk.journal.append([indexed])
     assert max(computed) < 4096
 
 
@@ -629,7 +629,7 @@ class Cluster:
         leaders = [self.members[a] for a in self.up if self.members[a].raft.is_leader]
         return max(leaders, key=lambda m: m.raft.term, default=None)
 
-    def led(self) -> Member:
+    def await_leader(self) -> Member:
         def ready() -> bool:
             leader = self.leader()
             return leader is not None and leader.raft.leadership is not None and leader.raft.leadership.ready
@@ -664,7 +664,7 @@ def test_three_nodes_over_real_journals_agree_after_a_crash(tmp_path: Path, who:
     def propose(leader: Member, *entries: store.Entry) -> int:
         return leader.raft.propose([Draft(entry) for entry in entries], cluster.now)
 
-    leader = cluster.led()
+    leader = cluster.await_leader()
     assert all(member.disk.journal.identity().admitted for member in cluster.members.values())
     propose(leader, source.flavor(), source.file(), *(source.transaction() for _ in range(60)))
     cluster.run(cluster.settled)
@@ -684,7 +684,7 @@ def test_three_nodes_over_real_journals_agree_after_a_crash(tmp_path: Path, who:
                 leader.raft.disconnected(member.address, cluster.now)
         alone = propose(leader, Source().flavor(), NOOP)  # reaches no follower
     cluster.crash(victim)
-    leader = cluster.led()
+    leader = cluster.await_leader()
     assert leader is not victim
     propose(leader, *(source.transaction() for _ in range(40)))
     cluster.run(cluster.settled)
@@ -703,7 +703,7 @@ def test_three_nodes_over_real_journals_agree_after_a_crash(tmp_path: Path, who:
 def test_a_conflicting_tail_that_was_durable_is_replaced(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
     source = Source()
-    leader = cluster.led()
+    leader = cluster.await_leader()
     leader.raft.propose([Draft(source.flavor()), Draft(source.file())], cluster.now)
     cluster.run(cluster.settled)
     for member in cluster.members.values():
@@ -712,7 +712,7 @@ def test_a_conflicting_tail_that_was_durable_is_replaced(tmp_path: Path) -> None
     leader.raft.propose([Draft(NOOP) for _ in range(200)], cluster.now)
     leader.disk.log.sync()
     cluster.crash(leader)
-    new = cluster.led()
+    new = cluster.await_leader()
     new.raft.propose([Draft(source.transaction())], cluster.now)
     cluster.run(cluster.settled)
     cluster.restart(leader)
@@ -722,18 +722,18 @@ def test_a_conflicting_tail_that_was_durable_is_replaced(tmp_path: Path) -> None
     assert str(leader.disk.log.state.executed) == executed(1)
 
 
-def one_is_away(directory: Path) -> tuple[Cluster, Member, Member]:
+def with_crashed_follower(directory: Path) -> tuple[Cluster, Member, Member]:
     """Return a cluster, its leader, and a crashed follower."""
     cluster = Cluster(directory, segment_bytes=8192)
-    leader = cluster.led()
-    away = next(m for m in cluster.members.values() if m is not leader)
+    leader = cluster.await_leader()
+    crashed = next(m for m in cluster.members.values() if m is not leader)
     cluster.run(cluster.settled)
-    cluster.crash(away)
-    return cluster, leader, away
+    cluster.crash(crashed)
+    return cluster, leader, crashed
 
 
 def test_follower_that_needs_purged_entries_gets_a_snapshot(tmp_path: Path) -> None:
-    cluster, leader, away = one_is_away(tmp_path)
+    cluster, leader, crashed = with_crashed_follower(tmp_path)
     source = Source()
     leader.raft.propose([Draft(source.flavor()), Draft(source.file())], cluster.now)
     leader.raft.propose([Draft(source.transaction()) for _ in range(60)], cluster.now)
@@ -743,22 +743,22 @@ def test_follower_that_needs_purged_entries_gets_a_snapshot(tmp_path: Path) -> N
     leader.raft.propose([Draft(leader.disk.log.purge_entry(2))], cluster.now)
     cluster.run(cluster.settled)
     assert leader.disk.log.first_index > 1
-    cluster.restart(away)
+    cluster.restart(crashed)
     cluster.run(cluster.settled)
-    assert away.raft.configuration == THREE
+    assert crashed.raft.configuration == THREE
     # The first configuration comes with the snapshot: a node that joined later would not know it.
-    state, members = away.disk.log.state, away.disk.log.state.members
+    state, members = crashed.disk.log.state, crashed.disk.log.state.members
     assert Configuration.decode(members) == THREE
     assert replace(state, members=b"", members_index=0) == leader.disk.log.state
-    assert bytes_of(away.disk.journal) == bytes_of(leader.disk.journal)
-    assert str(LogReader(away.disk.directory).purged()) == executed(60)
+    assert bytes_of(crashed.disk.journal) == bytes_of(leader.disk.journal)
+    assert str(LogReader(crashed.disk.directory).purged()) == executed(60)
 
 
 @pytest.mark.parametrize("asked", ["entries", "state"])
 def test_follower_catches_up_despite_a_concurrent_purge(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, asked: str
 ) -> None:
-    cluster, leader, away = one_is_away(tmp_path)
+    cluster, leader, crashed = with_crashed_follower(tmp_path)
     source = Source()
     leader.raft.propose([Draft(source.flavor())], cluster.now)
     for _ in range(3):
@@ -785,15 +785,15 @@ def test_follower_catches_up_despite_a_concurrent_purge(
         return real(*arguments)
 
     monkeypatch.setattr(owner, name, in_between)
-    cluster.restart(away)
+    cluster.restart(crashed)
     cluster.run(cluster.settled)
     assert getattr(owner, name) == real
-    assert bytes_of(away.disk.journal) == bytes_of(leader.disk.journal)
+    assert bytes_of(crashed.disk.journal) == bytes_of(leader.disk.journal)
 
 
 def prioritized(cluster: Cluster, priorities: Mapping[str, int]) -> Member:
     """Commit the priorities on all nodes, and return the leader."""
-    leader = cluster.led()
+    leader = cluster.await_leader()
     wanted = leader.raft.configuration
     for address, priority in priorities.items():
         wanted = wanted.with_member(Membership(address, priority=priority))
@@ -804,7 +804,7 @@ def prioritized(cluster: Cluster, priorities: Mapping[str, int]) -> Member:
 
 def test_leadership_does_not_move_to_a_node_with_a_full_disk(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
-    preferred = next(m for m in cluster.members.values() if m is not cluster.led())
+    preferred = next(m for m in cluster.members.values() if m is not cluster.await_leader())
     leader = prioritized(cluster, {preferred.address: 5})
     preferred.disk.journal.copying = True  # as if its disk were full
     preferred.raft.suspend("its disk is full", cluster.now)
@@ -817,7 +817,7 @@ def test_leadership_does_not_move_to_a_node_with_a_full_disk(tmp_path: Path) -> 
 
 def test_transfer_prefers_a_voter_to_a_witness_that_synced_first(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
-    witness, voter = (m for m in cluster.members.values() if m is not cluster.led())
+    witness, voter = (m for m in cluster.members.values() if m is not cluster.await_leader())
     leader = prioritized(cluster, {witness.address: -1})
     voter.syncing = False
     source = Source()
@@ -834,7 +834,7 @@ def test_transfer_prefers_a_voter_to_a_witness_that_synced_first(tmp_path: Path)
 
 def test_commit_notice_gets_no_reply_but_a_heartbeat_does(tmp_path: Path) -> None:
     cluster = Cluster(tmp_path)
-    leader = cluster.led().raft
+    leader = cluster.await_leader().raft
     follower = next(m.raft for m in cluster.members.values() if not m.raft.is_leader)
     cluster.run(lambda: follower.durable_index == leader.storage.last_index)
     follower.messages(cluster.now)

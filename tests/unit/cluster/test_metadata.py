@@ -43,32 +43,32 @@ class Lazy(MemoryLog):
         return super().wait_committed(index, deadline)
 
 
-def adds(name: str, facts: Mapping[str, Json]) -> dict[str, Json]:
+def adds(name: str, metadata: Mapping[str, Json]) -> dict[str, Json]:
     """Return an update that adds a name to a list in the metadata."""
-    names = facts.get("names")
+    names = metadata.get("names")
     return {"names": [*(names if isinstance(names, list) else ()), name]}
 
 
 def test_concurrent_updates_are_serialized() -> None:
     log = Lazy()
-    facts, leader_term = Metadata(log), FakeLeaderTerm(log)
+    metadata, leader_term = Metadata(log), FakeLeaderTerm(log)
 
     def slow(latest: Mapping[str, Json]) -> dict[str, Json]:
         with ThreadPoolExecutor(1) as other, pytest.raises(DeadlineError):
-            other.submit(facts.update, leader_term, lambda now: adds("b", now), time.monotonic()).result()
+            other.submit(metadata.update, leader_term, lambda now: adds("b", now), time.monotonic()).result()
         return adds("a", latest)
 
-    facts.update(leader_term, slow, new_deadline())
-    facts.update(leader_term, lambda now: adds("b", now), new_deadline())
+    metadata.update(leader_term, slow, new_deadline())
+    metadata.update(leader_term, lambda now: adds("b", now), new_deadline())
     leader_term.barrier(0)
     assert log.state.metadata["names"] == ["a", "b"]
 
 
 def test_update_sees_earlier_updates_that_were_not_awaited() -> None:
     log = Lazy()
-    facts, leader_term = Metadata(log), FakeLeaderTerm(log)
+    metadata, leader_term = Metadata(log), FakeLeaderTerm(log)
     for name in "abc":
-        facts.update(leader_term, lambda now, name=name: adds(name, now), new_deadline())  # type: ignore[misc]
+        metadata.update(leader_term, lambda now, name=name: adds(name, now), new_deadline())  # type: ignore[misc]
     leader_term.barrier(0)
     assert log.state.metadata["names"] == ["a", "b", "c"]
 
@@ -93,22 +93,22 @@ def test_nothing_is_proposed_when_nothing_changes() -> None:
 
 
 def test_update_waits_for_pending_entries_to_commit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    let = threading.Event()
+    release = threading.Event()
     fdatasync = durable.fdatasync
 
     def slow(number: int) -> None:
-        assert let.wait(60)
+        assert release.wait(60)
         fdatasync(number)
 
     log = Log.open(tmp_path)
     cluster = start_single_member(log)
-    facts, leader_term = Metadata(log), cluster.leader_term()
+    metadata, leader_term = Metadata(log), cluster.leader_term()
     monkeypatch.setattr(durable, "fdatasync", slow)
-    facts.update(leader_term, lambda now: adds("a", now), new_deadline())
+    metadata.update(leader_term, lambda now: adds("a", now), new_deadline())
     with pytest.raises(DeadlineError, match="not committed in time: check that the cluster has a quorum"):
-        facts.update(leader_term, lambda now: adds("b", now), time.monotonic() + 0.05)
-    let.set()
-    index = facts.update(leader_term, lambda now: adds("b", now), new_deadline())
+        metadata.update(leader_term, lambda now: adds("b", now), time.monotonic() + 0.05)
+    release.set()
+    index = metadata.update(leader_term, lambda now: adds("b", now), new_deadline())
     assert index is not None
     assert leader_term.wait_committed(index, new_deadline())
     assert log.state.metadata["names"] == ["a", "b"]

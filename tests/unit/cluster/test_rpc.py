@@ -33,11 +33,11 @@ class Pair:
     def open_stream(self, address: str, kind: str, deadline: float, /) -> Iterator[socket.socket]:
         assert (address, kind) == ("a:1", "weather")
         assert deadline
-        asker, answerer = socket.socketpair()
+        client, answerer = socket.socketpair()
         thread = threading.Thread(target=self._serve, args=(answerer,))
         thread.start()
-        with asker:
-            yield asker
+        with client:
+            yield client
         thread.join(SECONDS)
 
     def _serve(self, connection: socket.socket) -> None:
@@ -47,11 +47,11 @@ class Pair:
             except Exception as error:  # noqa: BLE001 - it would stop a real node
                 self.failures.append(error)
 
-    def ask(self, question: object) -> object:
+    def call(self, request: object) -> object:
         cluster: Any = self
-        return rpc.call(cluster, LEADER, "weather", question, SECONDS)
+        return rpc.call(cluster, LEADER, "weather", request, SECONDS)
 
-    def answer(self, answerer: Callable[[object], object]) -> None:
+    def register(self, answerer: Callable[[object], object]) -> None:
         cluster: Any = self
         rpc.register(cluster, "weather", answerer)
 
@@ -66,8 +66,8 @@ def pair() -> Iterator[Pair]:
 @pytest.mark.parametrize("size", [1, 16 << 10, 1 << 20])
 def test_large_response_arrives(pair: Pair, size: int) -> None:
     """The executed GTIDs of a cluster with many sources take more than some kilobytes."""
-    pair.answer(lambda question: [question, "x" * size])
-    assert pair.ask("?") == ["?", "x" * size]
+    pair.register(lambda request: [request, "x" * size])
+    assert pair.call("?") == ["?", "x" * size]
 
 
 def test_close_without_response_raises_no_response_error(pair: Pair) -> None:
@@ -76,7 +76,7 @@ def test_close_without_response_raises_no_response_error(pair: Pair) -> None:
 
     pair.handler = leave
     with pytest.raises(rpc.NoResponseError, match="node-1"):
-        pair.ask("?")
+        pair.call("?")
 
 
 def test_partial_response_raises_no_response_error(pair: Pair) -> None:
@@ -86,12 +86,12 @@ def test_partial_response_raises_no_response_error(pair: Pair) -> None:
 
     pair.handler = stammer
     with pytest.raises(rpc.NoResponseError, match="node-1"):
-        pair.ask("?")
+        pair.call("?")
 
 
 @pytest.mark.parametrize("line", [b"[" * 16_000, b"{", b"\xff", b""])
 def test_malformed_request_or_response_fails_only_the_call(pair: Pair, line: bytes) -> None:
-    pair.answer(lambda _: 1)
+    pair.register(lambda _: 1)
     with pair.open_stream("a:1", "weather", 1.0) as connection:
         connection.sendall(line + b"\n")
         connection.settimeout(SECONDS)
@@ -103,4 +103,4 @@ def test_malformed_request_or_response_fails_only_the_call(pair: Pair, line: byt
 
     pair.handler = nonsense
     with pytest.raises(rpc.RpcError, match="node-1"):
-        pair.ask("?")
+        pair.call("?")

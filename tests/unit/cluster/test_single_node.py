@@ -37,7 +37,7 @@ def soon() -> float:
     return time.monotonic() + 30
 
 
-def in_touch(consensus: Cluster) -> None:
+def await_quorum_contact(consensus: Cluster) -> None:
     """Wait for quorum contact. It expires after an election timeout, so a stalled loop must renew it first."""
     wait_until(lambda: consensus.has_quorum_contact, 30, "it to be in touch with itself")
 
@@ -55,28 +55,28 @@ class SlowDisk:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.calls = 0
         self.reached = threading.Semaphore(0)
-        self.let = threading.Semaphore(0)
+        self.gate = threading.Semaphore(0)
         self._real = os.fdatasync
         monkeypatch.setattr(durable, "fdatasync", self._sync)
 
     def _sync(self, fd: int) -> None:
         self.calls += 1
         self.reached.release()
-        assert self.let.acquire(timeout=30)
+        assert self.gate.acquire(timeout=30)
         self._real(fd)
 
 
 def test_proposals_are_committed_in_order(log: Log) -> None:
     consensus = start_single_member(log)
     source = Source()
-    begun = last = consensus.last_index
+    start = last = consensus.last_index
     for group in ([source.flavor(), source.file()], *([source.transaction()] for _ in range(50))):
         last = consensus.leader_term().propose(group)
-    assert last == consensus.last_index == begun + 52
+    assert last == consensus.last_index == start + 52
     assert consensus.leader_term().wait_committed(last, soon())
     assert (consensus.commit_index, log.durable_index, log.visible_index) == (last, last, last)
     assert (consensus.is_leader, consensus.leader, consensus.failure) == (True, "alone", None)
-    in_touch(consensus)
+    await_quorum_contact(consensus)
     assert str(log.state.executed) == executed(50)
     consensus.close()
 
@@ -85,7 +85,7 @@ def test_commit_waits_for_fsync_and_proposals_share_one(log: Log, monkeypatch: p
     """Design promise 2, with a single disk."""
     consensus = start_single_member(log)
     source = Source()
-    begun = consensus.commit_index
+    start = consensus.commit_index
     disk = SlowDisk(monkeypatch)
     first = consensus.leader_term().propose([source.flavor(), source.file()])
     assert disk.reached.acquire(timeout=30)
@@ -93,12 +93,12 @@ def test_commit_waits_for_fsync_and_proposals_share_one(log: Log, monkeypatch: p
     for _ in range(100):
         last = consensus.leader_term().propose([source.transaction()])
     assert not consensus.leader_term().wait_committed(first, time.monotonic() + 0.05)
-    assert (consensus.commit_index, log.visible_index) == (begun, begun)
-    disk.let.release()
+    assert (consensus.commit_index, log.visible_index) == (start, start)
+    disk.gate.release()
     assert consensus.leader_term().wait_committed(first, soon())
     assert disk.reached.acquire(timeout=30)
     assert consensus.commit_index < last
-    disk.let.release()
+    disk.gate.release()
     assert consensus.leader_term().wait_committed(last, soon())
     assert disk.calls == 2
     monkeypatch.undo()
@@ -107,15 +107,15 @@ def test_commit_waits_for_fsync_and_proposals_share_one(log: Log, monkeypatch: p
 
 def test_commit_listeners_run_after_entries_become_visible(log: Log) -> None:
     consensus = start_single_member(log)
-    heard: list[tuple[int, int]] = []
-    consensus.add_commit_listener(lambda index: heard.append((index, log.visible_index)))
+    notified: list[tuple[int, int]] = []
+    consensus.add_commit_listener(lambda index: notified.append((index, log.visible_index)))
     source = Source()
     consensus.leader_term().propose([source.flavor(), source.file()])
     last = consensus.leader_term().propose([source.transaction()])
     assert consensus.leader_term().wait_committed(last, soon())
     consensus.close()
-    assert heard[-1] == (last, last)
-    assert all(visible >= index for index, visible in heard)
+    assert notified[-1] == (last, last)
+    assert all(visible >= index for index, visible in notified)
 
 
 def test_propose_waits_while_too_much_is_in_flight(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,9 +140,9 @@ def test_propose_waits_while_too_much_is_in_flight(tmp_path: Path, monkeypatch: 
     thread.start()
     assert not done.wait(0.1)
     assert consensus.commit_index == first - 1
-    disk.let.release()
+    disk.gate.release()
     assert done.wait(30)
-    disk.let.release()
+    disk.gate.release()
     thread.join()
     assert consensus.leader_term().wait_committed(first + 1, soon())
     monkeypatch.undo()
@@ -213,11 +213,11 @@ def test_fsync_failure_reaches_all_proposers_and_waiters(tmp_path: Path, monkeyp
     assert consensus.leader_term().wait_committed(
         consensus.leader_term().propose([source.flavor(), source.file()]), soon()
     )
-    reached, let = threading.Event(), threading.Event()
+    reached, gate = threading.Event(), threading.Event()
 
     def failing(_fd: int) -> None:
         reached.set()
-        assert let.wait(30)
+        assert gate.wait(30)
         raise OSError(errno.EIO, "Input/output error")
 
     monkeypatch.setattr(durable, "fdatasync", failing)
@@ -240,7 +240,7 @@ def test_fsync_failure_reaches_all_proposers_and_waiters(tmp_path: Path, monkeyp
     threads = [threading.Thread(target=waiting), threading.Thread(target=proposing)]
     for thread in threads:
         thread.start()
-    let.set()
+    gate.set()
     for thread in threads:
         thread.join(30)
     assert len(caught) == 2
@@ -313,7 +313,7 @@ def test_suspended_single_node_keeps_quorum_contact(log: Log) -> None:
     consensus = start_single_member(log)
     consensus.suspend("its disk is full")
     wait_until(lambda: not consensus.is_leader, 30, "it to step down")
-    in_touch(consensus)
+    await_quorum_contact(consensus)
     consensus.suspend(None)
     wait_until(lambda: consensus.is_leader, 30, "it to lead again")
     consensus.close()

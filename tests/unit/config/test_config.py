@@ -15,7 +15,7 @@ from kingbus_node.config.values import parse_duration, parse_size
 from kingbus_node.util.addresses import Address
 
 BASE = Path("/etc/kingbus")
-SMALLEST: dict[str, object] = {"source": {"endpoints": ["db:3306"], "user": "repl"}}
+MINIMAL: dict[str, object] = {"source": {"endpoints": ["db:3306"], "user": "repl"}}
 
 TLS = {"ca": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
 
@@ -39,8 +39,8 @@ log:     {level: info, format: text}
 def document(**sections: dict[str, object]) -> dict[str, object]:
     """Return the minimal configuration with ``sections`` merged in, key by key."""
     result: dict[str, object] = {}
-    for name in {*SMALLEST, *sections}:
-        given = SMALLEST.get(name, {})
+    for name in {*MINIMAL, *sections}:
+        given = MINIMAL.get(name, {})
         assert isinstance(given, dict)
         result[name] = given | sections.get(name, {})
     return result
@@ -70,7 +70,7 @@ def test_documented_example_loads_with_bytes_and_seconds(tmp_path: Path) -> None
 
 
 def test_the_defaults_are_the_documented_values() -> None:
-    config = parse(SMALLEST, BASE, {})
+    config = parse(MINIMAL, BASE, {})
     assert (config.node.name, config.node.data_dir) == (host_name(), Path("/var/lib/kingbus"))
     assert (config.serve.listen, config.serve.server_id, config.source.server_id) == (
         Address("0.0.0.0", 3306),
@@ -83,11 +83,11 @@ def test_the_defaults_are_the_documented_values() -> None:
 
 
 def test_default_file_names_are_relative_to_the_configuration_too() -> None:
-    assert parse(SMALLEST, BASE, {}).serve.users_file == BASE / "users.yaml"
+    assert parse(MINIMAL, BASE, {}).serve.users_file == BASE / "users.yaml"
 
 
 def test_an_empty_section_means_its_defaults() -> None:
-    config = parse({**SMALLEST, "serve": None, "admin": {"tls": None}}, BASE, {})
+    config = parse({**MINIMAL, "serve": None, "admin": {"tls": None}}, BASE, {})
     assert config.serve.workers == "auto"
     assert config.admin.tls.cert is None
 
@@ -258,7 +258,7 @@ def test_wrong_types_are_refused_not_coerced() -> None:
     assert problems(source={"user": 1}) == ["source.user: 1: expected text"]
     assert problems(log={"level": ["info"]}) == ["log.level: expected 'debug', 'info', 'warning' or 'error'"]
     with pytest.raises(ConfigError, match="log: expected a section with keys"):
-        parse({**SMALLEST, "log": 3}, BASE, {})
+        parse({**MINIMAL, "log": 3}, BASE, {})
     with pytest.raises(ConfigError, match="expected a mapping of sections"):
         parse([], BASE, {})
 
@@ -303,11 +303,11 @@ def test_contradictions_are_refused(sections: dict[str, dict[str, object]], word
     ],
 )
 def test_non_loopback_raft_address_requires_tls_or_insecure(raft: dict[str, object]) -> None:
-    told = "\n".join(problems(raft=raft))
-    assert "which other hosts can reach, but raft.tls is not set" in told
-    assert re.search(r"kingbus certs \S+ OTHER-HOST OTHER-HOST", told)
-    assert "tls: {ca: peer/ca.crt, cert: peer/tls.crt, key: peer/tls.key}" in told
-    assert "insecure: true" in told
+    errors = "\n".join(problems(raft=raft))
+    assert "which other hosts can reach, but raft.tls is not set" in errors
+    assert re.search(r"kingbus certs \S+ OTHER-HOST OTHER-HOST", errors)
+    assert "tls: {ca: peer/ca.crt, cert: peer/tls.crt, key: peer/tls.key}" in errors
+    assert "insecure: true" in errors
     parse(document(raft={**raft, "tls": TLS}), BASE, {})
     parse(document(raft={**raft, "insecure": True}), BASE, {})
 
@@ -318,7 +318,7 @@ def test_loopback_raft_address_needs_no_tls(host: str) -> None:
 
 
 def test_errors_do_not_show_possible_secrets() -> None:
-    told = "\n".join(
+    errors = "\n".join(
         problems(
             {"KINGBUS_SOURCE__PASSWORD": "hunter2"},
             source={"password_file": ["hunter2"], "tls": "hunter2"},
@@ -326,17 +326,17 @@ def test_errors_do_not_show_possible_secrets() -> None:
             serve={"users_file": {"password": "hunter2"}},
         )
     )
-    assert "hunter2" not in told
-    assert "12345678" not in told
-    assert "source.password (from KINGBUS_SOURCE__PASSWORD): unknown key; did you mean password_file?" in told
+    assert "hunter2" not in errors
+    assert "12345678" not in errors
+    assert "source.password (from KINGBUS_SOURCE__PASSWORD): unknown key; did you mean password_file?" in errors
 
 
 @pytest.mark.parametrize("endpoint", ["repl:hunter2@db:3306", "mysql://repl:hunter2@db:3306/"])
 def test_a_password_in_an_address_is_not_shown(endpoint: str) -> None:
     """Other programs accept this form. Kingbus refuses it, and the error ends up in logs."""
-    told = problems(source={"endpoints": [endpoint]}, admin={"advertise": "http://admin:hunter2@node-1:8080"})
-    assert "hunter2" not in "\n".join(told)
-    assert "source.endpoints.0: expected an address as host:port or [ipv6]:port" in told
+    errors = problems(source={"endpoints": [endpoint]}, admin={"advertise": "http://admin:hunter2@node-1:8080"})
+    assert "hunter2" not in "\n".join(errors)
+    assert "source.endpoints.0: expected an address as host:port or [ipv6]:port" in errors
 
 
 def test_a_file_that_cannot_be_read_is_refused(tmp_path: Path) -> None:
@@ -362,7 +362,7 @@ def test_yaml_error_gives_the_line_but_not_its_text(text: str, tmp_path: Path) -
 
 
 def test_worker_count_defaults_from_cpu_count() -> None:
-    serve = parse(SMALLEST, BASE, {}).serve
+    serve = parse(MINIMAL, BASE, {}).serve
     assert [serve.worker_count(cpus) for cpus in (1, 2, 4, 64)] == [1, 1, 3, 4]
     assert parse(document(serve={"workers": "6"}), BASE, {}).serve.worker_count(1) == 6
 
@@ -380,17 +380,17 @@ def keys(value: object, path: str = "") -> set[str]:
 )
 def test_node_name_defaults_to_the_host_name(host: str, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("socket.gethostname", lambda: host)
-    assert parse(SMALLEST, BASE, {}).node.name == name
+    assert parse(MINIMAL, BASE, {}).node.name == name
 
 
 def test_every_key_of_the_documented_example_has_a_field() -> None:
-    config: Config = parse(SMALLEST, BASE, {})
+    config: Config = parse(MINIMAL, BASE, {})
     assert keys(yaml.safe_load(DOCUMENTED)) <= keys(config.model_dump(mode="python"))
 
 
 def test_every_key_is_in_the_documentation() -> None:
     text = (ROOT / "docs" / "configuration.md").read_text()
-    missing = [key for key in sorted(keys(parse(SMALLEST, BASE, {}).model_dump())) if f"`{key}`" not in text]
+    missing = [key for key in sorted(keys(parse(MINIMAL, BASE, {}).model_dump())) if f"`{key}`" not in text]
     assert missing == []
 
 
@@ -415,5 +415,5 @@ def test_scrub_accepts_an_interval_or_off(written: object, seconds: float | None
 
 
 def test_zero_scrub_interval_is_refused() -> None:
-    (told,) = problems(storage={"scrub": 0})
-    assert told.startswith("storage.scrub")
+    (error,) = problems(storage={"scrub": 0})
+    assert error.startswith("storage.scrub")

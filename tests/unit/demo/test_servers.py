@@ -38,11 +38,11 @@ def test_cache_directory_follows_the_environment() -> None:
 def test_server_on_path_is_used_if_packages_are_unavailable(no_apt: Path) -> None:
     for name in ("mysqld", "mysqlbinlog", "mysqldump"):
         program(no_apt, name, "9.7.0")
-    said: list[str] = []
-    binaries = ensure("mysql-9.7", said.append)
+    output: list[str] = []
+    binaries = ensure("mysql-9.7", output.append)
     assert binaries.server == no_apt / "mysqld"
     assert binaries.version == "9.7.0"
-    assert said == [f"mysql-9.7: using {no_apt}/mysqld from PATH, version 9.7.0"]
+    assert output == [f"mysql-9.7: using {no_apt}/mysqld from PATH, version 9.7.0"]
 
 
 def test_a_server_on_path_of_the_other_flavor_is_refused(no_apt: Path) -> None:
@@ -55,9 +55,9 @@ def test_a_server_on_path_of_the_other_flavor_is_refused(no_apt: Path) -> None:
 def test_missing_server_error_says_what_to_install(no_apt: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert list(no_apt.iterdir()) == []
     assert main(["mariadb-11.8"]) == 1
-    said = capsys.readouterr().err
-    assert "mariadb-11.8 is not available on this machine" in said
-    assert "Install mariadbd and mariadb-binlog, version 11.8, so that they are on PATH" in said
+    output = capsys.readouterr().err
+    assert "mariadb-11.8 is not available on this machine" in output
+    assert "Install mariadbd and mariadb-binlog, version 11.8, so that they are on PATH" in output
 
 
 def test_missing_rattler_error_says_how_to_install_it(no_apt: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -109,8 +109,8 @@ def listed(names):
 
 def execute(statement, mariadb):
     view = FakeView.of_mariadb() if mariadb else FakeView()
-    facts = ConnectionInfo(42, host="127.0.0.1", port=5, user="repl")
-    return executor.SqlSession(facts, view, FakeNeighbours()).execute(statement.encode())
+    info = ConnectionInfo(42, host="127.0.0.1", port=5, user="repl")
+    return executor.SqlSession(info, view, FakeNeighbours()).execute(statement.encode())
 
 
 def test_sql_page_is_current():

@@ -20,11 +20,11 @@ SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
 
 def test_failed_change_of_one_server_keeps_source_status(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the metadata would keep calling the source protected, whatever its polls show."""
-    look = ServerStatus(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.READ_WRITE, GtidSet())
-    monkeypatch.setattr(Topology, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(look, None, time.monotonic() - 1)))
+    status = ServerStatus(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.READ_WRITE, GtidSet())
+    monkeypatch.setattr(Topology, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(status, None, time.monotonic() - 1)))
     monkeypatch.setattr(Topology, "connect", Mock(side_effect=Disconnected("it does not answer")))
     servers = Topology(Mock(), Mock(), Mock(), Mock())
     with pytest.raises(Disconnected), servers.changing(OTHER):
         pass
     assert servers.status(OTHER) is None
-    assert servers.status(SOURCE) is look
+    assert servers.status(SOURCE) is status

@@ -45,13 +45,13 @@ class MemoryCluster(MemoryLog):
         self.listeners: list[TermListener] = []
         self.refused = 0
         self.in_time = True
-        self.room = threading.Event()
-        self.room.set()
+        self.writable = threading.Event()
+        self.writable.set()
         self.waiting = False
 
     def propose(self, entries: Sequence[Entry]) -> int:
-        self.waiting = not self.room.is_set()
-        self.room.wait()
+        self.waiting = not self.writable.is_set()
+        self.writable.wait()
         self.refused += self.refusal is not None
         return super().propose(entries)
 
@@ -65,15 +65,15 @@ class MemoryCluster(MemoryLog):
 
     def lead(self, term: int) -> None:
         self.current = FakeLeaderTerm(self, term)
-        self.tell()
+        self.notify()
 
     def lose(self) -> None:
         if self.current is not None:
             self.current.ended = True
         self.current = None
-        self.tell()
+        self.notify()
 
-    def tell(self) -> None:
+    def notify(self) -> None:
         for listener in self.listeners:
             listener(self.current)
 
@@ -99,10 +99,10 @@ class Setup:
                 }
             }
         )
-        self.work = IngestManager(self.config, self.cluster, lambda: self.cluster.cluster_id)
-        self.cluster.add_commit_listener(self.work.committed)
-        self.cluster.listeners.append(self.work.set_leader_term)
-        self.work.start()
+        self.manager = IngestManager(self.config, self.cluster, lambda: self.cluster.cluster_id)
+        self.cluster.add_commit_listener(self.manager.committed)
+        self.cluster.listeners.append(self.manager.set_leader_term)
+        self.manager.start()
 
     def write(self, row: bytes) -> None:
         """Write a transaction and disconnect, because the fake source sends new events only on a new connection."""
@@ -111,9 +111,9 @@ class Setup:
 
     def change_settings(self, value: dict[str, Json]) -> None:
         index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: value}))])
-        self.work.reload_settings(self.cluster.leader_term(), index)
+        self.manager.reload_settings(self.cluster.leader_term(), index)
 
-    def holds_all(self) -> bool:
+    def caught_up(self) -> bool:
         return self.cluster.files() == {file.name: file.bytes for file in self.source.origin.files}
 
 
@@ -126,7 +126,7 @@ def setup(tmp_path: Path) -> Iterator[Setup]:
         setup = Setup(source, tmp_path)
         yield setup
         setup.cluster.lose()
-        setup.work.stop()
+        setup.manager.stop()
 
 
 def eventually(condition: Callable[[], object], what: str) -> None:
@@ -134,20 +134,20 @@ def eventually(condition: Callable[[], object], what: str) -> None:
 
 
 def is_reading(setup: Setup) -> bool:
-    return setup.work.status().state is SourceState.CONNECTED
+    return setup.manager.status().state is SourceState.CONNECTED
 
 
 def test_first_leader_stores_settings_and_cluster_uuid_once(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
-    facts = setup.cluster.state.metadata
-    assert facts[KEY_SETTINGS] == seed(setup.config)
-    assert "open sesame" not in str(facts)
-    uuid, states = facts[KEY_CLUSTER_UUID], setup.cluster.kinds().count(Kind.STATE)
+    eventually(setup.caught_up, "the log to hold the source's file")
+    metadata = setup.cluster.state.metadata
+    assert metadata[KEY_SETTINGS] == seed(setup.config)
+    assert "open sesame" not in str(metadata)
+    uuid, states = metadata[KEY_CLUSTER_UUID], setup.cluster.kinds().count(Kind.STATE)
     setup.cluster.lose()
     setup.cluster.lead(2)
     setup.write(b"two")
-    eventually(setup.holds_all, "the second transaction")
+    eventually(setup.caught_up, "the second transaction")
     assert setup.cluster.state.metadata[KEY_CLUSTER_UUID] == uuid
     assert setup.cluster.kinds().count(Kind.STATE) == states
 
@@ -159,7 +159,7 @@ def test_force_new_cluster_gets_new_server_uuid(setup: Setup) -> None:
         return setup.cluster.state.metadata.get(KEY_CLUSTER_UUID)
 
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "all to be read")
+    eventually(setup.caught_up, "all to be read")
     former = uuid()
     setup.cluster.lose()
     setup.cluster.cluster_id = "a-cluster.1"
@@ -169,7 +169,7 @@ def test_force_new_cluster_gets_new_server_uuid(setup: Setup) -> None:
     setup.cluster.lose()
     setup.cluster.lead(3)
     setup.write(b"two")
-    eventually(setup.holds_all, "the rest to be read")
+    eventually(setup.caught_up, "the rest to be read")
     assert uuid() == own
 
 
@@ -184,21 +184,21 @@ def test_seeding_does_not_overwrite_concurrent_settings_change(setup: Setup, mon
 
     monkeypatch.setattr(leader, "seed", meanwhile)
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     assert setup.cluster.state.metadata[KEY_SETTINGS] == wanted
 
 
 def test_new_leader_cancels_unfinished_transaction(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     setup.cluster.lose()
     eventually(lambda: not is_reading(setup), "the reader to end")
-    place = setup.cluster.state.end_pos
+    position = setup.cluster.state.end_pos
     half = setup.cluster.entries[-1]
-    setup.cluster.propose([fragment(half, place)])
+    setup.cluster.propose([fragment(half, position)])
     setup.cluster.lead(2)
     setup.write(b"two")
-    eventually(setup.holds_all, "the second transaction")
+    eventually(setup.caught_up, "the second transaction")
     assert Kind.CANCEL in setup.cluster.kinds()
     assert setup.cluster.state.open_index is None
 
@@ -230,7 +230,7 @@ def test_deposed_leader_sends_no_ack_even_if_its_index_commits(setup: Setup) -> 
 def test_entries_lost_with_leadership_are_read_again(setup: Setup) -> None:
     """No entry is accepted after a lost one, and the next leader term resumes at the end of the log."""
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     setup.cluster.held_back = True
     last = setup.cluster.last_index
     setup.write(b"two")
@@ -241,7 +241,7 @@ def test_entries_lost_with_leadership_are_read_again(setup: Setup) -> None:
     setup.cluster.held_back = False
     setup.cluster.lead(3)
     setup.write(b"three")
-    eventually(setup.holds_all, "both transactions")
+    eventually(setup.caught_up, "both transactions")
 
 
 def rebuild(cluster: MemoryCluster) -> None:
@@ -256,56 +256,56 @@ def test_failed_proposal_is_retried_during_leader_term(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(lambda: setup.cluster.refused >= 3, "some attempts")
     setup.cluster.refusal = None
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
 
 
 def test_stopped_source_is_not_read_until_started(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
-    facts = setup.cluster.state.metadata
-    setup.change_settings(stopped(setup.config, facts, True))
-    assert setup.work.await_applied(setup.cluster.leader_term(), 60)
+    eventually(setup.caught_up, "the log to hold the source's file")
+    metadata = setup.cluster.state.metadata
+    setup.change_settings(stopped(setup.config, metadata, True))
+    assert setup.manager.await_applied(setup.cluster.leader_term(), 60)
     assert not is_reading(setup)
     setup.write(b"two")
     setup.cluster.lose()
     setup.cluster.lead(2)
-    assert not setup.holds_all()
-    facts = setup.cluster.state.metadata
-    setup.change_settings(stopped(setup.config, facts, False))
-    eventually(setup.holds_all, "the second transaction")
+    assert not setup.caught_up()
+    metadata = setup.cluster.state.metadata
+    setup.change_settings(stopped(setup.config, metadata, False))
+    eventually(setup.caught_up, "the second transaction")
 
 
 def test_counters_accumulate_across_leader_terms(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
-    before = setup.work.status()
+    eventually(setup.caught_up, "the log to hold the source's file")
+    before = setup.manager.status()
     setup.cluster.lose()
     setup.write(b"two")  # before the next reader connects, so that this adds no reconnect
     setup.cluster.lead(2)
-    eventually(setup.holds_all, "the second transaction")
-    now = setup.work.status()
+    eventually(setup.caught_up, "the second transaction")
+    now = setup.manager.status()
     assert now.transactions == before.transactions + 1
     assert now.reconnects == 1
 
 
 def test_pause_stops_reading_until_resume(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
-    assert setup.work.pause(setup.cluster.leader_term(), 60)
+    eventually(setup.caught_up, "the log to hold the source's file")
+    assert setup.manager.pause(setup.cluster.leader_term(), 60)
     assert not is_reading(setup)
     setup.write(b"two")
-    setup.work.resume()
-    eventually(setup.holds_all, "the second transaction")
+    setup.manager.resume()
+    eventually(setup.caught_up, "the second transaction")
 
 
 def test_timed_out_pause_resumes_reading(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     setup.cluster.in_time = False
-    assert not setup.work.pause(setup.cluster.leader_term(), 0.1)
+    assert not setup.manager.pause(setup.cluster.leader_term(), 0.1)
     setup.cluster.in_time = True
     setup.write(b"two")
-    eventually(setup.holds_all, "the second transaction")
+    eventually(setup.caught_up, "the second transaction")
 
 
 def switch_to(setup: Setup, endpoint: Address) -> Switch:
@@ -314,68 +314,68 @@ def switch_to(setup: Setup, endpoint: Address) -> Switch:
 
 def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     with FakeSource(setup.source.origin) as other:  # same server_uuid, different endpoint
         leader_term = setup.cluster.leader_term()
-        assert setup.work.pause(leader_term, 60)
+        assert setup.manager.pause(leader_term, 60)
         switch = switch_to(setup, other.endpoint)
-        assert setup.work.switch_source(switch, leader_term, 60) is None
+        assert setup.manager.switch_source(switch, leader_term, 60) is None
         assert is_reading(setup)
-        assert setup.work.status().endpoint == other.endpoint
+        assert setup.manager.status().endpoint == other.endpoint
         assert setup.cluster.state.metadata[KEY_SETTINGS] == switch.settings
         assert len(setup.cluster.files()) == 2, "what the log held is not looked for in its files"
         later = changed(setup.config, setup.cluster.state.metadata, {"server_id": 77})
-        connections = setup.work.status().reconnects
+        connections = setup.manager.status().reconnects
         setup.change_settings(later)
-        eventually(lambda: is_reading(setup) and setup.work.status().reconnects > connections, "a new connection")
+        eventually(lambda: is_reading(setup) and setup.manager.status().reconnects > connections, "a new connection")
         setup.source.origin.write(b"two")
         other.disconnect()
         eventually(lambda: b"two" in b"".join(setup.cluster.files().values()), "the second transaction")
         assert setup.cluster.state.metadata[KEY_SETTINGS] == later, "an order after the switch stays"
         setup.cluster.lose()
         setup.cluster.lead(2)
-        eventually(lambda: is_reading(setup) and setup.work.status().endpoint == other.endpoint, "the next leader")
+        eventually(lambda: is_reading(setup) and setup.manager.status().endpoint == other.endpoint, "the next leader")
 
 
 def test_switch_to_unreachable_source_changes_nothing(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader, "FIRST_EVENT_TIMEOUT", 0.5)
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     before = list(setup.cluster.entries)
     with FakeSource(setup.source.origin) as other:
         gone = other.endpoint
     leader_term = setup.cluster.leader_term()
-    assert setup.work.pause(leader_term, 60)
-    assert "cannot connect" in (setup.work.switch_source(switch_to(setup, gone), leader_term, 60) or "")
+    assert setup.manager.pause(leader_term, 60)
+    assert "cannot connect" in (setup.manager.switch_source(switch_to(setup, gone), leader_term, 60) or "")
     assert setup.cluster.entries == before
-    setup.work.resume()
+    setup.manager.resume()
     setup.write(b"two")
-    eventually(setup.holds_all, "the old source to be read on")
+    eventually(setup.caught_up, "the old source to be read on")
 
 
 def test_switch_is_aborted_when_its_leader_term_ends(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     before = setup.cluster.state.metadata[KEY_SETTINGS]
     with FakeSource(setup.source.origin) as other:
         leader_term = setup.cluster.leader_term()
-        assert setup.work.pause(leader_term, 60)
+        assert setup.manager.pause(leader_term, 60)
         switch = switch_to(setup, other.endpoint)
         setup.cluster.lose()
         setup.cluster.lead(2)
         with pytest.raises(NotLeaderError):
-            setup.work.switch_source(switch, leader_term, 60)
+            setup.manager.switch_source(switch, leader_term, 60)
         setup.write(b"two")
-        eventually(setup.holds_all, "the old source to be read on")
+        eventually(setup.caught_up, "the old source to be read on")
         assert setup.cluster.state.metadata[KEY_SETTINGS] == before
 
 
 def test_settings_take_effect_only_once_committed(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(lambda: setup.holds_all() and is_reading(setup), "the log to hold the source's file")
+    eventually(lambda: setup.caught_up() and is_reading(setup), "the log to hold the source's file")
     setup.cluster.held_back = True
     setup.change_settings(stopped(setup.config, setup.cluster.state.metadata, True))
-    assert not setup.work._restart
+    assert not setup.manager._restart
     assert is_reading(setup)
     setup.cluster.release()
     eventually(lambda: not is_reading(setup), "the reader to end")
@@ -390,22 +390,22 @@ def test_second_reader_starts_only_after_first_has_exited(setup: Setup, monkeypa
     stop = SourceReader.stop
     stops: list[SourceReader] = []
 
-    def impatient(reader: SourceReader, timeout: float = 0.05) -> bool:
+    def stop_quickly(reader: SourceReader, timeout: float = 0.05) -> bool:
         stops.append(reader)
         return stop(reader, timeout)
 
-    monkeypatch.setattr(SourceReader, "stop", impatient)
+    monkeypatch.setattr(SourceReader, "stop", stop_quickly)
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
-    setup.cluster.room.clear()
+    eventually(setup.caught_up, "the log to hold the source's file")
+    setup.cluster.writable.clear()
     setup.write(b"two")
     eventually(lambda: setup.cluster.waiting, "the reader to propose")
-    setup.work.reload_settings(setup.cluster.leader_term(), setup.cluster.commit_index)
+    setup.manager.reload_settings(setup.cluster.leader_term(), setup.cluster.commit_index)
     eventually(lambda: len(stops) > 1 or readers() > 1, "another attempt to end it")
     assert readers() == 1
-    setup.cluster.room.set()
-    eventually(lambda: stops[0] is not setup.work._reader, "the next reader")
-    eventually(setup.holds_all, "the second transaction")
+    setup.cluster.writable.set()
+    eventually(lambda: stops[0] is not setup.manager._reader, "the next reader")
+    eventually(setup.caught_up, "the second transaction")
 
 
 def test_pause_fails_and_no_new_dump_starts_while_reader_is_stuck(
@@ -425,13 +425,13 @@ def test_pause_fails_and_no_new_dump_starts_while_reader_is_stuck(
     monkeypatch.setattr(setup.cluster, "propose", slow)
     setup.cluster.lead(1)
     assert stuck.wait(60)
-    assert not setup.work.pause(setup.cluster.leader_term(), 0.3)  # True would mean that reading has stopped
-    setup.work.resume()
+    assert not setup.manager.pause(setup.cluster.leader_term(), 0.3)  # True would mean that reading has stopped
+    setup.manager.resume()
     assert sum(command[0] in (0x12, 0x1E) for command in setup.source.commands) == 1  # binlog dumps
     free.set()
-    eventually(setup.holds_all, "the log to hold the source's file")
-    assert setup.work.pause(setup.cluster.leader_term(), 60)
-    setup.work.resume()
+    eventually(setup.caught_up, "the log to hold the source's file")
+    assert setup.manager.pause(setup.cluster.leader_term(), 60)
+    setup.manager.resume()
 
 
 @pytest.mark.parametrize("step", [(SourceProbe, "__init__"), (SourceReader, "start"), (IngestManager, "_wait")])
@@ -453,49 +453,49 @@ def test_failure_at_any_step_leaks_no_reader_thread(
     monkeypatch.setattr(where, name, fails_once)
     setup.cluster.lead(1)
     assert failed.wait(60)
-    eventually(setup.holds_all, "the log to hold the source's file")
-    assert setup.work.pause(setup.cluster.leader_term(), 60)
+    eventually(setup.caught_up, "the log to hold the source's file")
+    assert setup.manager.pause(setup.cluster.leader_term(), 60)
     assert readers() == 0
-    setup.work.resume()
+    setup.manager.resume()
 
 
 def test_reader_is_notified_only_of_commits_in_its_leader_term(setup: Setup) -> None:
     """The indexes of its last entries may now hold another leader's entries."""
-    work, heard = IngestManager(setup.config, setup.cluster, str), list[int]()
-    reader: Any = SimpleNamespace(committed=heard.append)
+    manager, notified = IngestManager(setup.config, setup.cluster, str), list[int]()
+    reader: Any = SimpleNamespace(committed=notified.append)
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
-    work._reader, work._reader_term = reader, first
+    manager._reader, manager._reader_term = reader, first
     for index, leader_term in enumerate((first, None, second)):
-        work.set_leader_term(leader_term)
-        work.committed(index)
-    assert heard == [0]
+        manager.set_leader_term(leader_term)
+        manager.committed(index)
+    assert notified == [0]
 
 
 def test_source_clock_is_queried_on_demand(setup: Setup) -> None:
     """The source's clock may have been changed since the dump began."""
-    assert setup.work.source_clock(60) is None
+    assert setup.manager.source_clock(60) is None
     setup.source.variables["unix_timestamp()"] = "5000000000"
     setup.source.variables["lower(server_uuid)"] = str(setup.source.origin.server_uuid)
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     setup.source.variables["unix_timestamp()"] = "1000"
-    assert (setup.work.status().clock or 0) > 4e9
-    clock = setup.work.source_clock(60)
+    assert (setup.manager.status().clock or 0) > 4e9
+    clock = setup.manager.source_clock(60)
     assert clock is not None
     assert clock < 2000
-    assert (setup.work.status().clock or 0) < 2000, "and whoever looks at the metrics learns of it"
+    assert (setup.manager.status().clock or 0) < 2000, "and whoever looks at the metrics learns of it"
 
 
 def test_hung_or_invalid_probe_response_blocks_nothing(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.holds_all, "the log to hold the source's file")
+    eventually(setup.caught_up, "the log to hold the source's file")
     for answer in ({}, {"lower(server_uuid)": "another"}, {"lower(server_uuid)": str(setup.source.origin.server_uuid)}):
         setup.source.variables |= {**answer, "show binary log status": "one column"}
-        assert setup.work.ask_source("level", 60) is None
+        assert setup.manager.ask_source("level", 60) is None
     setup.source.mute = True
-    assert setup.work.ask_source("untold", 0.1) is None
-    asking = threading.Thread(target=setup.work.ask_source, args=("level", 3600))
-    asking.start()
-    setup.work.stop()
-    asking.join(60)
-    assert not asking.is_alive()
+    assert setup.manager.ask_source("untold", 0.1) is None
+    query_thread = threading.Thread(target=setup.manager.ask_source, args=("level", 3600))
+    query_thread.start()
+    setup.manager.stop()
+    query_thread.join(60)
+    assert not query_thread.is_alive()

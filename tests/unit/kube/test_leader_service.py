@@ -18,7 +18,7 @@ from kingbus_node.kube.leader_service import MANAGER, POD_NAME_LABEL, TERM_ANNOT
 _DEADLINE = 60.0
 
 
-def reign(term: int) -> FakeLeaderTerm:
+def leader_term(term: int) -> FakeLeaderTerm:
     return FakeLeaderTerm(MemoryLog(), term)
 
 
@@ -145,11 +145,11 @@ def test_service_is_patched_only_while_leading() -> None:
     follower = LeaderService(services, "orders", "orders-0")
     try:
         follower.set_leader_term(None)
-        follower.set_leader_term(reign(3))
+        follower.set_leader_term(leader_term(3))
         services.wait_for("orders-0", 3)
         follower.set_leader_term(None)
         select_pod(services, "orders", "orders-1", 4)
-        follower.set_leader_term(reign(5))
+        follower.set_leader_term(leader_term(5))
         services.wait_for("orders-0", 5)
     finally:
         follower.close()
@@ -166,7 +166,7 @@ def test_patch_is_retried_until_the_api_server_is_back() -> None:
     ]
     follower = LeaderService(services, "orders", "orders-0")
     try:
-        follower.set_leader_term(reign(3))
+        follower.set_leader_term(leader_term(3))
         services.wait_for("orders-0", 3)
     finally:
         follower.close()
@@ -183,7 +183,7 @@ def test_retries_stop_when_leadership_is_lost() -> None:
 
     services.get = get  # type: ignore[method-assign]
     follower = LeaderService(services, "orders", "orders-0")
-    follower.set_leader_term(reign(3))
+    follower.set_leader_term(leader_term(3))
     assert asked.wait(_DEADLINE)
     follower.set_leader_term(None)
     follower.close()

@@ -24,7 +24,7 @@ class Server(ThreadingHTTPServer):
         self.role = "leader"
         self.transfer = 200
         self.selected = "orders-0"
-        self.asked: list[str] = []
+        self.requests: list[str] = []
         self.tokens: set[str | None] = set()
 
     @property
@@ -44,7 +44,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         it = self.server
-        it.asked.append(f"GET {self.path}")
+        it.requests.append(f"GET {self.path}")
         it.tokens.add(self.headers.get("Authorization"))
         if self.path == "/v1/status":
             self.answer(200, {"role": it.role})
@@ -55,7 +55,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         it = self.server
-        it.asked.append(f"POST {self.path}")
+        it.requests.append(f"POST {self.path}")
         it.role = "follower"
         self.answer(it.transfer, {"leader": "orders-1"} if it.transfer == 200 else {"detail": "nobody can take over"})
 
@@ -92,7 +92,7 @@ def test_leader_transfers_and_waits_for_the_service_to_follow(tmp_path: Path, mo
         monkeypatch.setattr(ServiceApi, "in_pod", classmethod(lambda *_: services))
         assert prestop.main(environment(server, tmp_path)) == 0
         service = "GET /api/v1/namespaces/shop/services/orders"
-        assert server.asked == ["GET /v1/status", "POST /v1/leader/transfer", service, service]
+        assert server.requests == ["GET /v1/status", "POST /v1/leader/transfer", service, service]
         assert server.tokens == {"Bearer secret"}
 
 
@@ -100,23 +100,23 @@ def test_follower_does_not_transfer_leadership(tmp_path: Path) -> None:
     with serving() as server:
         server.role = "follower"
         assert prestop.main(environment(server, tmp_path)) == 0
-        assert server.asked == ["GET /v1/status"]
+        assert server.requests == ["GET /v1/status"]
 
 
 def test_hook_succeeds_if_the_transfer_is_refused(tmp_path: Path) -> None:
-    told: list[str] = []
+    messages: list[str] = []
     with serving() as server:
         server.transfer = 409
-        assert prestop.main(environment(server, tmp_path), told.append) == 0
-    assert "nobody can take over" in told[0]
-    assert "secret" not in told[0]
+        assert prestop.main(environment(server, tmp_path), messages.append) == 0
+    assert "nobody can take over" in messages[0]
+    assert "secret" not in messages[0]
 
 
 def test_hook_succeeds_if_the_node_is_unreachable(tmp_path: Path) -> None:
-    told: list[str] = []
-    assert prestop.main({"KINGBUS_ADMIN": "http://127.0.0.1:1"}, told.append) == 0
-    assert "could not transfer leadership" in told[0]
-    assert prestop.main({"KINGBUS_ADMIN_TOKEN_FILE": str(tmp_path / "none")}, told.append) == 0
+    messages: list[str] = []
+    assert prestop.main({"KINGBUS_ADMIN": "http://127.0.0.1:1"}, messages.append) == 0
+    assert "could not transfer leadership" in messages[0]
+    assert prestop.main({"KINGBUS_ADMIN_TOKEN_FILE": str(tmp_path / "none")}, messages.append) == 0
 
 
 def test_service_api_reads_a_service_or_reports_no_response(tmp_path: Path) -> None:

@@ -26,32 +26,32 @@ SECRET = "a-secret-token"
 
 
 @contextmanager
-def answering(body: bytes, status: int = 200, **headers: str) -> Iterator[tuple[str, RequestLog]]:
+def fixed_server(body: bytes, status: int = 200, **headers: str) -> Iterator[tuple[str, RequestLog]]:
     """Run an API server with one fixed response. Yield its URL and a log of request paths and credentials."""
-    asked: RequestLog = []
+    requests: RequestLog = []
     sent = {name.replace("_", "-"): value for name, value in headers.items()}
-    handler = type("_", (FixedHandler,), {"status": status, "headers_sent": sent, "body": body, "asked": asked})
+    handler = type("_", (FixedHandler,), {"status": status, "headers_sent": sent, "body": body, "asked": requests})
     with HTTPServer(("127.0.0.1", 0), handler) as server:
         thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.01})
         thread.start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}", asked
+            yield f"http://127.0.0.1:{server.server_port}", requests
         finally:
             server.shutdown()
             thread.join()
 
 
-def ask(configuration: Configuration, question: Callable[[Api], Awaitable[object]]) -> object:
+def call_api(configuration: Configuration, call: Callable[[Api], Awaitable[object]]) -> object:
     async def main() -> object:
         async with Api(configuration) as api:
-            return await question(api)
+            return await call(api)
 
     return asyncio.run(main())
 
 
 def fails(configuration: Configuration) -> ApiError:
     with pytest.raises(ApiError) as caught:
-        ask(configuration, lambda api: api.list("Pod", "shop"))
+        call_api(configuration, lambda api: api.list("Pod", "shop"))
     return caught.value
 
 
@@ -95,11 +95,11 @@ def test_in_cluster_token_is_reloaded(pod: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_kubeconfig_credentials_are_used_outside_cluster(tmp_path: Path) -> None:
-    with answering(b'{"items": []}') as (url, asked):
+    with fixed_server(b'{"items": []}') as (url, requests):
         found = asyncio.run(login(kubeconfig(tmp_path, token=SECRET)))
         found.host = url
-        assert ask(found, lambda api: api.list("Pod", "shop", {"a/b": "c", "d": "e"})) == []
-    assert asked == [("/api/v1/namespaces/shop/pods?limit=50&labelSelector=a/b%3Dc,d%3De", f"Bearer {SECRET}")]
+        assert call_api(found, lambda api: api.list("Pod", "shop", {"a/b": "c", "d": "e"})) == []
+    assert requests == [("/api/v1/namespaces/shop/pods?limit=50&labelSelector=a/b%3Dc,d%3De", f"Bearer {SECRET}")]
 
 
 @pytest.mark.parametrize("text", ["", "{", f'{{"users": [{{"token": "{SECRET}"}}], "current-context": "x"}}'])
@@ -112,7 +112,7 @@ def test_invalid_kubeconfig_error_does_not_leak_token(tmp_path: Path, text: str)
 
 def test_api_error_has_reason_and_retry_after() -> None:
     status = {"kind": "Status", "reason": "TooManyRequests", "message": "later"}
-    with answering(json.dumps(status).encode(), 429, Retry_After="7") as (url, _):
+    with fixed_server(json.dumps(status).encode(), 429, Retry_After="7") as (url, _):
         error = fails(Configuration(url, api_key={"BearerToken": f"Bearer {SECRET}"}))
     assert (error.status, error.reason, error.message, error.retry_after) == (429, "TooManyRequests", "later", 7.0)
     assert SECRET not in repr(error)
@@ -120,7 +120,7 @@ def test_api_error_has_reason_and_retry_after() -> None:
 
 def test_oversized_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "_MAX_RESPONSE_BYTES", 1 << 20)
-    with answering(b" " * (2 << 20)) as (url, _):
+    with fixed_server(b" " * (2 << 20)) as (url, _):
         error = fails(Configuration(url))
     assert (error.status, error.message) == (0, "GET /api/v1/namespaces/shop/pods: the response has more than 1 MiB")
 
@@ -137,7 +137,7 @@ def test_clock_follows_api_server_date_header(monkeypatch: pytest.MonkeyPatch) -
         await api.get("Pod", "shop", "a")
         return api.now()
 
-    with answering(b"{}") as (address, _):
-        found = ask(Configuration(host=address), later)
+    with fixed_server(b"{}") as (address, _):
+        found = call_api(Configuration(host=address), later)
     assert isinstance(found, datetime.datetime)
     assert abs(found - datetime.datetime(2100, 1, 1, tzinfo=datetime.UTC)) < datetime.timedelta(minutes=1)

@@ -28,7 +28,7 @@ from kingbus_operator.planning.status import status
 SIZES = (1, 3, 5)
 
 
-def remade(old: int, new: int, lost: set[int], how: Callable[[Model, int], None]) -> Model:
+def recreated(old: int, new: int, lost: set[int], how: Callable[[Model, int], None]) -> Model:
     """Return a cluster whose BinlogCluster was deleted and recreated, with all volumes retained except `lost`."""
     world = running(old)
     world.recreate(new)
@@ -47,7 +47,7 @@ def problems(world: Model) -> dict[str, str]:
     return {problem.reason: problem.message for problem in plan(world.wanted, world.observed()).problems}
 
 
-def is_whole(world: Model) -> None:
+def assert_healthy(world: Model) -> None:
     """Assert that the original cluster is the only one, has the desired voters, and has its id on every claim."""
     size = world.wanted.cluster.spec.replicas
     raft = world.raft
@@ -67,12 +67,12 @@ def is_whole(world: Model) -> None:
 def test_recreating_over_retained_volumes_resumes_same_cluster(
     old: int, lost: set[int], new: int, how: Callable[[Model, int], None]
 ) -> None:
-    world = remade(old, new, lost, how)
+    world = recreated(old, new, lost, how)
     acknowledged = world.raft.commit_index
 
     world.settle()
 
-    is_whole(world)
+    assert_healthy(world)
     assert world.raft.commit_index > acknowledged
     assert not world.actions(BootstrapCluster)
 
@@ -83,16 +83,16 @@ def test_recreating_over_retained_volumes_resumes_same_cluster(
 def test_lost_majority_waits_for_force_new_cluster(
     old: int, lost: set[int], new: int, how: Callable[[Model, int], None]
 ) -> None:
-    world = remade(old, new, lost, how)
+    world = recreated(old, new, lost, how)
 
     for _ in range(30):
         world.step()
 
     assert len(world.rafts.clusters) == 1
     left = [name(ordinal) for ordinal in range(old) if ordinal not in lost]
-    told = problems(world)["MajorityLost"]
-    assert told.startswith(f"too few volumes of the {old} voters are left to elect a leader ({', '.join(left)})")
-    assert f"`kubectl exec {left[0]} -- kingbus init --force-new-cluster`" in told
+    reported = problems(world)["MajorityLost"]
+    assert reported.startswith(f"too few volumes of the {old} voters are left to elect a leader ({', '.join(left)})")
+    assert f"`kubectl exec {left[0]} -- kingbus init --force-new-cluster`" in reported
     seen = status(world.wanted, world.observed(), plan(world.wanted, world.observed()), {}, "2026-01-01T00:00:00Z")
     assert (seen["phase"], seen["clusterId"]) == ("Degraded", world.raft.id)
 
@@ -130,7 +130,7 @@ def test_recovery_advice_names_longest_surviving_log() -> None:
 def test_single_node_cluster_is_not_rebootstrapped_after_volume_loss(
     new: int, how: Callable[[Model, int], None]
 ) -> None:
-    world = remade(1, new, {0}, how)
+    world = recreated(1, new, {0}, how)
     for _ in range(30):
         world.step()
     assert len(world.rafts.clusters) == 1
@@ -138,7 +138,7 @@ def test_single_node_cluster_is_not_rebootstrapped_after_volume_loss(
 
 
 def test_new_cluster_is_bootstrapped_when_no_volume_was_retained() -> None:
-    world = remade(3, 1, {0, 1, 2}, deleted)
+    world = recreated(3, 1, {0, 1, 2}, deleted)
     world.settle()
     assert [world.disks(raft) for raft in world.rafts.clusters] == [[], [0]]
 
@@ -154,29 +154,29 @@ def test_bootstrap_survives_operator_crash_at_any_step(last: int) -> None:
             world.kubelet(ordinal)
         world.rafts.step()
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 @pytest.mark.parametrize("which", [{}, {"name": "0123456789abcdef"}])
 def test_bootstrap_from_archive(which: dict[str, str]) -> None:
     world = Model(desired(replicas=3, archive={"url": "s3://binlogs/orders"}, bootstrap={"archive": which}))
     world.settle()
-    is_whole(world)
-    (order,) = world.actions(BootstrapCluster)
-    assert isinstance(order, BootstrapCluster)
-    assert (order.voters, order.archive) == (3, FromArchive(**which))
+    assert_healthy(world)
+    (command,) = world.actions(BootstrapCluster)
+    assert isinstance(command, BootstrapCluster)
+    assert (command.voters, command.archive) == (3, FromArchive(**which))
 
 
 def test_bootstrap_is_recorded_on_claim_before_command_is_sent() -> None:
     world = Model(desired(replicas=3))
     while not world.actions(BootstrapCluster):
         world.step()
-    (order,) = world.actions(BootstrapCluster)
+    (command,) = world.actions(BootstrapCluster)
     mark = world.actions(MarkVolume)[0]
-    assert isinstance(order, BootstrapCluster)
+    assert isinstance(command, BootstrapCluster)
     assert isinstance(mark, MarkVolume)
-    assert (mark.claim, mark.cluster, mark.incarnation) == (f"data-{name(0)}", order.cluster, order.incarnation)
-    assert (order.pod, order.voters, world.cluster_id) == (name(0), 3, order.cluster)
+    assert (mark.claim, mark.cluster, mark.incarnation) == (f"data-{name(0)}", command.cluster, command.incarnation)
+    assert (command.pod, command.voters, world.cluster_id) == (name(0), 3, command.cluster)
 
 
 @pytest.mark.parametrize("ordinal", [0, 1])
@@ -188,7 +188,7 @@ def test_volume_lost_before_bootstrap_is_replaced(ordinal: int) -> None:
     world.lose_volume(ordinal)
     world.unschedulable.clear()
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_crashing_pod_blocks_bootstrap_and_is_reported() -> None:
@@ -199,9 +199,9 @@ def test_crashing_pod_blocks_bootstrap_and_is_reported() -> None:
     for _ in range(10):
         world.step()
     assert world.rafts.clusters == []
-    told = problems(world)["VolumeNotAsked"]
-    assert "pod orders-2 does not respond" in told
-    assert "delete the claim and the pod" in told
+    reported = problems(world)["VolumeNotAsked"]
+    assert "pod orders-2 does not respond" in reported
+    assert "delete the claim and the pod" in reported
 
     del world.claims[2], world.pods[2]
     for _ in range(10):
@@ -225,7 +225,7 @@ def test_lost_volume_does_not_block_update_of_stuck_pod() -> None:
         world.controller()
     world.unschedulable.clear()
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_manual_init_during_bootstrap_creates_no_second_cluster() -> None:
@@ -237,7 +237,7 @@ def test_manual_init_during_bootstrap_creates_no_second_cluster() -> None:
     world.unschedulable.clear()
     world.settle()
     assert world.raft.id == "typed"
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_pods_with_id_of_abandoned_bootstrap_are_recreated() -> None:
@@ -258,7 +258,7 @@ def test_pods_with_id_of_abandoned_bootstrap_are_recreated() -> None:
     del world.claims[0]
     world.controller()
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
     assert len(world.actions(BootstrapCluster)) == 1
 
 
@@ -280,7 +280,7 @@ def test_bootstrap_waits_to_poll_retained_volumes_behind_new_claims() -> None:
 
     world.unschedulable.clear()
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_recorded_cluster_id_yields_to_cluster_found_on_volumes() -> None:
@@ -303,7 +303,7 @@ def test_recorded_cluster_id_yields_to_cluster_found_on_volumes() -> None:
     world.unschedulable.clear()
     world.settle()
     assert world.raft.id == old
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_foreign_volumes_bound_after_bootstrap_do_not_elect_leader() -> None:
@@ -347,7 +347,7 @@ def test_volume_lost_before_id_is_recorded_is_chosen_again(how: Callable[[Model,
     assert not world.cluster_id
     how(world, 0)
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 @pytest.mark.parametrize("rounds", range(1, 9))
@@ -360,12 +360,12 @@ def test_first_volume_lost_at_any_step_converges_or_is_reported(rounds: int) -> 
         world.step()
     if not problems(world).keys() & {"ClusterLost", "MajorityLost"}:
         world.rafts.clusters = [raft for raft in world.rafts.clusters if world.disks(raft)]
-        is_whole(world)
+        assert_healthy(world)
 
 
 def test_bootstrap_waits_until_retained_volumes_are_polled() -> None:
     """Claims of release 0.1.0 have no cluster id, and the pods of the retained ones cannot be scheduled."""
-    world = remade(3, 1, {0}, deleted)
+    world = recreated(3, 1, {0}, deleted)
     for claim in world.claims.values():
         claim.cluster = ""
     world.unschedulable = {1, 2}
@@ -376,7 +376,7 @@ def test_bootstrap_waits_until_retained_volumes_are_polled() -> None:
 
     world.unschedulable.clear()
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_upgraded_cluster_is_not_mistaken_for_new_one() -> None:
@@ -395,7 +395,7 @@ def test_upgraded_cluster_is_not_mistaken_for_new_one() -> None:
 
     world.unschedulable.clear()
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_leader_of_release_0_1_0_counts_as_bootstrapped() -> None:
@@ -408,8 +408,8 @@ def test_leader_of_release_0_1_0_counts_as_bootstrapped() -> None:
     (change,) = plan(world.wanted, seen).actions
     assert isinstance(change, Apply), "new pods are told of no cluster then"
     objects = {**seen.objects, ("StatefulSet", NAME): change.manifest}
-    made = plan(world.wanted, replace(seen, objects=objects))
-    assert (made.actions, made.progress, made.problems) == ((), None, ())
+    result = plan(world.wanted, replace(seen, objects=objects))
+    assert (result.actions, result.progress, result.problems) == ((), None, ())
 
 
 @pytest.mark.parametrize("room", [{0}, {0, 1}])
@@ -425,7 +425,7 @@ def test_replication_waits_for_expected_voters_until_scaled_down(room: set[int])
 
     world.change(replicas=1)
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_scale_down_to_one_before_any_pod_is_scheduled() -> None:
@@ -435,7 +435,7 @@ def test_scale_down_to_one_before_any_pod_is_scheduled() -> None:
     world.change(replicas=1)
     world.unschedulable = {1, 2}
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_repeated_scaling_survives_loss_of_first_volume() -> None:
@@ -443,11 +443,11 @@ def test_repeated_scaling_survives_loss_of_first_volume() -> None:
     for size in (3, 1, 3):
         world.change(replicas=size)
         world.settle()
-        is_whole(world)
+        assert_healthy(world)
         if size == 3:
             world.empty_volume(0)
             world.settle()
-            is_whole(world)
+            assert_healthy(world)
 
 
 def test_volume_loss_after_scale_to_one_polls_retained_volumes() -> None:
@@ -465,12 +465,12 @@ def test_volume_loss_after_scale_to_one_polls_retained_volumes() -> None:
 
 def test_recreated_with_one_pod_then_scaled_to_three_is_same_cluster() -> None:
     """Release 0.1.0 ended up with two clusters here, and reported that it had converged."""
-    world = remade(3, 1, {0}, deleted)
+    world = recreated(3, 1, {0}, deleted)
     for _ in range(4):
         world.step()
     world.change(replicas=3)
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_volumes_awaiting_garbage_collection_are_not_reused() -> None:
@@ -479,10 +479,10 @@ def test_volumes_awaiting_garbage_collection_are_not_reused() -> None:
     world.recreate(3)
     seen = world.observed()
     left = replace(seen, claims=[replace(claim, owner_deleted=True) for claim in seen.claims])
-    made = plan(world.wanted, left)
-    assert "clusterId" not in status(world.wanted, left, made, {}, "2026-01-01T00:00:00Z")
-    assert made.actions == ()
-    assert made.progress == "waiting for the volumes of a previous BinlogCluster of this name to be deleted"
+    result = plan(world.wanted, left)
+    assert "clusterId" not in status(world.wanted, left, result, {}, "2026-01-01T00:00:00Z")
+    assert result.actions == ()
+    assert result.progress == "waiting for the volumes of a previous BinlogCluster of this name to be deleted"
 
 
 def test_cluster_id_is_not_taken_from_terminating_claims() -> None:
@@ -492,10 +492,10 @@ def test_cluster_id_is_not_taken_from_terminating_claims() -> None:
     claims = [replace(claim, terminating=True) for claim in seen.claims]
     pods = [replace(pod, terminating=True) for pod in seen.pods]
     ending = replace(seen, objects={}, pods=pods, claims=claims, cluster_id="")
-    made = plan(world.wanted, ending)
-    assert "clusterId" not in status(world.wanted, ending, made, {}, "2026-01-01T00:00:00Z")
-    assert made.actions == ()
-    assert made.progress == "waiting for the volumes of a previous BinlogCluster of this name to be deleted"
+    result = plan(world.wanted, ending)
+    assert "clusterId" not in status(world.wanted, ending, result, {}, "2026-01-01T00:00:00Z")
+    assert result.actions == ()
+    assert result.progress == "waiting for the volumes of a previous BinlogCluster of this name to be deleted"
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -506,7 +506,7 @@ def test_a_pod_whose_claim_was_deleted_is_not_restarted(size: int) -> None:
     world.change(image="kingbus:2")
     for _ in range(30):
         world.step()
-    assert name(0) not in [order.pod for order in world.actions(RestartPod) if isinstance(order, RestartPod)]
+    assert name(0) not in [command.pod for command in world.actions(RestartPod) if isinstance(command, RestartPod)]
     assert (
         "data-orders-0 was deleted. Its data is lost when pod orders-0 terminates"
         in problems(world)["VolumeBeingDeleted"]
@@ -535,7 +535,7 @@ def test_pod_with_deleted_persistent_volume_is_not_restarted(size: int) -> None:
         assert "data-orders-0 has lost its PersistentVolume" in problems(world)["VolumeBeingDeleted"]
     else:
         world.settle()
-        is_whole(world)
+        assert_healthy(world)
 
 
 def test_scale_down_waits_while_remaining_claim_is_terminating() -> None:
@@ -553,7 +553,7 @@ def test_scale_down_waits_while_remaining_claim_is_terminating() -> None:
 
     world.stop(0)
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 @pytest.mark.parametrize("leader", [0, 1, 2])
@@ -566,7 +566,7 @@ def test_scale_down_completes_when_departing_claims_are_deleted(leader: int) -> 
         world.claims[ordinal].terminating = True
     assert problems(world) == {}, "nobody is told to delete what the quorum needs"
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 @pytest.mark.parametrize(("size", "doomed"), [(1, (0,)), (3, (0, 1)), (3, (0, 1, 2)), (5, (0, 1, 2, 3))])
@@ -578,15 +578,15 @@ def test_advice_for_terminating_claims_preserves_log(size: int, doomed: tuple[in
     for _ in range(20):
         for _ in range(6):
             world.step()
-        told = " ".join(problem.message for problem in plan(world.wanted, world.observed()).problems)
-        if not told:
+        reported = " ".join(problem.message for problem in plan(world.wanted, world.observed()).problems)
+        if not reported:
             break
-        if scaled := re.search(r"`kubectl scale blc orders --replicas=(\d)`", told):
+        if scaled := re.search(r"`kubectl scale blc orders --replicas=(\d)`", reported):
             world.change(replicas=int(scaled[1]))
-        for ordinal in re.findall(r"`kubectl delete pod orders-(\d)`", told):
+        for ordinal in re.findall(r"`kubectl delete pod orders-(\d)`", reported):
             world.stop(int(ordinal))
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_volume_replacement_waits_for_member_removal_to_commit() -> None:
@@ -644,19 +644,19 @@ def test_every_apply_has_resource_version_precondition() -> None:
 
 def test_swapped_volumes_are_reported() -> None:
     """All volumes are intact, but two are not where the cluster expects them, so no leader can be elected."""
-    world = remade(3, 3, set(), deleted)
+    world = recreated(3, 3, set(), deleted)
     world.claims[0].incarnation, world.claims[1].incarnation = world.claims[1].incarnation, world.claims[0].incarnation
     for _ in range(10):
         world.step()
-    told = problems(world)["MajorityLost"]
-    assert "The cluster expects other volumes in orders-0, orders-1: if volumes were swapped" in told
+    reported = problems(world)["MajorityLost"]
+    assert "The cluster expects other volumes in orders-0, orders-1: if volumes were swapped" in reported
 
     world.claims[0].incarnation, world.claims[1].incarnation = world.claims[1].incarnation, world.claims[0].incarnation
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
-def with_stranger(world: Model, ordinal: int) -> None:
+def add_foreign_volume(world: Model, ordinal: int) -> None:
     """Give the pod a volume of another cluster, in which it is the only voter and has a high term."""
     other = running(1).raft
     other.id, other.term, other.members = "another", 99, {name(ordinal): other.members.pop(name(0))}
@@ -670,17 +670,17 @@ def with_stranger(world: Model, ordinal: int) -> None:
 def test_volume_of_another_cluster_is_excluded_and_reported() -> None:
     world = running(3)
     own = world.raft
-    with_stranger(world, 2)
+    add_foreign_volume(world, 2)
     for _ in range(20):
         world.step()
         assert 2 not in world.pods or not world.pods[2].ready, "replicas would be served another cluster's data"
         assert dig(world.objects["Service", NAME], "spec", "selector", POD_NAME_LABEL) != name(2)
 
-    told = problems(world)
+    reported = problems(world)
     text = (
         f"this is cluster {own.id}, but some pods have volumes of other clusters and are not used (orders-2: another)"
     )
-    assert told["DiskOfAnotherCluster"].startswith(text)
+    assert reported["DiskOfAnotherCluster"].startswith(text)
     assert dig(world.objects["Service", NAME], "spec", "selector", POD_NAME_LABEL) == own.leader
     assert world.pods[2].label is None
     seen = status(world.wanted, world.observed(), plan(world.wanted, world.observed()), {}, "2026-01-01T00:00:00Z")
@@ -691,22 +691,22 @@ def test_foreign_volume_does_not_replace_cluster_without_majority() -> None:
     """Otherwise the last volume with the committed data would count as foreign, with advice to delete it."""
     world = running(3)
     own = world.raft
-    with_stranger(world, 2)
+    add_foreign_volume(world, 2)
     for _ in range(10):
         world.step()
     world.empty_volume(1)
     for _ in range(20):
         world.step()
 
-    told = problems(world)
+    reported = problems(world)
     assert world.cluster_id == own.id
-    assert "`kubectl exec orders-0 -- kingbus init --force-new-cluster`" in told["MajorityLost"]
-    assert "(orders-2: another): if their data is not needed" in told["DiskOfAnotherCluster"]
+    assert "`kubectl exec orders-0 -- kingbus init --force-new-cluster`" in reported["MajorityLost"]
+    assert "(orders-2: another): if their data is not needed" in reported["DiskOfAnotherCluster"]
 
 
 def test_volumes_of_two_unknown_clusters_need_manual_choice() -> None:
-    world = remade(3, 3, {0}, deleted)
-    with_stranger(world, 0)
+    world = recreated(3, 3, {0}, deleted)
+    add_foreign_volume(world, 0)
     world.claims[0].cluster = "another"
     for _ in range(20):
         world.step()
@@ -716,7 +716,7 @@ def test_volumes_of_two_unknown_clusters_need_manual_choice() -> None:
     )
 
 
-def go_on_from(world: Model, ordinal: int) -> FakeRaft:
+def force_new_cluster(world: Model, ordinal: int) -> FakeRaft:
     """Simulate ``kingbus init --force-new-cluster`` on this pod, and return the old cluster."""
     old, disk = world.raft, world.claims[ordinal].incarnation
     disk.cluster = f"{old.id}.1"
@@ -725,27 +725,27 @@ def go_on_from(world: Model, ordinal: int) -> FakeRaft:
     return old
 
 
-def two_given_up() -> tuple[Model, FakeRaft]:
+def forced_with_two_unreachable() -> tuple[Model, FakeRaft]:
     """Force a new cluster on one pod while the other two are unreachable. Return the model and the old cluster."""
     world = running(3)
     for ordinal in (0, 1):
         world.crash(ordinal)
     world.unschedulable = {0, 1}
-    return world, go_on_from(world, 2)
+    return world, force_new_cluster(world, 2)
 
 
 def test_operator_adopts_forced_new_cluster() -> None:
-    world = remade(3, 3, {0, 1}, deleted)
+    world = recreated(3, 3, {0, 1}, deleted)
     for _ in range(10):
         world.step()
     assert "MajorityLost" in problems(world)
 
-    old = go_on_from(world, 2)
+    old = force_new_cluster(world, 2)
     world.settle()
 
     assert world.disks(old) == []
     world.rafts.clusters.remove(old)
-    is_whole(world)
+    assert_healthy(world)
     assert world.cluster_id == f"{old.id}.1"
 
 
@@ -763,30 +763,30 @@ def test_forced_new_cluster_is_not_reported_as_foreign(scaled: bool) -> None:
         world.step()
     assert "MajorityLost" in problems(world)
 
-    old = go_on_from(world, 2)
+    old = force_new_cluster(world, 2)
     for _ in range(30):
-        told = problems(world).get("DiskOfAnotherCluster", "")
-        assert "orders-2" not in told or "is not needed" not in told
-        assert "data-orders-2" not in told
+        reported = problems(world).get("DiskOfAnotherCluster", "")
+        assert "orders-2" not in reported or "is not needed" not in reported
+        assert "data-orders-2" not in reported
         world.step()
 
     assert world.cluster_id == f"{old.id}.1"
     assert set(world.disks(old)) == left
     if not scaled:
-        told = problems(world)["DiskOfAnotherCluster"]
-        assert f"(orders-4: {old.id}): if their data is not needed, delete their PersistentVolumeClaims" in told
+        reported = problems(world)["DiskOfAnotherCluster"]
+        assert f"(orders-4: {old.id}): if their data is not needed, delete their PersistentVolumeClaims" in reported
         world.empty_volume(4)
         world.settle()
 
 
 def test_forced_new_cluster_waits_for_unreachable_claims_to_be_deleted() -> None:
     """The unreachable members may come back, and would then have a majority."""
-    world, old = two_given_up()
+    world, old = forced_with_two_unreachable()
     for _ in range(5):
         world.step()
     assert world.cluster_id == old.id
-    told = problems(world)["DiskOfAnotherCluster"]
-    assert told.endswith("delete its remaining claims (data-orders-0, data-orders-1)")
+    reported = problems(world)["DiskOfAnotherCluster"]
+    assert reported.endswith("delete its remaining claims (data-orders-0, data-orders-1)")
 
     for ordinal in (0, 1):
         world.stop(ordinal)
@@ -794,12 +794,12 @@ def test_forced_new_cluster_waits_for_unreachable_claims_to_be_deleted() -> None
     world.unschedulable.clear()
     world.settle()
     world.rafts.clusters.remove(old)
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_terminating_claims_on_dead_node_count_as_given_up() -> None:
     """Kubernetes keeps a claim while its pod exists, and keeps the pod while its node is unreachable."""
-    world, old = two_given_up()
+    world, old = forced_with_two_unreachable()
     for ordinal in (0, 1):
         world.claims[ordinal].terminating = True
     for _ in range(5):
@@ -812,12 +812,12 @@ def test_terminating_claims_on_dead_node_count_as_given_up() -> None:
     world.unschedulable.clear()
     world.settle()
     world.rafts.clusters.remove(old)
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_only_one_history_is_served_when_old_majority_returns() -> None:
     """The abandoned members are back after a forced new cluster, and their claims were never deleted."""
-    world, old = two_given_up()
+    world, old = forced_with_two_unreachable()
     for _ in range(5):
         world.step()
     world.unschedulable.clear()
@@ -836,7 +836,7 @@ def test_recreated_forced_cluster_ignores_claims_with_old_id(new: int) -> None:
     for ordinal in (0, 1):
         world.empty_volume(ordinal)
     world.step()
-    old = go_on_from(world, 2)
+    old = force_new_cluster(world, 2)
     world.settle()
 
     world.recreate(new)
@@ -857,7 +857,7 @@ def test_cluster_on_highest_ordinal_converges_to_desired_pods(wanted: int) -> No
     raft = world.raft
     raft.members, raft.leader = {name(2): raft.members[name(2)]}, None
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
 
 
 def test_second_volume_replacement_waits_for_first_to_catch_up() -> None:
@@ -873,5 +873,5 @@ def test_second_volume_replacement_waits_for_first_to_catch_up() -> None:
         world.reconcile()
     assert len(world.actions(RemoveMember)) == 1, "it has the only other copy"
     world.settle()
-    is_whole(world)
+    assert_healthy(world)
     assert len(world.actions(ReplaceVolume)) == 2

@@ -289,8 +289,8 @@ def test_optional_kinds_are_built_only_if_installed() -> None:
     kinds = frozenset(OPTIONAL)
     given = replace(inputs(access__tls={"issuerRef": {"name": "i"}}), optional_kinds=kinds)
     assert {m["kind"] for m in objects(given)} - plain == {"PodMonitor", "PrometheusRule", "Certificate"}
-    silent = replace(inputs(monitoring={"podMonitor": False, "prometheusRule": False}), optional_kinds=kinds)
-    assert {m["kind"] for m in objects(silent)} == plain
+    disabled = replace(inputs(monitoring={"podMonitor": False, "prometheusRule": False}), optional_kinds=kinds)
+    assert {m["kind"] for m in objects(disabled)} == plain
     for kind in ("PodMonitor", "PrometheusRule"):
         assert {m["kind"] for m in objects(replace(inputs(), optional_kinds=frozenset((kind,))))} - plain == {kind}
 
@@ -338,7 +338,7 @@ def test_removed_field_counts_as_difference() -> None:
 
 def test_pod_template_adds_fields_but_overrides_none() -> None:
     """Additions are merged by name, and never remove or replace what the operator sets."""
-    plainly = pod_template(inputs())
+    base = pod_template(inputs())
     zone = {"name": "TZ", "value": "UTC"}
     ours = {"name": "kingbus", "image": "mine:1", "env": [zone, {"name": "POD_NAME", "value": "x"}]}
     mount = {"mountPath": "/extra", "name": "extra"}
@@ -355,17 +355,17 @@ def test_pod_template_adds_fields_but_overrides_none() -> None:
             }
         )
     )
-    assert template_version(added) != template_version(plainly)
-    assert dig(added, "metadata", "labels") == {**dig(plainly, "metadata", "labels"), "team": "data"}  # type: ignore[dict-item]
+    assert template_version(added) != template_version(base)
+    assert dig(added, "metadata", "labels") == {**dig(base, "metadata", "labels"), "team": "data"}  # type: ignore[dict-item]
     assert (dig(added, "spec", "serviceAccountName"), dig(added, "spec", "runtimeClassName")) == ("orders", "gvisor")
     containers = dig(added, "spec", "containers")
     assert isinstance(containers, list)
     assert [one["name"] for one in containers] == ["kingbus", "sidecar"]
-    assert containers[0]["image"] == dig(plainly, "spec", "containers", 0, "image")
-    before = dig(plainly, "spec", "containers", 0)
+    assert containers[0]["image"] == dig(base, "spec", "containers", 0, "image")
+    before = dig(base, "spec", "containers", 0)
     assert containers[0]["env"] == [*dig(before, "env"), zone]  # type: ignore[misc]
     assert containers[0]["volumeMounts"] == [*dig(before, "volumeMounts"), mount]  # type: ignore[misc]
-    assert dig(added, "spec", "volumes") == [*dig(plainly, "spec", "volumes"), {"name": "extra", "emptyDir": {}}]  # type: ignore[misc]
+    assert dig(added, "spec", "volumes") == [*dig(base, "spec", "volumes"), {"name": "extra", "emptyDir": {}}]  # type: ignore[misc]
 
 
 def test_node_loads_users_file_built_from_spec(tmp_path: Path) -> None:

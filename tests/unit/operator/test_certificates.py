@@ -36,43 +36,43 @@ def verifies(trusting: Certificates, shown: Certificates, now: datetime) -> bool
 
 
 def test_a_new_cluster_gets_a_ca_and_a_certificate_for_all_its_names() -> None:
-    made = make(None, START)
-    leaf = x509.load_pem_x509_certificate(made.tls_secret["tls.crt"].encode())
+    issued = make(None, START)
+    leaf = x509.load_pem_x509_certificate(issued.tls_secret["tls.crt"].encode())
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     found = names.get_values_for_type(x509.DNSName)
     assert {"localhost", "orders", "orders.shop.svc", "orders-replicas.shop.svc.cluster.local"} <= set(found)
     assert "*.orders-nodes.shop.svc" in found
-    assert verifies(made, made, START)
-    assert expires(made) == START + LEAF_LIFE
+    assert verifies(issued, issued, START)
+    assert expires(issued) == START + LEAF_LIFE
     usage = leaf.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     assert len(list(usage)) == 2, "pods are servers and, toward one another, clients"
 
 
 def test_nothing_is_reissued_before_renewal_is_due() -> None:
-    made = make(None, START)
-    assert make(made, START + LEAF_LIFE / 2) is made
+    issued = make(None, START)
+    assert make(issued, START + LEAF_LIFE / 2) is issued
 
 
 def test_ca_key_is_not_in_secret_that_pods_mount() -> None:
-    made = make(None, START)
-    assert set(made.tls_secret) == {"ca.crt", "tls.crt", "tls.key"}
-    assert made.ca_secret["tls.key"] not in made.tls_secret.values()
-    assert "PRIVATE" not in repr(made)
+    issued = make(None, START)
+    assert set(issued.tls_secret) == {"ca.crt", "tls.crt", "tls.key"}
+    assert issued.ca_secret["tls.key"] not in issued.tls_secret.values()
+    assert "PRIVATE" not in repr(issued)
 
 
 def test_the_certificate_is_renewed_when_a_third_of_its_life_is_left() -> None:
-    made = make(None, START)
+    issued = make(None, START)
     now = START + LEAF_LIFE * 2 / 3 + timedelta(hours=1)
-    after = make(made, now)
-    assert after.tls_secret["tls.crt"] != made.tls_secret["tls.crt"]
-    assert after.ca_secret == made.ca_secret
-    assert verifies(made, after, now)
-    assert verifies(after, made, now)
+    after = make(issued, now)
+    assert after.tls_secret["tls.crt"] != issued.tls_secret["tls.crt"]
+    assert after.ca_secret == issued.ca_secret
+    assert verifies(issued, after, now)
+    assert verifies(after, issued, now)
 
 
 def test_the_certificate_is_renewed_when_it_lacks_a_name() -> None:
-    made = make(None, START)
-    after = make(made, START, (*NAMES, "db.example.com"))
+    issued = make(None, START)
+    after = make(issued, START, (*NAMES, "db.example.com"))
     leaf = x509.load_pem_x509_certificate(after.tls_secret["tls.crt"].encode())
     names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert "db.example.com" in names.get_values_for_type(x509.DNSName)
@@ -99,8 +99,8 @@ def test_pod_with_day_old_secret_stays_trusted_across_ca_rotations() -> None:
 
 @pytest.mark.parametrize("damage", ["ca", "leaf", "bundle", "mixed", "gone"])
 def test_corrupt_or_mismatched_certificates_are_reissued(damage: str) -> None:
-    made, other = make(None, START), make(None, START)
-    ca, leaf = dict(made.ca_secret), dict(made.tls_secret)
+    issued, other = make(None, START), make(None, START)
+    ca, leaf = dict(issued.ca_secret), dict(issued.tls_secret)
     if damage == "ca":
         ca["tls.crt"] = "no certificate"
     elif damage == "leaf":
@@ -113,44 +113,46 @@ def test_corrupt_or_mismatched_certificates_are_reissued(damage: str) -> None:
         del leaf["tls.crt"]
     after = make(Certificates(ca, leaf), START)
     assert verifies(after, after, START)
-    assert (after.ca_secret["tls.crt"] == made.ca_secret["tls.crt"]) == (damage != "ca")
+    assert (after.ca_secret["tls.crt"] == issued.ca_secret["tls.crt"]) == (damage != "ca")
 
 
 def test_lost_ca_secret_is_replaced_without_breaking_trust() -> None:
-    made = make(None, START)
+    issued = make(None, START)
     now = START + timedelta(days=40)
-    present = make(Certificates({}, made.tls_secret), now)
-    assert present.ca_secret["tls.crt"] != made.ca_secret["tls.crt"]
-    assert present.tls_secret["tls.crt"] == made.tls_secret["tls.crt"], "which all trust; the new CA, nobody knows yet"
+    present = make(Certificates({}, issued.tls_secret), now)
+    assert present.ca_secret["tls.crt"] != issued.ca_secret["tls.crt"]
+    assert present.tls_secret["tls.crt"] == issued.tls_secret["tls.crt"], (
+        "which all trust; the new CA, nobody knows yet"
+    )
     assert make(present, now + OVERLAP / 2) is present
     now += OVERLAP + timedelta(minutes=6)
     after = make(present, now)
-    assert after.tls_secret["tls.crt"] != made.tls_secret["tls.crt"]
+    assert after.tls_secret["tls.crt"] != issued.tls_secret["tls.crt"]
     assert verifies(present, after, now)
     assert verifies(after, present, now)
     now += OVERLAP
     last = make(after, now)
     assert last.tls_secret["tls.crt"] == after.tls_secret["tls.crt"]
-    assert not verifies(last, made, now), "whoever had the key that got lost is a stranger now"
+    assert not verifies(last, issued, now), "whoever had the key that got lost is a stranger now"
     at_once = make(Certificates({}, {}), now)
     assert not verifies(at_once, last, now)
 
 
 @pytest.mark.parametrize("lost", ["half written", "due", "restored"])
 def test_old_and_new_certificates_stay_compatible_after_ca_loss(lost: str) -> None:
-    made = make(None, START)
+    issued = make(None, START)
     now = START + (LEAF_LIFE * 0.9 if lost == "due" else timedelta(days=40))
-    present = make(Certificates({}, made.tls_secret), now)
+    present = make(Certificates({}, issued.tls_secret), now)
     if lost == "half written":  # the operator stopped between writing the two Secrets
-        present = make(Certificates(present.ca_secret, made.tls_secret), now)
+        present = make(Certificates(present.ca_secret, issued.tls_secret), now)
     elif lost == "restored":
         for _ in range(3):
             now += OVERLAP + timedelta(minutes=6)
-            made, present = present, make(present, now)
+            issued, present = present, make(present, now)
         old = make(None, START)
-        present = make(Certificates(old.ca_secret, made.tls_secret), now)
-    assert verifies(made, present, now)
-    assert verifies(present, made, now)
+        present = make(Certificates(old.ca_secret, issued.tls_secret), now)
+    assert verifies(issued, present, now)
+    assert verifies(present, issued, now)
     now += OVERLAP + timedelta(minutes=6)
     after = make(present, now)
     assert verifies(present, after, now)
@@ -158,16 +160,16 @@ def test_old_and_new_certificates_stay_compatible_after_ca_loss(lost: str) -> No
 
 
 def test_ca_that_is_not_yet_valid_is_replaced_at_once() -> None:
-    made = make(None, START + timedelta(days=30))
-    after = make(made, START)
+    issued = make(None, START + timedelta(days=30))
+    after = make(issued, START)
     assert verifies(after, after, START)
     later = START + timedelta(days=31)
-    assert verifies(after, made, later), "who has not got the new one yet"
+    assert verifies(after, issued, later), "who has not got the new one yet"
     assert make(after, START + OVERLAP / 2) is after
 
 
 def test_expired_ca_is_replaced() -> None:
-    made = make(None, START)
+    issued = make(None, START)
     now = START + 2 * CA_LIFE
-    after = make(made, now)
+    after = make(issued, now)
     assert verifies(after, after, now)

@@ -23,17 +23,17 @@ NOW, LATER = "2026-01-01T00:00:00Z", "2026-01-01T00:05:00Z"
 def degraded(world: Model) -> str:
     """Return the Degraded message as of five minutes later, or "" if the cluster is not degraded."""
     seen = world.observed()
-    made, found = plan(world.wanted, seen), dict[str, Json]()
+    result, found = plan(world.wanted, seen), dict[str, Json]()
     present: Json = {}
     for now in (NOW, LATER):
-        present = status(world.wanted, seen, made, present, now)
+        present = status(world.wanted, seen, result, present, now)
         conditions = present["conditions"]
         assert isinstance(conditions, list)
         found = {str(one["type"]): one for one in conditions}
     return str(found["Degraded"]["message"]) if found["Degraded"]["status"] == "True" else ""
 
 
-def begin_from(world: Model, pod: str) -> None:
+def force_new_cluster(world: Model, pod: str) -> None:
     """Simulate ``kingbus init --force-new-cluster``, which is rejected while the cluster has a quorum."""
     disk = world.claims[int(pod[-1])].incarnation
     old = world.rafts.cluster_of(disk)
@@ -44,7 +44,7 @@ def begin_from(world: Model, pod: str) -> None:
         world.rafts.clusters.append(FakeRaft(disk.cluster, member, 0, term=old.term + 1, commit_index=disk.index))
 
 
-def forget(world: Model, ordinal: int) -> None:
+def delete_claim_and_pod(world: Model, ordinal: int) -> None:
     """Delete the claim and the pod."""
     if ordinal in world.claims:
         world.claims[ordinal].terminating = True
@@ -53,11 +53,11 @@ def forget(world: Model, ordinal: int) -> None:
     world.stop(ordinal)
 
 
-def obey(world: Model, text: str) -> None:
+def follow_advice(world: Model, text: str) -> None:
     """Follow the advice in a Degraded message."""
     if "delete this BinlogCluster and its PersistentVolumeClaims, and create it again" in text:
         for ordinal in list(world.claims):
-            forget(world, ordinal)
+            delete_claim_and_pod(world, ordinal)
         world.recreate(world.wanted.cluster.spec.replicas)
         return
     if scaled := re.search(r"`kubectl scale blc orders --replicas=(\d)`", text):
@@ -66,22 +66,22 @@ def obey(world: Model, text: str) -> None:
         others = re.search(r"and are not used \((.*?)\)", text)
         assert others is not None
         for ordinal in re.findall(r"orders-(\d): ", others[1]):
-            forget(world, int(ordinal))
+            delete_claim_and_pod(world, int(ordinal))
     for ordinal in re.findall(r"`kubectl delete pvc data-orders-(\d) ", text):
-        forget(world, int(ordinal))
+        delete_claim_and_pod(world, int(ordinal))
     for ordinal in re.findall(r"`kubectl delete pod orders-(\d)", text):
         world.stop(int(ordinal))
     if best := re.search(r"`kubectl exec (\S+) -- kingbus init --force-new-cluster`", text):
-        begin_from(world, best[1])
+        force_new_cluster(world, best[1])
 
 
 @pytest.mark.parametrize("seed", [*range(25), 93, 136])
 def test_following_degraded_advice_recovers_cluster(seed: int) -> None:
-    dice = random.Random(seed)
-    world = running(dice.choice([1, 3, 3, 5]))
-    for _ in range(dice.randint(1, 5)):
-        ordinal = dice.choice(sorted(world.pods))
-        what = dice.choice(["lose", "empty", "doom", "off", "scale", "turn"])
+    rng = random.Random(seed)
+    world = running(rng.choice([1, 3, 3, 5]))
+    for _ in range(rng.randint(1, 5)):
+        ordinal = rng.choice(sorted(world.pods))
+        what = rng.choice(["lose", "empty", "doom", "off", "scale", "turn"])
         if what == "lose":
             world.lose_volume(ordinal)
         elif what == "empty":
@@ -92,23 +92,23 @@ def test_following_degraded_advice_recovers_cluster(seed: int) -> None:
             world.unschedulable.add(ordinal)
             world.crash(ordinal)
         elif what == "scale":
-            world.change(replicas=dice.choice([1, 3, 5]))
+            world.change(replicas=rng.choice([1, 3, 5]))
         else:
             world.step()
-    told: list[str] = []
+    advice: list[str] = []
     for _ in range(12):
         for _ in range(25):
             world.step()
             leaders = [raft.id for raft in world.rafts.clusters if raft.leader is not None]
-            assert len(leaders) <= 1 or any(is_successor(a, b) for a in leaders for b in leaders), told
-        made, text = plan(world.wanted, world.observed()), degraded(world)
-        if made.progress is None and not made.actions and not text:
+            assert len(leaders) <= 1 or any(is_successor(a, b) for a in leaders for b in leaders), advice
+        result, text = plan(world.wanted, world.observed()), degraded(world)
+        if result.progress is None and not result.actions and not text:
             break
-        assert text, f"silence: {made.progress}, after {told}"
-        told.append(text)
-        obey(world, text)
+        assert text, f"silence: {result.progress}, after {advice}"
+        advice.append(text)
+        follow_advice(world, text)
         world.unschedulable.clear()  # failed Kubernetes nodes come back or are replaced
     else:
-        raise AssertionError("\n".join(told))
+        raise AssertionError("\n".join(advice))
     (raft,) = (raft for raft in world.rafts.clusters if raft.leader is not None)
     assert raft.voters == {name(ordinal) for ordinal in range(world.wanted.cluster.spec.replicas)}

@@ -24,7 +24,7 @@ class Store:
 
     lease: Json | None = None
     version: int = 0
-    before_a_release: list[Callable[[], None]] = field(default_factory=list)
+    before_release: list[Callable[[], None]] = field(default_factory=list)
     """Callbacks that run between the GET and the PUT of a release, one for each attempt."""
 
     @property
@@ -58,8 +58,8 @@ class FakeApi(Api):
         super().__init__(Configuration("http://unused"))
         self._store = store
         self.stuck: Json | None = None
-        self.under_way = asyncio.Event()
-        self.silent = False
+        self.in_flight = asyncio.Event()
+        self.unresponsive = False
         self.releases = 0
 
     async def get(self, kind: str, namespace: str | None, name: str) -> Json | None:
@@ -73,17 +73,17 @@ class FakeApi(Api):
     async def replace(self, manifest: Json) -> Json:
         if dig(manifest, "spec", "holderIdentity"):
             self.stuck = manifest
-            self.under_way.set()
+            self.in_flight.set()
             await asyncio.Event().wait()
         self.releases += 1
-        if self.silent:
+        if self.unresponsive:
             await asyncio.Event().wait()
-        if self._store.before_a_release:
-            self._store.before_a_release.pop(0)()
+        if self._store.before_release:
+            self._store.before_release.pop(0)()
         return self._store.put(manifest)
 
 
-def end_during_a_renewal(api: FakeApi, deadline: float = _DEADLINE) -> None:
+def stop_during_renewal(api: FakeApi, deadline: float = _DEADLINE) -> None:
     """Shut down the active operator while a renewal of its Lease is in flight."""
 
     async def main() -> None:
@@ -93,7 +93,7 @@ def end_during_a_renewal(api: FakeApi, deadline: float = _DEADLINE) -> None:
         lease = Lease(api, "system", "one", deadline=deadline, period=0, monotonic=lambda: 0.0)
         async with asyncio.timeout(_DEADLINE):
             task = asyncio.create_task(lease.run(lambda: None, lost))
-            await api.under_way.wait()
+            await api.in_flight.wait()
             assert lease.held
             task.cancel()
             await asyncio.wait([task])
@@ -111,8 +111,8 @@ def test_release_is_retried_after_conflict_with_own_renewal() -> None:
         assert api.stuck is not None
         store.put(api.stuck)
 
-    store.before_a_release.append(arrive)
-    end_during_a_renewal(api)
+    store.before_release.append(arrive)
+    stop_during_renewal(api)
     assert (store.holder, api.releases) == ("", 2)
     with pytest.raises(ApiError):
         arrive()  # a renewal that arrives after the release is rejected
@@ -121,22 +121,22 @@ def test_release_is_retried_after_conflict_with_own_renewal() -> None:
 def test_release_leaves_lease_taken_by_another_operator() -> None:
     store = Store()
     api = FakeApi(store)
-    store.before_a_release.append(lambda: store.put_by("two"))
-    end_during_a_renewal(api)
+    store.before_release.append(lambda: store.put_by("two"))
+    stop_during_renewal(api)
     assert (store.holder, api.releases) == ("two", 1)
 
 
 def test_release_gives_up_after_repeated_conflicts() -> None:
     store = Store()
     api = FakeApi(store)
-    store.before_a_release += [lambda: store.put_by("one")] * 1000
-    end_during_a_renewal(api)
+    store.before_release += [lambda: store.put_by("one")] * 1000
+    stop_during_renewal(api)
     assert store.holder == "one"
     assert 1 < api.releases < 10
 
 
 def test_release_times_out_without_response(caplog: pytest.LogCaptureFixture) -> None:
     api = FakeApi(Store())
-    api.silent = True
-    end_during_a_renewal(api, deadline=0.5)
+    api.unresponsive = True
+    stop_during_renewal(api, deadline=0.5)
     assert "no response" in caplog.text

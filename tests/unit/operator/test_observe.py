@@ -83,8 +83,8 @@ def test_claim_phase_age_owner_and_cluster_id_are_parsed() -> None:
 
 def claim(metadata: Json, **spec: object) -> Json:
     """Return a bound claim that was created at the same time as the BinlogCluster."""
-    made = "2026-01-01T00:00:00Z"
-    body: Json = {"name": f"data-{NAME}-0", "uid": "0a1b-2c3d", "creationTimestamp": made, **metadata}
+    result = "2026-01-01T00:00:00Z"
+    body: Json = {"name": f"data-{NAME}-0", "uid": "0a1b-2c3d", "creationTimestamp": result, **metadata}
     return {"metadata": body, "spec": spec, "status": {"phase": "Bound"}}
 
 

@@ -39,13 +39,13 @@ def test_new_cluster_converges_and_needs_no_further_actions(replicas: int) -> No
     assert all(pod.ready for pod in world.pods.values())
     assert not world.actions(RestartPod)
     assert len(world.actions(BootstrapCluster)) == 1
-    made = plan(world.wanted, world.observed())
-    assert (made.actions, made.progress) == ((), None)
+    result = plan(world.wanted, world.observed())
+    assert (result.actions, result.progress) == ((), None)
 
 
 def test_statefulset_is_applied_after_its_dependencies() -> None:
-    made = plan(desired(), Model(desired()).observed())
-    kinds = [action.kind for action in made.actions if isinstance(action, Apply)]
+    result = plan(desired(), Model(desired()).observed())
+    kinds = [action.kind for action in result.actions if isinstance(action, Apply)]
     assert kinds.index("StatefulSet") == len(kinds) - 1
     assert {"ServiceAccount", "Secret", "ConfigMap", "Service"} < set(kinds)
 
@@ -182,8 +182,8 @@ def test_down_pod_blocks_rolling_update() -> None:
     world.pods[down].alive = world.pods[down].ready = False
 
     for _ in range(5):
-        made = world.reconcile()
-        assert not [a for a in made.actions if isinstance(a, RestartPod) and a.pod != name(down)]
+        result = world.reconcile()
+        assert not [a for a in result.actions if isinstance(a, RestartPod) and a.pod != name(down)]
 
 
 def test_broken_image_stops_at_first_pod_and_next_image_recovers() -> None:
@@ -287,9 +287,9 @@ def test_lost_volume_is_replaced_when_others_have_majority() -> None:
 def test_requested_volume_replacement_waits_for_all_other_members() -> None:
     world = running()
     leader = int(str(world.raft.leader).removeprefix("orders-"))
-    away = (leader + 1) % 3
-    world.unschedulable.add(away)
-    world.crash(away)
+    unreachable = (leader + 1) % 3
+    world.unschedulable.add(unreachable)
+    world.crash(unreachable)
     world.claims[leader].replace_requested = True
     for _ in range(5):
         world.reconcile()
@@ -350,8 +350,8 @@ def test_huge_statefulset_replica_count_is_capped() -> None:
     statefulset = world.objects["StatefulSet", NAME]["spec"]
     assert isinstance(statefulset, dict)
     statefulset["replicas"] = 20_000_000
-    made = plan(world.wanted, world.observed())
-    changes = {action.kind: action.manifest for action in made.actions if isinstance(action, Apply)}
+    result = plan(world.wanted, world.observed())
+    changes = {action.kind: action.manifest for action in result.actions if isinstance(action, Apply)}
     assert dig(changes["StatefulSet"], "spec", "replicas") == 6
 
 
@@ -391,9 +391,9 @@ def test_volume_on_dead_node_is_replaced_by_force_on_request() -> None:
 
     assert plan(world.wanted, seen()).disruptive == RemoveMember(name(gone))
     world.rafts.remove(str(world.raft.leader), name(gone))
-    made = plan(world.wanted, seen()).disruptive
-    assert isinstance(made, ReplaceVolume)
-    assert made.force, "without waiting for the pod"
+    result = plan(world.wanted, seen()).disruptive
+    assert isinstance(result, ReplaceVolume)
+    assert result.force, "without waiting for the pod"
 
 
 def test_terminating_pod_does_not_count_toward_quorum() -> None:
@@ -445,10 +445,10 @@ def test_pod_is_deleted_when_its_lost_claim_is_terminating() -> None:
     seen = world.observed()
     half = replace(seen, claims=[replace(claim, terminating=claim.ordinal == lost) for claim in seen.claims])
 
-    made = plan(world.wanted, half)
-    assert isinstance(made.disruptive, RestartPod)
-    assert (made.disruptive.pod, made.disruptive.uid) == (name(lost), world.pods[lost].uid)
-    assert made.disruptive.bypass_budget, "no budget may keep it: it has lost its disk"
+    result = plan(world.wanted, half)
+    assert isinstance(result.disruptive, RestartPod)
+    assert (result.disruptive.pod, result.disruptive.uid) == (name(lost), world.pods[lost].uid)
+    assert result.disruptive.bypass_budget, "no budget may keep it: it has lost its disk"
 
     going = replace(half, pods=[replace(pod, terminating=pod.ordinal == lost) for pod in half.pods])
     assert plan(world.wanted, going).disruptive is None
@@ -491,9 +491,9 @@ def test_leader_service_selecting_unknown_pod_is_repaired() -> None:
     spec = service["spec"]
     assert isinstance(spec, dict)
     spec["selector"] = {"statefulset.kubernetes.io/pod-name": "orders-9"}
-    made = world.reconcile()
+    result = world.reconcile()
 
-    (repair,) = made.actions
+    (repair,) = result.actions
     assert isinstance(repair, PointLeaderService)
     assert (repair.pod, repair.term) == (world.raft.leader, world.raft.term)
 
@@ -509,8 +509,8 @@ def test_leader_service_with_later_term_is_left_alone() -> None:
         for pod in seen.pods
     ]
 
-    made = plan(world.wanted, replace(seen, pods=pods))
-    assert not [a for a in made.actions if isinstance(a, PointLeaderService)]
+    result = plan(world.wanted, replace(seen, pods=pods))
+    assert not [a for a in result.actions if isinstance(a, PointLeaderService)]
 
 
 def test_leader_service_with_term_of_previous_cluster_is_repaired() -> None:
@@ -539,12 +539,12 @@ def test_labels_never_name_two_leaders() -> None:
 def test_deleted_object_is_recreated(kind: str, thing: str) -> None:
     world = running()
     before = world.objects.pop((kind, thing))
-    made = world.reconcile()
-    assert [(a.kind, a.name) for a in made.actions if isinstance(a, Apply)] == [(kind, thing)]
+    result = world.reconcile()
+    assert [(a.kind, a.name) for a in result.actions if isinstance(a, Apply)] == [(kind, thing)]
     assert dig(world.objects[kind, thing], "data") == before.get("data")
 
 
-STRANGERS: Json = {"app": "shop"}
+FOREIGN_LABELS: Json = {"app": "shop"}
 
 
 @pytest.mark.parametrize(
@@ -560,12 +560,12 @@ STRANGERS: Json = {"app": "shop"}
 def test_foreign_object_with_same_name_is_not_adopted(kind: str, thing: str) -> None:
     """A cluster may have the same name as its source, whose Service must keep routing to that server."""
     world = Model(desired())
-    theirs: Json = {"kind": kind, "metadata": {"name": thing, "uid": "theirs", "labels": STRANGERS}}
+    theirs: Json = {"kind": kind, "metadata": {"name": thing, "uid": "theirs", "labels": FOREIGN_LABELS}}
     world.objects[kind, thing] = theirs
-    made = world.reconcile()
+    result = world.reconcile()
 
-    assert made.actions == ()
-    (problem,) = made.problems
+    assert result.actions == ()
+    (problem,) = result.problems
     assert problem.reason == "NameTaken"
     assert problem.message.startswith(f"{kind} {thing} already exists and belongs to another application")
     assert world.objects == {(kind, thing): theirs}
@@ -579,9 +579,9 @@ def test_foreign_claim_is_not_adopted() -> None:
     """The claim may hold another chart's only copy of its data. The StatefulSet would use it, and later delete it."""
     world = Model(desired())
     theirs = ClaimView(f"data-{NAME}-0", 0, "theirs", "500Gi")
-    made = plan(world.wanted, replace(world.observed(), foreign_claims=[theirs]))
-    assert made.actions == ()
-    (problem,) = made.problems
+    result = plan(world.wanted, replace(world.observed(), foreign_claims=[theirs]))
+    assert result.actions == ()
+    (problem,) = result.problems
     assert problem.reason == "NameTaken"
     assert problem.message.startswith(f"PersistentVolumeClaim data-{NAME}-0 already exists and belongs to another")
 
@@ -595,14 +595,14 @@ def test_object_owned_by_another_cluster_is_not_adopted() -> None:
     other = {"kind": "BinlogCluster", "name": "orders", "uid": "of-the-other", "controller": True}
     metadata: Json = {"name": f"{NAME}-nodes", "labels": labels(NAME), "ownerReferences": [{**other, "name": "others"}]}
     world.objects["Service", f"{NAME}-nodes"] = {"metadata": metadata}
-    made = world.reconcile()
-    assert made.actions == ()
-    assert "belongs to BinlogCluster others" in made.problems[0].message
+    result = world.reconcile()
+    assert result.actions == ()
+    assert "belongs to BinlogCluster others" in result.problems[0].message
 
     metadata["ownerReferences"] = [other]  # left by a cluster of the same name, so the garbage collector deletes it
-    made = world.reconcile()
-    assert (made.actions, made.problems) == ((), ())
-    assert made.progress == f"waiting for Service {NAME}-nodes of a previous BinlogCluster of this name to be deleted"
+    result = world.reconcile()
+    assert (result.actions, result.problems) == ((), ())
+    assert result.progress == f"waiting for Service {NAME}-nodes of a previous BinlogCluster of this name to be deleted"
 
 
 def test_orphaned_objects_are_adopted_without_restart() -> None:
@@ -612,8 +612,8 @@ def test_orphaned_objects_are_adopted_without_restart() -> None:
         metadata = body["metadata"]
         assert isinstance(metadata, dict)
         del metadata["ownerReferences"]
-    made = world.reconcile()
-    assert {(a.kind, a.name) for a in made.actions if isinstance(a, Apply)} == set(world.objects)
+    result = world.reconcile()
+    assert {(a.kind, a.name) for a in result.actions if isinstance(a, Apply)} == set(world.objects)
     world.settle()
     assert not world.actions(RestartPod)
 

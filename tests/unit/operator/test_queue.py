@@ -16,23 +16,23 @@ from kingbus_operator.shell.reconcile import LeaseLost
 _DEADLINE = 60.0
 
 
-def run(story: Callable[[], Awaitable[None]]) -> None:
+def run(scenario: Callable[[], Awaitable[None]]) -> None:
     async def main() -> None:
         async with asyncio.timeout(_DEADLINE):
-            await story()
+            await scenario()
 
     asyncio.run(main())
 
 
 def test_adds_during_reconcile_coalesce_into_one_more_run() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         rounds: list[str] = []
-        started, go_on = asyncio.Event(), asyncio.Event()
+        started, resume = asyncio.Event(), asyncio.Event()
 
         async def work(namespace: str, name: str) -> float | None:
             rounds.append(f"{namespace}/{name}")
             started.set()
-            await go_on.wait()
+            await resume.wait()
             return 1000.0
 
         queue = Queue(work, Metrics())
@@ -43,16 +43,16 @@ def test_adds_during_reconcile_coalesce_into_one_more_run() -> None:
             queue.add("a", "b")
         assert rounds == ["a/b"], "never twice at once"
         started.clear()
-        go_on.set()
+        resume.set()
         await started.wait()
         await queue.pause()
         assert rounds == ["a/b", "a/b"], "and not ten times"
 
-    run(story)
+    run(scenario)
 
 
 def test_standby_queues_work_until_resumed() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         rounds: list[str] = []
         worked = asyncio.Event()
 
@@ -73,7 +73,7 @@ def test_standby_queues_work_until_resumed() -> None:
         await queue.pause()
         assert sorted(rounds) == ["one", "two"]
 
-    run(story)
+    run(scenario)
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_failure_is_retried_and_does_not_block_other_clusters(
 ) -> None:
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.001)
 
-    async def story() -> None:
+    async def scenario() -> None:
         failures = 3
         done, other = asyncio.Event(), asyncio.Event()
 
@@ -110,11 +110,11 @@ def test_failure_is_retried_and_does_not_block_other_clusters(
         await queue.pause()
         assert b"kingbus_operator_reconcile_errors_total 3.0" in metrics.exposition()
 
-    run(story)
+    run(scenario)
 
 
 def test_hanging_namespace_does_not_block_other_namespaces() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         hanging: set[str] = set()
         done = asyncio.Event()
 
@@ -137,11 +137,11 @@ def test_hanging_namespace_does_not_block_other_namespaces() -> None:
         assert len(hanging) == module.WORKERS_PER_NAMESPACE
         await queue.pause()
 
-    run(story)
+    run(scenario)
 
 
 def test_deleted_cluster_is_reconciled_when_added_again() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         rounds = 0
         again = asyncio.Event()
 
@@ -162,7 +162,7 @@ def test_deleted_cluster_is_reconciled_when_added_again() -> None:
         await again.wait()
         await queue.pause()
 
-    run(story)
+    run(scenario)
 
 
 def test_metrics_count_clusters_by_phase() -> None:
@@ -179,11 +179,13 @@ def test_metrics_count_clusters_by_phase() -> None:
 
 def test_terminating_namespace_is_not_counted_as_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.001)
-    said = 'services "orders" is forbidden: unable to create new content in namespace a because it is being terminated'
+    message = (
+        'services "orders" is forbidden: unable to create new content in namespace a because it is being terminated'
+    )
 
-    async def story() -> None:
+    async def scenario() -> None:
         gone = asyncio.Event()
-        answers: list[Exception | None] = [ApiError(403, "Forbidden", said), None]
+        answers: list[Exception | None] = [ApiError(403, "Forbidden", message), None]
 
         async def work(namespace: str, name: str) -> float | None:
             del namespace, name
@@ -201,14 +203,14 @@ def test_terminating_namespace_is_not_counted_as_error(monkeypatch: pytest.Monke
         await queue.pause()
         assert b"kingbus_operator_reconcile_errors_total 0.0" in metrics.exposition()
 
-    run(story)
+    run(scenario)
 
 
 def test_reconcile_aborted_by_lease_loss_is_retried(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow Lease renewal aborts reconciles. If it then succeeds, the queue is never paused and resumed."""
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.01)
 
-    async def story() -> None:
+    async def scenario() -> None:
         rounds = 0
         again = asyncio.Event()
 
@@ -228,7 +230,7 @@ def test_reconcile_aborted_by_lease_loss_is_retried(monkeypatch: pytest.MonkeyPa
             await again.wait()
         await queue.pause()
 
-    run(story)
+    run(scenario)
 
 
 def test_retries_survive_backoff_overflow_and_infinite_retry_after(
@@ -237,7 +239,7 @@ def test_retries_survive_backoff_overflow_and_infinite_retry_after(
     monkeypatch.setattr(module, "MIN_BACKOFF", 0.0)
     monkeypatch.setattr(module, "MAX_BACKOFF", 0.0)
 
-    async def story() -> None:
+    async def scenario() -> None:
         rounds = 0
         done = asyncio.Event()
 
@@ -255,14 +257,14 @@ def test_retries_survive_backoff_overflow_and_infinite_retry_after(
         await done.wait()
         await queue.pause()
 
-    run(story)
+    run(scenario)
 
 
 def test_periodic_resyncs_are_paced_but_changes_are_not(monkeypatch: pytest.MonkeyPatch) -> None:
     """A resync costs the same when nothing has changed, so hundreds of idle clusters would keep the operator busy."""
     monkeypatch.setattr(module, "PACE", 1000.0)
 
-    async def story() -> None:
+    async def scenario() -> None:
         rounds: list[str] = []
         worked: asyncio.Queue[str] = asyncio.Queue()
 
@@ -284,4 +286,4 @@ def test_periodic_resyncs_are_paced_but_changes_are_not(monkeypatch: pytest.Monk
         await queue.pause()
         assert rounds == ["one", "two", "two"]
 
-    run(story)
+    run(scenario)

@@ -22,7 +22,7 @@ from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 
 _DEADLINE = 60.0
-_HASTY = """
+_NO_EXIT_TIMEOUT = """
 import kopf
 from kingbus_operator.main import main
 
@@ -34,18 +34,18 @@ main()
 
 
 class RefusingServer(ThreadingHTTPServer):
-    """An API server that holds each request until `let_go` is set, and then answers 401."""
+    """An API server that holds each request until `released` is set, and then answers 401."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Refusal)
-        self.let_go = threading.Event()
+        self.released = threading.Event()
 
 
 class _Refusal(BaseHTTPRequestHandler):
     server: RefusingServer
 
     def do_GET(self) -> None:
-        self.server.let_go.wait()
+        self.server.released.wait()
         with suppress(ConnectionError):  # the operator may have exited already
             self.send_error(HTTPStatus.UNAUTHORIZED)
 
@@ -54,7 +54,7 @@ class _Refusal(BaseHTTPRequestHandler):
 
 
 @dataclass(frozen=True, slots=True)
-class Running:
+class OperatorProcess:
     """The operator's process."""
 
     process: subprocess.Popen[bytes]
@@ -70,7 +70,7 @@ class Running:
             self.check()
             return False
 
-    def told(self, words: str) -> bool:
+    def has_logged(self, words: str) -> bool:
         """Return whether the log contains this text."""
         self.check()
         return words in self.log.read_text()
@@ -79,7 +79,7 @@ class Running:
         """Assert that the process is still running."""
         assert self.process.poll() is None, self.log.read_text()
 
-    def ends(self, how: signal.Signals) -> None:
+    def stop_with(self, how: signal.Signals) -> None:
         """Send the signal, and assert that the process exits with status 0."""
         self.process.send_signal(how)
         try:
@@ -97,13 +97,13 @@ def server() -> Iterator[RefusingServer]:
         try:
             yield server
         finally:
-            server.let_go.set()
+            server.released.set()
             server.shutdown()
             thread.join()
 
 
 @contextmanager
-def started(server: RefusingServer, directory: Path, *program: str) -> Iterator[Running]:
+def started(server: RefusingServer, directory: Path, *program: str) -> Iterator[OperatorProcess]:
     """Run the operator against this server. `program` holds the Python interpreter's arguments."""
     kubeconfig, log, port = directory / "kubeconfig", directory / "operator.log", ReservedPort()
     kubeconfig.write_text(
@@ -122,44 +122,46 @@ def started(server: RefusingServer, directory: Path, *program: str) -> Iterator[
     with log.open("wb") as output:
         process = subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=output, stderr=output)
     try:
-        yield Running(process, port.number, log)
+        yield OperatorProcess(process, port.number, log)
     finally:
         process.kill()
         process.wait()
 
 
 @pytest.fixture
-def operator(server: RefusingServer, tmp_path: Path) -> Iterator[Running]:
+def operator(server: RefusingServer, tmp_path: Path) -> Iterator[OperatorProcess]:
     with started(server, tmp_path, "-m", "kingbus_operator.main") as running:
         yield running
 
 
-def test_sigterm_stops_operator_while_watching(operator: Running) -> None:
+def test_sigterm_stops_operator_while_watching(operator: OperatorProcess) -> None:
     wait_until(operator.ready, _DEADLINE, "the operator to watch", found=operator.log.read_text)
-    operator.ends(signal.SIGTERM)
+    operator.stop_with(signal.SIGTERM)
 
 
-def test_sigterm_stops_operator_while_kopf_tears_down_watches(server: RefusingServer, operator: Running) -> None:
+def test_sigterm_stops_operator_while_kopf_tears_down_watches(
+    server: RefusingServer, operator: OperatorProcess
+) -> None:
     """The teardown takes seconds, because kopf waits for its own tasks."""
-    server.let_go.set()
-    wait_until(lambda: operator.told("has failed: "), _DEADLINE, "kopf to fail", found=operator.log.read_text)
-    operator.ends(signal.SIGTERM)
+    server.released.set()
+    wait_until(lambda: operator.has_logged("has failed: "), _DEADLINE, "kopf to fail", found=operator.log.read_text)
+    operator.stop_with(signal.SIGTERM)
 
 
 @pytest.mark.parametrize("how", [signal.SIGTERM, signal.SIGINT])
 def test_signal_stops_operator_between_watch_retries(
-    server: RefusingServer, operator: Running, how: signal.Signals
+    server: RefusingServer, operator: OperatorProcess, how: signal.Signals
 ) -> None:
-    server.let_go.set()
+    server.released.set()
     what = "the watches to end"
-    wait_until(lambda: operator.told("the watches stopped"), _DEADLINE, what, found=operator.log.read_text)
-    operator.ends(how)
+    wait_until(lambda: operator.has_logged("the watches stopped"), _DEADLINE, what, found=operator.log.read_text)
+    operator.stop_with(how)
 
 
 def test_kopf_does_not_kill_operator_after_watch_failure(server: RefusingServer, tmp_path: Path) -> None:
     """kopf treats a watch failure as a shutdown, and would kill the process after its exit timeout."""
-    with started(server, tmp_path, "-c", _HASTY) as operator:
-        server.let_go.set()
+    with started(server, tmp_path, "-c", _NO_EXIT_TIMEOUT) as operator:
+        server.released.set()
         what = "the watches to end"
-        wait_until(lambda: operator.told("the watches stopped"), _DEADLINE, what, found=operator.log.read_text)
-        operator.ends(signal.SIGTERM)
+        wait_until(lambda: operator.has_logged("the watches stopped"), _DEADLINE, what, found=operator.log.read_text)
+        operator.stop_with(signal.SIGTERM)

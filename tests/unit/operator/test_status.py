@@ -146,9 +146,9 @@ def test_last_recoverable_time_is_kept_without_leader() -> None:
 
 def test_recoverable_time_and_error_durations_cause_no_status_write() -> None:
     world = running()
-    one, other, well = (
-        status_of(world, with_archive(world, ArchiveView("s3://b", AT + timedelta(seconds=seconds), trouble)))
-        for seconds, trouble in (
+    one, other, healthy = (
+        status_of(world, with_archive(world, ArchiveView("s3://b", AT + timedelta(seconds=seconds), error)))
+        for seconds, error in (
             (0, "no answer in 107.02ms, after 2 retries"),
             (9, "no answer in 1.1s, after 2 retries"),
             (9, None),
@@ -156,8 +156,8 @@ def test_recoverable_time_and_error_durations_cause_no_status_write() -> None:
     )
     assert one != other
     assert without_volatile(one) == without_volatile(other)
-    assert without_volatile(one) != without_volatile(well)
-    assert [note.type for note in events(one, well)] == ["Normal"]
+    assert without_volatile(one) != without_volatile(healthy)
+    assert [event.type for event in events(one, healthy)] == ["Normal"]
 
 
 def test_ready_condition_reports_missing_leader() -> None:
@@ -205,10 +205,10 @@ def test_unreachable_nodes_degrade_cluster_after_a_minute() -> None:
     """A NetworkPolicy may admit the kubelet's probes but not the operator, which blocks bootstrap and repair."""
     seen = Model(desired()).observed()
     pods = [PodView(name(ordinal), ordinal, "uid", started=True) for ordinal in range(3)]
-    silent = replace(seen, pods=pods)
-    first = status_of(running(), silent)
+    unreachable = replace(seen, pods=pods)
+    first = status_of(running(), unreachable)
     assert condition(first, "Degraded")["status"] == "False"
-    later = status_of(running(), silent, present=first, now=LATER)
+    later = status_of(running(), unreachable, present=first, now=LATER)
     assert condition(later, "Degraded")["reason"] == "NodesUnreachable"
     starting = replace(seen, pods=[replace(pod, started=False) for pod in pods])
     assert condition(status_of(running(), starting, present=first, now=LATER), "Degraded")["status"] == "False"
@@ -235,14 +235,14 @@ def test_verdict_combines_node_health_and_operator_problems() -> None:
     world = running()
     assert status_of(world)["verdict"] == "Healthy: all is well"
     seen = world.observed()
-    away = replace(
+    degraded = replace(
         seen,
         pods=[
             replace(pod, node=pod.node and replace(pod.node, health=("degraded", "orders-1 is away: 12 s")))
             for pod in seen.pods
         ],
     )
-    said = status_of(world, away)
+    said = status_of(world, degraded)
     assert said["verdict"] == "Degraded: orders-1 is away: 12 s"
     assert without_volatile(said) == without_volatile({**said, "verdict": "Degraded: orders-1 is away: 13 s"})
     stuck = replace(seen, pods=[replace(pod, stuck="ImagePullBackOff: no") for pod in seen.pods[:1]] + [*seen.pods[1:]])
@@ -330,7 +330,7 @@ def test_pod_that_cannot_start_is_detected_as_stuck() -> None:
     assert pod_view(_body(conditions=[ready]), 0, now).ready
 
 
-def stood_still(world: Model) -> Json:
+def degraded_after_stall(world: Model) -> Json:
     """Return the Degraded condition after some time without progress."""
     for _ in range(10):
         world.step()
@@ -345,7 +345,7 @@ def test_unreachable_last_volume_is_reported_without_init_advice() -> None:
     for ordinal in (0, 1):
         world.stop(ordinal)
         del world.claims[ordinal]
-    degraded = stood_still(world)
+    degraded = degraded_after_stall(world)
     assert degraded["reason"] == "PodStuck"
     needs = f"{world.raft.id} has no leader, because too few of its pods respond: the volumes of orders-2 are needed"
     assert needs in str(degraded["message"])
@@ -355,7 +355,7 @@ def test_unreachable_last_volume_is_reported_without_init_advice() -> None:
     world.claims[2].terminating = True
     world.stop(2)
     world.unschedulable.clear()
-    assert str(stood_still(world)["message"]).startswith(f"all volumes of cluster {world.raft.id} are lost")
+    assert str(degraded_after_stall(world)["message"]).startswith(f"all volumes of cluster {world.raft.id} are lost")
     assert len(world.rafts.clusters) == 1
 
 

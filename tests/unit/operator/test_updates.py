@@ -57,9 +57,9 @@ def test_deferred_update_keeps_old_template_for_recreated_pods() -> None:
     before = template(world)
     world.wanted = replace(upgraded(world), update_limit_reached=True)
 
-    made = world.reconcile()
-    assert made.progress is None, "the cluster is as its spec says"
-    assert "for other clusters to finish updating" in str(made.update_delay)
+    result = world.reconcile()
+    assert result.progress is None, "the cluster is as its spec says"
+    assert "for other clusters to finish updating" in str(result.update_delay)
     world.stop(1)
     world.settle()
     assert template(world) == before
@@ -123,10 +123,10 @@ def test_update_waits_for_window_and_approval() -> None:
     assert "waiting for Sat 02:00-04:00 (UTC)" in str(world.reconcile().update_delay)
 
     world.wanted = replace(upgraded(world, approval="Manual"))
-    asked = str(world.reconcile().update_delay)
-    order = asked.partition("`")[2].partition("`")[0].split()
-    assert order[:7] == ["kubectl", "annotate", "--overwrite", "binlogclusters", "orders", "-n", "default"]
-    assert order[7] == "kingbus.io/approved-update=kingbus:2"
+    message = str(world.reconcile().update_delay)
+    command = message.partition("`")[2].partition("`")[0].split()
+    assert command[:7] == ["kubectl", "annotate", "--overwrite", "binlogclusters", "orders", "-n", "default"]
+    assert command[7] == "kingbus.io/approved-update=kingbus:2"
     world.wanted = replace(world.wanted, cluster=replace(world.wanted.cluster, approved_update="kingbus:2"))
     assert world.reconcile().updating
 
@@ -192,15 +192,15 @@ def test_every_spec_change_that_restarts_pods_changes_spec_annotation() -> None:
     """Otherwise the change would be held back together with a deferred update."""
     assert set(CHANGES) == {field.alias for field in Spec.model_fields.values()}, "every field has to be here"
     before = pod_template(inputs())
-    plainly = inputs().cluster.spec.model_dump(by_alias=True, exclude_none=True, mode="json")
+    defaults = inputs().cluster.spec.model_dump(by_alias=True, exclude_none=True, mode="json")
     for field, values in CHANGES.items():
         for value in values:
             part = isinstance(value, dict) and field in ("source", "access", "storage")
-            changed = {**plainly[field], **value} if part else value
+            changed = {**defaults[field], **value} if part else value
             after = pod_template(inputs(**{field: changed}))
             restarts = template_version(after) != template_version(before)
-            marks = [dig(one, "metadata", "annotations", SPEC_ANNOTATION) for one in (before, after)]
-            assert not restarts or marks[0] != marks[1], (field, value)
+            digests = [dig(one, "metadata", "annotations", SPEC_ANNOTATION) for one in (before, after)]
+            assert not restarts or digests[0] != digests[1], (field, value)
 
 
 def test_stalled_or_endless_update_does_not_block_other_clusters() -> None:

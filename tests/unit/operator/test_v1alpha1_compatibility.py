@@ -18,8 +18,8 @@ from support.manifests import Object, mapping, mappings, strings
 from kingbus_operator.api.crd import definition
 
 RELEASED = yaml.safe_load((Path(__file__).parent / "data" / "released-crd.yaml").read_text())
-LEAST = ("minimum", "minLength", "minItems", "minProperties")
-MOST = ("maximum", "maxLength", "maxItems", "maxProperties")
+LOWER_BOUNDS = ("minimum", "minLength", "minItems", "minProperties")
+UPPER_BOUNDS = ("maximum", "maxLength", "maxItems", "maxProperties")
 FIXED = ("type", "format", "pattern", "x-kubernetes-list-type", "x-kubernetes-list-map-keys")
 
 
@@ -36,8 +36,8 @@ def narrowed(old: Object, new: Object, path: str = "spec") -> Iterator[str]:
     before, now = mapping(old.get("properties", {})), mapping(new.get("properties", {}))
     if (
         any(key in new and new[key] != old.get(key) for key in FIXED)
-        or any(key in new and _number(old.get(key, 0)) < _number(new[key]) for key in LEAST)
-        or any(key in new and (key not in old or _number(old[key]) > _number(new[key])) for key in MOST)
+        or any(key in new and _number(old.get(key, 0)) < _number(new[key]) for key in LOWER_BOUNDS)
+        or any(key in new and (key not in old or _number(old[key]) > _number(new[key])) for key in UPPER_BOUNDS)
         or ("enum" in new and not ("enum" in old and set(strings(old["enum"])) <= set(strings(new["enum"]))))
         or ("default" in old and not before and new.get("default") != old["default"])
         or ("x-kubernetes-preserve-unknown-fields" in old and "x-kubernetes-preserve-unknown-fields" not in new)
@@ -48,10 +48,10 @@ def narrowed(old: Object, new: Object, path: str = "spec") -> Iterator[str]:
             yield f"{path}.{name}"
     released = [set(str(rule["rule"]).split(" || ")) for rule in mappings(old.get("x-kubernetes-validations"))]
     for rule in mappings(new.get("x-kubernetes-validations")):
-        speaks_of = set(re.findall(r"\bself\.(\w+)", str(rule["rule"])))
+        referenced = set(re.findall(r"\bself\.(\w+)", str(rule["rule"])))
         guards = set(re.findall(r"!has\([\w.]+\.(\w+)\) \|\|", str(rule["rule"])))
         # A rule about a new field, at this level or nested, does not affect manifests that lack the field.
-        is_about_new = speaks_of & (set(now) - set(before)) or guards & (_fields(new) - _fields(old))
+        is_about_new = referenced & (set(now) - set(before)) or guards & (_fields(new) - _fields(old))
         # A released rule accepts at least as much when alternatives are added to it.
         is_known = any(alternatives <= set(str(rule["rule"]).split(" || ")) for alternatives in released)
         if not is_known and not is_about_new:
@@ -82,8 +82,8 @@ def test_incompatible_crd_changes_are_listed_in_changelog() -> None:
     warning = changes().partition("### Added")[0]
     assert warning.startswith("### Before you upgrade")
     fields = {path.rpartition(".")[2] for path in narrowed(spec(RELEASED), spec(definition()))}
-    unsaid = {name for name in fields if f"`{name}`" not in warning}
-    assert unsaid == set(), "take it back, or name it in CHANGELOG.md under **Before you upgrade**"
+    undocumented = {name for name in fields if f"`{name}`" not in warning}
+    assert undocumented == set(), "take it back, or name it in CHANGELOG.md under **Before you upgrade**"
 
 
 @pytest.mark.parametrize(

@@ -11,8 +11,8 @@ from kingbus_node.raft.incarnation import successor_id
 
 
 def test_data_directory_of_another_cluster_is_a_mismatch() -> None:
-    told = cluster_mismatch("theirs", "ours")
-    assert told == "this data directory belongs to cluster theirs, but this node is assigned to cluster ours"
+    reason = cluster_mismatch("theirs", "ours")
+    assert reason == "this data directory belongs to cluster theirs, but this node is assigned to cluster ours"
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,7 @@ from kingbus_node.serve.read_lease import ReadLease
 SEEDS = range(10)
 
 
-def led(seed: int, size: int) -> tuple[World, Node, list[Node]]:
+def stable_cluster(seed: int, size: int) -> tuple[World, Node, list[Node]]:
     """Return a simulated cluster with a stable leader, that leader, and its followers."""
     world = World(seed, size)
     assert world.run_until(lambda: world.leader() is not None, 30)
@@ -30,23 +30,23 @@ def led(seed: int, size: int) -> tuple[World, Node, list[Node]]:
     return world, leader, [node for node in world.nodes.values() if node is not leader]
 
 
-def believed(world: World, nodes: list[Node], seconds: float) -> list[float]:
+def latest_contacts(world: World, nodes: list[Node], seconds: float) -> list[float]:
     """Run the simulation, and return the latest quorum contact that each node reported, in simulation time."""
     latest = [-math.inf] * len(nodes)
 
-    def look() -> bool:
+    def record() -> bool:
         latest[:] = [max(known, n.raft.quorum_contact - n.clock_ahead) for known, n in zip(latest, nodes, strict=True)]
         return False
 
-    world.run_until(look, seconds)
+    world.run_until(record, seconds)
     return latest
 
 
-def cut(world: World, nodes: list[Node]) -> float:
+def partition(world: World, nodes: list[Node]) -> float:
     """Partition `nodes` from the others, and return the time of the partition."""
-    away = {node.address for node in nodes}
-    for one in sorted(away):
-        for other in sorted(world.disks.keys() - away):
+    isolated = {node.address for node in nodes}
+    for one in sorted(isolated):
+        for other in sorted(world.disks.keys() - isolated):
             world.network.hold(one, other, world.now + 1000)
             world.network.hold(other, one, world.now + 1000)
     return world.now + 1e-5  # clock readings are sent in microseconds
@@ -54,43 +54,43 @@ def cut(world: World, nodes: list[Node]) -> float:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_minority_partition_with_leader_has_no_quorum_contact(seed: int) -> None:
-    world, leader, followers = led(seed, 5)
+    world, leader, followers = stable_cluster(seed, 5)
     minority = [leader, followers[0]]
-    moment = cut(world, minority)
-    latest = believed(world, minority, 10)
-    assert max(latest) <= moment
-    assert min(latest) > moment - world.settings.election_timeout / 2
+    partitioned_at = partition(world, minority)
+    latest = latest_contacts(world, minority, 10)
+    assert max(latest) <= partitioned_at
+    assert min(latest) > partitioned_at - world.settings.election_timeout / 2
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_messages_queued_for_paused_node_do_not_renew_contact(seed: int) -> None:
-    world, _, followers = led(seed, 3)
+    world, _, followers = stable_cluster(seed, 3)
     world.pause(followers[0].address, 60)
     world.run(2)
-    moment = cut(world, followers[:1])
-    assert believed(world, followers[:1], 100)[0] <= moment
+    partitioned_at = partition(world, followers[:1])
+    assert latest_contacts(world, followers[:1], 100)[0] <= partitioned_at
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_votes_queued_for_paused_candidate_do_not_renew_contact(seed: int) -> None:
-    world, leader, followers = led(seed, 3)
+    world, leader, followers = stable_cluster(seed, 3)
     world.kill(leader.address, power=False)
     candidates: list[Node] = []
 
-    def stands() -> bool:
+    def has_candidate() -> bool:
         candidates[:] = [node for node in followers if node.raft.role is Role.CANDIDATE]
         return bool(candidates)
 
-    assert world.run_until(stands, 30)
+    assert world.run_until(has_candidate, 30)
     world.pause(candidates[0].address, 60)
     world.run(0.5)
-    moment = cut(world, candidates)
-    assert believed(world, candidates, 100)[0] <= moment
+    partitioned_at = partition(world, candidates)
+    assert latest_contacts(world, candidates, 100)[0] <= partitioned_at
 
 
 def test_append_from_release_0_1_0_leader_counts_as_contact() -> None:
     """That release sends no quorum contact time. Its followers must still become ready, or a rolling upgrade stalls."""
-    world, leader, (follower, _) = led(0, 3)
+    world, leader, (follower, _) = stable_cluster(0, 3)
     raft, now = follower.raft, world.clock(follower) + 0.5
     assert raft.quorum_contact < now
     raft.step(leader.address, Append(raft.term, 10**12, 0, 0, raft.commit_index), now)
@@ -98,23 +98,23 @@ def test_append_from_release_0_1_0_leader_counts_as_contact() -> None:
 
 
 @dataclass
-class Served:
+class LeasedNode:
     """A simulated node with a read lease, which is checked as often as on a real node."""
 
     world: World
     node: Node
-    closed: int = 0
+    unready_count: int = 0
 
     def __post_init__(self) -> None:
-        self.fence = ReadLease(
+        self.lease = ReadLease(
             self, self, 3 * self.world.settings.election_timeout, lambda: self.world.clock(self.node)
         )
-        self._look()
+        self._check()
 
-    def _look(self) -> None:
-        self.closed += self.fence.unready_reason() is not None
-        self.fence.renew()
-        self.world.after(0.25, self._look)
+    def _check(self) -> None:
+        self.unready_count += self.lease.unready_reason() is not None
+        self.lease.renew()
+        self.world.after(0.25, self._check)
 
     @property
     def contact(self) -> float:
@@ -147,11 +147,11 @@ CHANGES: dict[str, Callable[[World, Node], None]] = {
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("seed", SEEDS)
 def test_read_lease_survives_ordinary_leader_change(seed: int, change: str) -> None:
-    world, leader, followers = led(seed, 3)
-    served = [Served(world, node) for node in followers]
+    world, leader, followers = stable_cluster(seed, 3)
+    served = [LeasedNode(world, node) for node in followers]
     world.run(1)
     for one in served:
-        one.closed = 0
+        one.unready_count = 0
     CHANGES[change](world, leader)
     for _ in range(100):
         world.run(0.1)
@@ -159,4 +159,4 @@ def test_read_lease_survives_ordinary_leader_change(seed: int, change: str) -> N
         if now is not None and now is not leader:
             world.propose(now, 20)
     assert world.leader() in followers
-    assert [one.closed for one in served] == [0, 0]
+    assert [one.unready_count for one in served] == [0, 0]

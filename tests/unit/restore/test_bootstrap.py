@@ -37,10 +37,10 @@ from kingbus_node.store.transfer import StagedLog, offers, stage
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
-ORDER = BootstrapRequest(from_archive=True, cluster_id="new", voters=3)
+REQUEST = BootstrapRequest(from_archive=True, cluster_id="new", voters=3)
 
 
-class Lost:
+class LostCluster:
     """The log of a cluster of three, with 20 transactions in two files, and its archive."""
 
     def __init__(self, directory: Path) -> None:
@@ -54,15 +54,15 @@ class Lost:
         self.log, self.source = new_log(directory / "old", transactions=10)
         members = Configuration(tuple(Member(f"node-{number}:7401", incarnation=number) for number in (1, 2, 3)))
         self.store(Entry(Kind.CONFIGURATION, meta=Meta(members=members.encode())))
-        self.note({"archive": {"cluster": "old", "parts": [["a", 1]]}})
+        self.set_metadata({"archive": {"cluster": "old", "parts": [["a", 1]]}})
         self.store(self.source.file(), *(self.source.transaction() for _ in range(10)))
 
     def store(self, *entries: Entry) -> None:
         write(self.log, *entries, term=7)
         upload_all(self.log.directory, catalog_in(self.bucket, keys=Keys()))
 
-    def note(self, facts: dict[str, Json]) -> None:
-        self.store(Entry(Kind.STATE, meta=Meta(json=facts)))
+    def set_metadata(self, metadata: dict[str, Json]) -> None:
+        self.store(Entry(Kind.STATE, meta=Meta(json=metadata)))
 
     @contextmanager
     def node(self, name: str = "new") -> Iterator[tuple[Bootstrap, Log, Cluster]]:
@@ -72,23 +72,23 @@ class Lost:
 
 
 @pytest.fixture
-def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Lost]:
+def lost(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LostCluster]:
     monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1000)
     monkeypatch.setattr(bootstrap, "CLAIM_SECONDS", 0)
     monkeypatch.setattr(bootstrap, "_CLAIM_DELAY", 0)
-    made = Lost(tmp_path)
+    made = LostCluster(tmp_path)
     yield made
     made.log.close()
 
 
-def test_bootstrap_keeps_complete_transactions_and_drops_members(lost: Lost) -> None:
+def test_bootstrap_keeps_complete_transactions_and_drops_members(lost: LostCluster) -> None:
     end, source = lost.log.state, lost.source
     lost.store(source.fragment(first=True), *(source.fragment() for _ in range(6)), source.fragment(last=True))
     max((lost.bucket / "a").iterdir()).unlink()
     with lost.node() as (node, log, cluster):
-        founded = node.start(ORDER)
-        assert node.start(ORDER) == founded
-        assert "ends at 2023-11-14 22:13:40 UTC" in founded.warnings[0]
+        result = node.start(REQUEST)
+        assert node.start(REQUEST) == result
+        assert "ends at 2023-11-14 22:13:40 UTC" in result.warnings[0]
         assert (str(log.state.executed), log.state.file, log.state.open_index) == (executed(20), end.file, None)
         assert (cluster.cluster_id, len(cluster.members()), cluster.expected_voters) == ("new", 1, 3)
         assert offers(log)[-1].last_index > end.index, "others can copy it"
@@ -97,13 +97,15 @@ def test_bootstrap_keeps_complete_transactions_and_drops_members(lost: Lost) -> 
             node.start(BootstrapRequest(from_archive=True))
 
 
-def test_bootstrap_works_again_after_the_new_clusters_first_upload(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_works_again_after_the_new_clusters_first_upload(
+    lost: LostCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1 << 20)
     with lost.node() as (node, log, _):
-        node.start(ORDER)
-        fact = log.state.metadata["archive"]
-        assert isinstance(fact, dict)
-        parts = Part.parse_list(fact["parts"])
+        node.start(REQUEST)
+        archive = log.state.metadata["archive"]
+        assert isinstance(archive, dict)
+        parts = Part.parse_list(archive["parts"])
         upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     assert open_archive(lost.config.archive).parts == parts
     first = open_archive(lost.config.archive).lookup(parts[-1].first)
@@ -120,16 +122,20 @@ def test_bootstrap_works_again_after_the_new_clusters_first_upload(lost: Lost, m
 
 
 @pytest.mark.parametrize("known", [{"opened": {"server": "db1:3306"}}, {"source_settings": {"endpoints": ["db0:1"]}}])
-def test_bootstrap_discards_failover_state_and_stops_the_source(lost: Lost, known: dict[str, Json]) -> None:
-    lost.note({"protected": ["db1:3306"], "promotion": {"number": 1}, "cluster_uuid": "old", **known})
+def test_bootstrap_discards_failover_state_and_stops_the_source(lost: LostCluster, known: dict[str, Json]) -> None:
+    lost.set_metadata({"protected": ["db1:3306"], "promotion": {"number": 1}, "cluster_uuid": "old", **known})
     with lost.node() as (node, log, _):
-        assert "kingbus source start" in node.start(ORDER).warnings[1]
-        facts = log.state.metadata
-    assert (is_stopped(facts), facts["opened"], facts.keys() & {"protected", "promotion"}) == (True, False, set())
-    assert facts["cluster_uuid"] != "old"
+        assert "kingbus source start" in node.start(REQUEST).warnings[1]
+        metadata = log.state.metadata
+    assert (is_stopped(metadata), metadata["opened"], metadata.keys() & {"protected", "promotion"}) == (
+        True,
+        False,
+        set(),
+    )
+    assert metadata["cluster_uuid"] != "old"
 
 
-def test_bootstrap_is_refused_if_the_archive_grows(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_is_refused_if_the_archive_grows(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     fetched, grown = threading.Event(), threading.Event()
 
     def slowly(log: Log) -> StagedLog:
@@ -141,17 +147,17 @@ def test_bootstrap_is_refused_if_the_archive_grows(lost: Lost, monkeypatch: pyte
     with lost.node() as (node, log, cluster):
         with monkeypatch.context() as patch:
             patch.setattr(bootstrap, "_PROGRESS_AFTER", 0)
-            assert node.start(ORDER).fetching
+            assert node.start(REQUEST).fetching
         assert fetched.wait(60)
         lost.store(lost.source.transaction())
         grown.set()
         for _ in range(2):  # also once it has stopped growing
             with pytest.raises(CommandRejected, match="has grown"):
-                node.start(ORDER)
+                node.start(REQUEST)
         assert (cluster.cluster_id, log.last_index) == ("", 0)
 
 
-def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_step_is_reported(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     steps, download, go_on = [], bootstrap._download, threading.Event()
 
     def noting(*arguments):
@@ -162,10 +168,10 @@ def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> N
     monkeypatch.setattr(bootstrap, "_download", noting)
     with lost.node() as (node, _, _):
         wait_until(
-            lambda: node.start(ORDER, 0).progress == f"looking for the end of file://{lost.bucket}", 60, "a step"
+            lambda: node.start(REQUEST, 0).progress == f"looking for the end of file://{lost.bucket}", 60, "a step"
         )
         go_on.set()
-        assert node.start(ORDER).cluster_id == "new"
+        assert node.start(REQUEST).cluster_id == "new"
         assert node.progress == ""
     percents = [int(step.split()[-2]) for step in steps if step.startswith("downloading the newest binlog")]
     assert len(percents) > 1
@@ -173,17 +179,19 @@ def test_each_step_is_reported(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> N
     assert 0 < percents[0] < percents[-1] < 100
 
 
-def test_bootstrap_is_refused_with_a_gap_in_the_newest_binlog(lost: Lost) -> None:
-    parcel = sorted((lost.bucket / "a").iterdir())[-2]
-    away = parcel.rename(lost.bucket.with_name("away"))
+def test_bootstrap_is_refused_with_a_gap_in_the_newest_binlog(lost: LostCluster) -> None:
+    obj = sorted((lost.bucket / "a").iterdir())[-2]
+    away = obj.rename(lost.bucket.with_name("away"))
     with lost.node() as (node, _, _):
         with pytest.raises(CommandRejected, match="has a gap in its newest binlog"):
-            node.start(ORDER)
-        away.rename(parcel)
-        assert node.start(ORDER).cluster_id == "new"
+            node.start(REQUEST)
+        away.rename(obj)
+        assert node.start(REQUEST).cluster_id == "new"
 
 
-def test_kill_during_bootstrap_leaves_an_empty_or_complete_log(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kill_during_bootstrap_leaves_an_empty_or_complete_log(
+    lost: LostCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     left: list[str] = []
     rename = os.replace
 
@@ -196,24 +204,24 @@ def test_kill_during_bootstrap_leaves_an_empty_or_complete_log(lost: Lost, monke
     with lost.node() as (node, log, _), monkeypatch.context() as patch:
         patch.setattr(os, "rename", note)
         patch.setattr(os, "replace", note)
-        node.start(ORDER)
+        node.start(REQUEST)
     found = set()
     for name in left:
         with lost.node(name) as (node, log, cluster):
             found.add((cluster.cluster_id, cluster.is_voter, log.last_index > 0))
-            assert node.start(ORDER).cluster_id == "new"
+            assert node.start(REQUEST).cluster_id == "new"
             assert (str(log.state.executed), cluster.expected_voters) == (executed(20), 3)
     assert found == {("", False, False), ("new", True, True)}
     with lost.node(left[-1]) as (_, _, cluster):
         wait_until(lambda: cluster.is_leader, 60, "it to lead without another order")
 
 
-def test_archive_is_superseded_only_by_one_that_contains_it(lost: Lost) -> None:
+def test_archive_is_superseded_only_by_one_that_contains_it(lost: LostCluster) -> None:
     with lost.node() as (node, log, _):
-        node.start(ORDER)
-        fact = log.state.metadata["archive"]
-        assert isinstance(fact, dict)
-        upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
+        node.start(REQUEST)
+        archive = log.state.metadata["archive"]
+        assert isinstance(archive, dict)
+        upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(archive["parts"]), keys=Keys()))
     with lost.node("third") as (node, log, _):
         with pytest.raises(CommandRejected, match="that is not superseded"):
             node.start(BootstrapRequest(from_archive=True, archive="a"))
@@ -224,9 +232,9 @@ def test_archive_is_superseded_only_by_one_that_contains_it(lost: Lost) -> None:
         assert str(log.state.executed) == executed(21)
 
 
-def test_superseded_cold_archive_is_not_needed(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_superseded_cold_archive_is_not_needed(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with lost.node() as (node, log, _):
-        node.start(ORDER)
+        node.start(REQUEST)
         parts = Part.parse_list(log.state.metadata["archive"]["parts"])
         upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
@@ -261,50 +269,50 @@ def test_init_warns_of_an_existing_archive(tmp_path: Path, directory: str, warni
     assert ("--from-archive" in existing.advice()) == directory.endswith("def")
 
 
-def test_bootstrap_is_refused_if_another_finished_meanwhile(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bootstrap_is_refused_if_another_finished_meanwhile(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def overtaken(staged: Log) -> StagedLog:
         monkeypatch.setattr(bootstrap, "stage", stage)
         with lost.node("other") as (node, log, _):
             node.start(BootstrapRequest(from_archive=True))
-            fact = log.state.metadata["archive"]
-            assert isinstance(fact, dict)
-            upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(fact["parts"]), keys=Keys()))
+            archive = log.state.metadata["archive"]
+            assert isinstance(archive, dict)
+            upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(archive["parts"]), keys=Keys()))
         return stage(staged)
 
     monkeypatch.setattr(bootstrap, "stage", overtaken)
     with lost.node() as (node, _, _), pytest.raises(CommandRejected, match="that is not superseded"):
-        node.start(ORDER)
+        node.start(REQUEST)
 
 
-def test_only_one_of_two_concurrent_bootstraps_wins_the_claim(lost: Lost) -> None:
+def test_only_one_of_two_concurrent_bootstraps_wins_the_claim(lost: LostCluster) -> None:
     with lost.node("first") as (first, _, one), lost.node("second") as (second, _, other):
         with ThreadPoolExecutor() as threads:
-            told = [threads.submit(node.start, BootstrapRequest(from_archive=True)) for node in (first, second)]
-        (refusal,) = filter(None, (outcome.exception() for outcome in told))
-        (born,) = (cluster for cluster in (one, other) if cluster.cluster_id)
-        assert f"disk {born.incarnation} of node-1" in str(refusal)
+            attempts = [threads.submit(node.start, BootstrapRequest(from_archive=True)) for node in (first, second)]
+        (refusal,) = filter(None, (outcome.exception() for outcome in attempts))
+        (winner,) = (cluster for cluster in (one, other) if cluster.cluster_id)
+        assert f"disk {winner.incarnation} of node-1" in str(refusal)
     with lost.node("third") as (node, log, _):
         with pytest.raises(CommandRejected, match=r"delete a/claim-2-\d+ in file://"):
-            node.start(ORDER)
+            node.start(REQUEST)
         assert log.last_index == 0
         (claim,) = lost.bucket.glob("a/claim-*")
         claim.unlink()
-        assert node.start(ORDER).cluster_id == "new"
+        assert node.start(REQUEST).cluster_id == "new"
 
 
-def test_overwritten_claim_does_not_count(lost: Lost, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overwritten_claim_does_not_count(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     def takes_both(_: Bucket, name: str, __: bytes) -> bool:
         (lost.bucket / name).write_text("disk 7 of node-2")
         return True
 
     monkeypatch.setattr(Bucket, "create", takes_both)
     with lost.node() as (node, _, _), pytest.raises(CommandRejected, match="disk 7 of node-2"):
-        node.start(ORDER)
+        node.start(REQUEST)
 
 
-def test_reported_archive_end_ignores_later_control_entries(lost: Lost) -> None:
+def test_reported_archive_end_ignores_later_control_entries(lost: LostCluster) -> None:
     writer = uploader_of(lost.log.directory, catalog_in(lost.bucket, keys=Keys()))
     write(lost.log, lost.source.transaction(), NOOP, term=8)
     assert writer.step()
     with lost.node() as (node, _, _):
-        assert "ends at 2023-11-14 22:13:41 UTC" in node.start(ORDER).warnings[0]
+        assert "ends at 2023-11-14 22:13:41 UTC" in node.start(REQUEST).warnings[0]

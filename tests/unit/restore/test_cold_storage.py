@@ -103,9 +103,9 @@ def test_verify_lists_cold_objects_and_checks_the_rest(cold):
 def test_cold_objects_still_count_as_stored(cold):
     with archived(Flavor.MYSQL, PLAN) as (settings, _, directory):
         cold.add(objects(directory)[1])
-        parcels = open_archive(settings)
-        assert parcels.oldest(1) == 1
-        assert parcels.sizes(parcels.newest()).objects == OBJECTS
+        catalog = open_archive(settings)
+        assert catalog.oldest(1) == 1
+        assert catalog.sizes(catalog.newest()).objects == OBJECTS
 
 
 @pytest.mark.parametrize(
@@ -118,9 +118,9 @@ def test_the_archive_reaches_back_to_its_oldest_readable_file_start(cold, expire
         for name in names[:expired]:
             (directory / "bucket" / name).unlink()
         cold.update(names[expired : expired + frozen])
-        parcels = open_archive(settings)
-        index, any_cold = oldest_file_object(parcels)
-        start = file_start(parcels, index)
+        catalog = open_archive(settings)
+        index, any_cold = oldest_file_object(catalog)
+        start = file_start(catalog, index)
         assert any_cold == bool(frozen)
         if file is None:
             assert start is None

@@ -105,17 +105,17 @@ def test_only_targets_in_a_lost_object_are_refused(flavor: Flavor, left: int | N
 @pytest.mark.parametrize("flavor", Flavor)
 def test_only_objects_near_the_target_are_read_in_full(flavor: Flavor, monkeypatch: pytest.MonkeyPatch) -> None:
     with archived(flavor, ["one", "store"] * 40) as (settings, source, _):
-        parcels = open_archive(settings)
-        entries, read = parcels.entries, []
+        catalog = open_archive(settings)
+        entries, read = catalog.entries, []
 
         def noted(index: int) -> tuple[ObjectMetadata, bytes] | None:
             read.append(index)
             return entries(index)
 
-        monkeypatch.setattr(parcels, "entries", noted)
+        monkeypatch.setattr(catalog, "entries", noted)
         gtid, at = source.commits[8]
         for until in (RestoreTarget(gtid=gtid), RestoreTarget(timestamp=at)):
-            assert TargetResolver(parcels, flavor, 42).find(until) == (12, None)
+            assert TargetResolver(catalog, flavor, 42).find(until) == (12, None)
         assert set(read) <= {10, 11, 12, 13}
 
 
@@ -188,9 +188,9 @@ def test_old_errant_transaction_does_not_move_the_stop_position(count: int) -> N
 def test_restore_before_a_forced_switch_accepts_no_missing_gtids(flavor: Flavor, behind: list[str]) -> None:
     with archived(flavor, ["one", "one", "force", *behind]) as (settings, source, directory):
         lost, at = source.commits[1]
-        for moment, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
+        for timestamp, given_up in ((at + MINUTE // 2, ""), (at + 10 * MINUTE, lost)):
             with closing(
-                Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget(timestamp=moment))
+                Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget(timestamp=timestamp))
             ) as found:
                 assert accepted_missing(found.state.metadata) == given_up
 
@@ -212,13 +212,13 @@ def test_verify_shows_a_break_at_a_forced_switch(flavor: Flavor, apart: list[str
 def test_archive_end_of_a_lagging_cluster_is_the_event_time(came: list[str]) -> None:
     with archived(Flavor.MYSQL, ["one", *came]) as (settings, source, directory):
         with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
-            told = found.describe_end()
+            text = found.describe_end()
         written = source.now // 1000  # the events of a batch have the time at which the next one begins
-        assert told.startswith(format_time(written if came else source.commits[-1][1] // 1000))
+        assert text.startswith(format_time(written if came else source.commits[-1][1] // 1000))
 
 
 @pytest.mark.parametrize("apart", [[], ["store"]])
 def test_verified_range_ends_at_the_last_binlog_not_a_later_election(apart: list[str]) -> None:
     with archived(Flavor.MARIADB, ["one", *apart, "elected"]) as (settings, source, _):
-        (told,) = Verification().run(open_archive(settings))
-        assert told.endswith(f"up to 0-1-1 ({format_time(source.commits[0][1] // 1000)})")
+        (text,) = Verification().run(open_archive(settings))
+        assert text.endswith(f"up to 0-1-1 ({format_time(source.commits[0][1] // 1000)})")

@@ -64,38 +64,38 @@ def test_max_age_purges_by_write_time(node: Node) -> None:
     firsts = list_segments(node.directory)
     for first in firsts[:5]:
         os.utime(node.directory / f"{first:020}.log", (time.time() - 1000, time.time() - 1000))
-    keeper = node.controller(RetentionPolicy(max_age=900))
-    decision = keeper.run_once()
+    controller = node.controller(RetentionPolicy(max_age=900))
+    decision = controller.run_once()
     assert 0 < decision.segments <= 5
     assert list_segments(node.directory) == firsts[decision.segments :]
 
 
 def test_one_wrong_clock_expires_nothing(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    keeper = node.controller(policy_of(StorageSettings(min_free_bytes=0)))
+    controller = node.controller(policy_of(StorageSettings(min_free_bytes=0)))
     now = time.time()
     in_eight_days = now + 8 * 86400
     with monkeypatch.context() as patched:
         patched.setattr(time, "time", lambda: in_eight_days)
         node.source_clock = lambda: now
-        assert keeper.run_once() == Decision(None)
+        assert controller.run_once() == Decision(None)
         node.source_clock = lambda: None
-        assert keeper.run_once() == Decision(None)
+        assert controller.run_once() == Decision(None)
     node.source_clock = lambda: in_eight_days
-    assert keeper.run_once() == Decision(None)
+    assert controller.run_once() == Decision(None)
     monkeypatch.setattr(time, "time", lambda: in_eight_days)
-    assert "max_age" in keeper.run_once().reason
+    assert "max_age" in controller.run_once().reason
 
 
 def test_monotonic_clock_confirms_age_without_the_source_clock(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     """The source may be stopped, or may allow this account only one connection."""
-    keeper = node.controller(RetentionPolicy(max_age=900))
+    controller = node.controller(RetentionPolicy(max_age=900))
     node.source_clock = lambda: None
-    assert keeper.run_once() == Decision(None)
+    assert controller.run_once() == Decision(None)
     clocks = time.time, time.monotonic
     monkeypatch.setattr(time, "time", lambda: clocks[0]() + 1000)
-    assert keeper.run_once() == Decision(None), "one clock alone says so"
+    assert controller.run_once() == Decision(None), "one clock alone says so"
     monkeypatch.setattr(time, "monotonic", lambda: clocks[1]() + 1000)
-    assert keeper.run_once().segments > 0
+    assert controller.run_once().segments > 0
 
 
 def test_segments_written_with_a_slow_clock_do_not_expire_early(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -130,11 +130,11 @@ def test_source_clock_is_queried_when_a_purge_is_due(node: Node, monkeypatch: py
 
     now = time.time()
     node.source_clock = ask
-    keeper = node.controller(RetentionPolicy(max_age=900))
-    assert keeper.run_once() == Decision(None)
+    controller = node.controller(RetentionPolicy(max_age=900))
+    assert controller.run_once() == Decision(None)
     assert not asked
     monkeypatch.setattr(time, "time", lambda: now + 1000)
-    assert keeper.run_once() == Decision(None)
+    assert controller.run_once() == Decision(None)
     assert asked == [now + 1000]
 
 
@@ -143,18 +143,18 @@ def test_source_clock_is_polled_periodically(node: Node, monkeypatch: pytest.Mon
     monkeypatch.setattr(keeper_module, "CLOCK_INTERVAL", 0.01)
     asked = threading.Semaphore(0)
     node.source_clock = asked.release
-    keeper = node.controller(RetentionPolicy())
-    keeper.start()
+    controller = node.controller(RetentionPolicy())
+    controller.start()
     assert asked.acquire(timeout=60)
     assert asked.acquire(timeout=60)
-    keeper.stop()
+    controller.stop()
 
 
 def test_background_thread_purges(node: Node) -> None:
-    keeper = node.controller(RetentionPolicy(max_bytes=1))
-    keeper.start()
+    controller = node.controller(RetentionPolicy(max_bytes=1))
+    controller.start()
     assert node.cluster.committed.wait(60)
-    keeper.stop()
+    controller.stop()
     assert node.files() == names(10)
 
 
@@ -164,13 +164,13 @@ def test_stop_without_start_is_harmless(node: Node) -> None:
 
 def test_files_needed_by_a_connected_replica_are_kept(node: Node) -> None:
     node.required_indexes = [node.start_of(7) - 1, node.start_of(9)]
-    keeper = node.controller(RetentionPolicy(max_bytes=1))
-    decision = keeper.run_once()
+    controller = node.controller(RetentionPolicy(max_bytes=1))
+    decision = controller.run_once()
     assert decision.held == node.required_indexes[0]
     assert 1 < LogReader(node.directory).state().oldest_file <= 6
     LogReader(node.directory).cursor(node.required_indexes[0]).close()
     node.required_indexes = []
-    assert keeper.run_once().held is None
+    assert controller.run_once().held is None
     assert node.files() == names(10)
 
 
@@ -178,11 +178,11 @@ def test_low_space_purges_files_needed_by_a_connected_replica(
     node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node.required_indexes = [5]
-    keeper = node.controller(RetentionPolicy(max_bytes=1, min_free_bytes=1000))
+    controller = node.controller(RetentionPolicy(max_bytes=1, min_free_bytes=1000))
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=1000, f_frsize=1))
-    assert keeper.run_once().cut is None
+    assert controller.run_once().cut is None
     monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=999, f_frsize=1))
-    assert keeper.run_once().forced == 5
+    assert controller.run_once().forced == 5
     assert node.files() == names(10)
     assert "purging what a connected replica still needs" in caplog.text
     with pytest.raises(PurgedError):
@@ -190,44 +190,44 @@ def test_low_space_purges_files_needed_by_a_connected_replica(
 
 
 def test_a_purge_to_a_file_leaves_that_one_as_the_oldest(node: Node) -> None:
-    keeper = node.controller(RetentionPolicy())
-    assert keeper.purge("binlog.000004", None) == PurgeOutcome("binlog.000004", 3, 0)
+    controller = node.controller(RetentionPolicy())
+    assert controller.purge("binlog.000004", None) == PurgeOutcome("binlog.000004", 3, 0)
     assert node.files() == names(4)
     assert str(node.log.state.purged) == executed(30)
-    assert keeper.purge("binlog.000004", None) is None
+    assert controller.purge("binlog.000004", None) is None
     for name in ("binlog.000003", "binlog.000011", "x", ""):
         with pytest.raises(UnknownFileNameError):
-            keeper.purge(name, None)
-    assert keeper.purge("binlog.000010", None) == PurgeOutcome("binlog.000010", 6, 0)
+            controller.purge(name, None)
+    assert controller.purge("binlog.000010", None) == PurgeOutcome("binlog.000010", 6, 0)
     assert node.files() == names(10)
 
 
 def test_a_purge_to_a_file_spares_what_a_replica_reads(node: Node) -> None:
-    keeper = node.controller(RetentionPolicy(keep_for_replicas=False))
+    controller = node.controller(RetentionPolicy(keep_for_replicas=False))
     node.required_indexes = [node.start_of(3) + 2]
-    assert keeper.purge("binlog.000006", None) == PurgeOutcome("binlog.000003", 2, 3)
+    assert controller.purge("binlog.000006", None) == PurgeOutcome("binlog.000003", 2, 3)
     assert node.files() == names(3)
-    kept = keeper.purge("binlog.000006", None)
+    kept = controller.purge("binlog.000006", None)
     assert kept == PurgeOutcome("binlog.000003", 0, 3)
     assert kept.readers == 1
-    assert keeper.purge("binlog.000003", None) is None
+    assert controller.purge("binlog.000003", None) is None
 
 
 def test_purge_before_a_time_stops_at_the_first_newer_file(node: Node) -> None:
-    keeper = node.controller(RetentionPolicy())
+    controller = node.controller(RetentionPolicy())
     stamp = 1_700_000_000
-    assert keeper.purge(None, stamp + 10) is None
-    assert keeper.purge(None, stamp + 11) == PurgeOutcome("binlog.000002", 1, 0)
-    assert keeper.purge(None, stamp + 31) == PurgeOutcome("binlog.000004", 2, 0)
-    assert keeper.purge(None, time.time()) == PurgeOutcome("binlog.000010", 6, 0)
-    assert keeper.purge(None, time.time()) is None
+    assert controller.purge(None, stamp + 10) is None
+    assert controller.purge(None, stamp + 11) == PurgeOutcome("binlog.000002", 1, 0)
+    assert controller.purge(None, stamp + 31) == PurgeOutcome("binlog.000004", 2, 0)
+    assert controller.purge(None, time.time()) == PurgeOutcome("binlog.000010", 6, 0)
+    assert controller.purge(None, time.time()) is None
 
 
 def test_new_leader_commits_its_log_before_resolving_a_file_name(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     last = append(node.log, [node.source.end_of_file(), node.source.file()], 1)
     node.log.sync()
 
-    def catch_up(_reign: FakeLeaderTerm, _deadline: float) -> None:
+    def catch_up(_leader_term: FakeLeaderTerm, _deadline: float) -> None:
         node.log.commit(last)
 
     monkeypatch.setattr(FakeLeaderTerm, "barrier", catch_up)
@@ -242,10 +242,10 @@ def test_follower_does_not_purge(node: Node) -> None:
             raise NotLeaderError("node-2")
 
     node.cluster = Follower()
-    keeper = node.controller(RetentionPolicy(max_bytes=1))
-    assert keeper.run_once() == Decision(None)
+    controller = node.controller(RetentionPolicy(max_bytes=1))
+    assert controller.run_once() == Decision(None)
     with pytest.raises(NotLeaderError, match="node-2 is"):
-        keeper.purge("binlog.000004", None)
+        controller.purge("binlog.000004", None)
 
 
 def test_uncommitted_purge_is_reported_and_does_not_block_stop(node: Node) -> None:
@@ -255,24 +255,24 @@ def test_uncommitted_purge_is_reported_and_does_not_block_stop(node: Node) -> No
             return 999
 
     node.cluster = Isolated(node.log)
-    keeper = node.controller(RetentionPolicy(max_bytes=1))
-    keeper.start()
+    controller = node.controller(RetentionPolicy(max_bytes=1))
+    controller.start()
     assert node.cluster.committed.wait(60)
-    keeper.stop()
+    controller.stop()
     with pytest.raises(PurgeUnfinishedError, match="not committed"):
-        keeper.purge("binlog.000004", None)
+        controller.purge("binlog.000004", None)
 
 
 def test_an_empty_log_has_nothing_to_purge(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
     cluster: Any = FakeCluster(log)
-    keeper = RetentionController(log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=time.time)
-    assert keeper.run_once() == Decision(None)
-    assert keeper.purge(None, time.time()) is None
+    controller = RetentionController(log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=time.time)
+    assert controller.run_once() == Decision(None)
+    assert controller.purge(None, time.time()) is None
     with pytest.raises(UnknownFileNameError):
-        keeper.purge("binlog.000001", None)
+        controller.purge("binlog.000001", None)
     write(log, Source().flavor())
-    assert keeper.run_once() == Decision(None)
+    assert controller.run_once() == Decision(None)
     log.close()
 
 
@@ -291,9 +291,9 @@ def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
             write(log, source.end_of_file(), source.file())
             before.append(total.copy())
     cluster: Any = FakeCluster(log)
-    keeper = RetentionController(log, cluster, RetentionPolicy(), source_clock=time.time)
+    controller = RetentionController(log, cluster, RetentionPolicy(), source_clock=time.time)
     for file_id in (2, 5, 11, 16):
-        keeper.purge(f"binlog.{file_id:06}", None)
+        controller.purge(f"binlog.{file_id:06}", None)
         assert log.state.purged == before[file_id - 1]
         assert LogReader(tmp_path).purged() == before[file_id - 1]
     log.close()
@@ -303,14 +303,14 @@ def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
 
 
 def test_planner_cache_follows_purged_segments(node: Node) -> None:
-    purger = PurgePlanner(node.log)
-    first = purger.segments()
-    again = purger.segments()
+    planner = PurgePlanner(node.log)
+    first = planner.segments()
+    again = planner.segments()
     assert [one.file_start for one in first] == [one.file_start for one in again]
     assert [one.first_index for one in first] == list_segments(node.directory)
-    order = purger.plan_at(next(one.file_start for one in first[3:] if one.file_start))
-    write(node.log, order.entry)
-    left = purger.segments()
+    plan = planner.plan_at(next(one.file_start for one in first[3:] if one.file_start))
+    write(node.log, plan.entry)
+    left = planner.segments()
     assert [one.first_index for one in left] == list_segments(node.directory)
     assert len(left) < len(first)
 
@@ -338,55 +338,55 @@ def test_disconnected_replica_of_any_node_delays_purge_until_timeout(
 def test_low_local_space_overrides_replica_and_archive_holds(
     node: Node, monkeypatch: pytest.MonkeyPatch, who: str
 ) -> None:
-    told: list[str] = []
-    keeper = node.controller(
+    gaps: list[str] = []
+    controller = node.controller(
         RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
         disconnected=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
-        on_gap=told.append,
+        on_gap=gaps.append,
     )
     monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 150_000)
-    keeper.run_once()
-    assert (node.files(), told) == (names(1), [])
+    controller.run_once()
+    assert (node.files(), gaps) == (names(1), [])
     monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 149_000)
-    keeper.run_once()
+    controller.run_once()
     assert node.files()[0] in names(2, 3)  # no more than is needed
-    assert len(told) == (who == "archive")
+    assert len(gaps) == (who == "archive")
 
 
 @pytest.mark.parametrize("who", ["reader", "archive"])
 def test_low_cluster_capacity_overrides_replica_and_archive_holds(node: Node, who: str) -> None:
-    room = node.log.stats().bytes
-    keeper = node.controller(
+    capacity = node.log.stats().bytes
+    controller = node.controller(
         RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
         disconnected=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
         archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
-        capacity=lambda: room,
+        capacity=lambda: capacity,
     )
-    keeper.run_once()
+    controller.run_once()
     assert node.files() == names(1)
-    room -= 1000
-    keeper.run_once()
+    capacity -= 1000
+    controller.run_once()
     assert node.files()[0] in names(2, 3)
 
 
 @pytest.mark.parametrize("stored", [None, 0])
 def test_unconfirmed_archive_limits_purge_to_dropped_segments(node: Node, stored: int | None) -> None:
-    keeper = node.controller(RetentionPolicy(), archived=lambda: stored)
+    controller = node.controller(RetentionPolicy(), archived=lambda: stored)
     node.log.drop_segments_before(node.start_of(5))
     with pytest.raises(PurgeUnfinishedError, match="not in the archive yet") as refusal:
-        keeper.purge("binlog.000008", None)
-    keeper.purge(whole := str(refusal.value).split()[0], None)
+        controller.purge("binlog.000008", None)
+    controller.purge(whole := str(refusal.value).split()[0], None)
     assert node.files()[0] == whole
     assert node.log.state.first_index >= node.log.first_index
 
 
 def test_partly_archived_file_is_purged_only_on_a_full_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.log.drop_segments_before(node.start_of(5))
-    keeper = node.controller(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
+    controller = node.controller(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
     following = next(file for file in LogReader(node.directory).files() if file.start_index > node.log.first_index)
     with pytest.raises(PurgeUnfinishedError):
-        keeper.purge(following.name, None)
+        controller.purge(following.name, None)
     monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 999)
-    keeper.purge("binlog.000009", None)
+    controller.purge("binlog.000009", None)
     assert node.files() == names(9)

@@ -24,13 +24,13 @@ def on_disk(node):
 
 @pytest.mark.parametrize("by_time", [False, True])
 def test_disk_space_is_freed_and_no_file_is_purged(node, by_time):
-    keeper = node.controller(RetentionPolicy(), archived=lambda: node.log.last_index)
+    controller = node.controller(RetentionPolicy(), archived=lambda: node.log.last_index)
     files, size, last = node.files(), on_disk(node), node.log.last_index
     selection = (None, time.time()) if by_time else (files[5], None)
     node.required_indexes = [1]  # a replica at the very beginning holds nothing back
-    planned = keeper.free_disk(*selection, dry_run=True)
+    planned = controller.free_disk(*selection, dry_run=True)
     assert on_disk(node) == size
-    assert keeper.free_disk(*selection) == planned == size - on_disk(node) > 0
+    assert controller.free_disk(*selection) == planned == size - on_disk(node) > 0
     assert node.log.first_index == node.log.segment_of(node.start_of(10 if by_time else 6))
     assert (node.files(), node.log.last_index) == (files, last)
 
@@ -40,7 +40,7 @@ def test_disk_space_is_freed_and_no_file_is_purged(node, by_time):
     [(None, True, "not in the archive yet"), (20, True, "not in the archive yet"), (999, False, "no longer in the")],
 )
 def test_nothing_is_deleted_that_the_archive_lacks(node, stored, present, reason):
-    keeper = node.controller(RetentionPolicy(), archived=lambda: stored, in_archive=lambda _: present)
+    controller = node.controller(RetentionPolicy(), archived=lambda: stored, in_archive=lambda _: present)
     with pytest.raises(ChangeRefusedError, match=reason):
-        keeper.free_disk(node.files()[5], None)
+        controller.free_disk(node.files()[5], None)
     assert node.log.first_index == 1

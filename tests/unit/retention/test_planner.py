@@ -23,23 +23,23 @@ def test_enospc_in_the_catalogue_does_not_block_purge_planning(tmp_path: Path, m
         write(log, source.file(), *(source.transaction([20_000]) for _ in range(3)))
         assert log.state.file_id == 8
         assert log.commit_index < log.state.index
-        purger = PurgePlanner(log)
-        seen = purger.segments()
+        planner = PurgePlanner(log)
+        seen = planner.segments()
         cut = seen[2].file_start
         assert cut is not None
-        assert purger.plan_at(cut).oldest.start_index == cut
-        for order in (purger.to_file("binlog.000007"), purger.before(2e9), purger.before(2e9, [cut])):
-            assert isinstance(order, PurgePlan)
-            assert order.oldest.id <= 7
+        assert planner.plan_at(cut).oldest.start_index == cut
+        for plan in (planner.to_file("binlog.000007"), planner.before(2e9), planner.before(2e9, [cut])):
+            assert isinstance(plan, PurgePlan)
+            assert plan.oldest.id <= 7
     log.commit(log.last_index)
     last = log.state.file
     assert last is not None
     # That file's segment must not be cached as one without a file start.
     write(log, source.file(), *(source.transaction([20_000]) for _ in range(4)))
-    assert last.start_index in [use.file_start for use in purger.segments()]
-    order = purger.before(2e9)
-    assert isinstance(order, PurgePlan)
-    assert order.oldest.id == 9
+    assert last.start_index in [use.file_start for use in planner.segments()]
+    plan = planner.before(2e9)
+    assert isinstance(plan, PurgePlan)
+    assert plan.oldest.id == 9
     log.close()
 
 
@@ -50,11 +50,11 @@ def test_recently_applied_old_events_do_not_make_a_file_old(tmp_path: Path) -> N
         write(
             log, *(replace(entry, timestamp=1_700_000_000 + later) for entry in (source.file(), source.transaction()))
         )
-    purger = PurgePlanner(log)
+    planner = PurgePlanner(log)
     for before, oldest in ((1_800, 3), (2_500, 6)):
-        order = purger.before(1_700_000_000 + before)
-        assert isinstance(order, PurgePlan)
-        assert order.oldest.id == oldest
+        plan = planner.before(1_700_000_000 + before)
+        assert isinstance(plan, PurgePlan)
+        assert plan.oldest.id == oldest
     log.close()
 
 
@@ -64,7 +64,7 @@ def test_purge_before_allows_for_a_source_clock_that_is_ahead(tmp_path: Path) ->
     for later in (3600, 10 * 365 * 86400):
         write(log, *(replace(entry, timestamp=now + later) for entry in (source.file(), source.transaction())))
     write(log, source.file())
-    order = PurgePlanner(log).before(now - 60)
-    assert isinstance(order, PurgePlan)
-    assert order.oldest.id == 2, "the source's clock is an hour ahead"
+    plan = PurgePlanner(log).before(now - 60)
+    assert isinstance(plan, PurgePlan)
+    assert plan.oldest.id == 2, "the source's clock is an hour ahead"
     log.close()

@@ -128,21 +128,21 @@ def test_decision_invariants_hold_for_any_log(
 ) -> None:
     decision = decide(log, policy, free, replicas)
     starts = [segment.file_start for segment in log]
-    floor = min(replicas, default=None) if policy.keep_for_replicas else None
+    min_required = min(replicas, default=None) if policy.keep_for_replicas else None
     if decision.cut is None:
         gone = 0
     else:
         gone = starts.index(decision.cut)
         assert gone == decision.segments > 0
         assert decision.bytes == sum(segment.bytes for segment in log[:gone])
-        if floor is not None and free >= policy.min_free_bytes:
-            assert decision.cut <= floor
+        if min_required is not None and free >= policy.min_free_bytes:
+            assert decision.cut <= min_required
     left = sum(segment.bytes for segment in log[gone:])
     cuts = [number for number in range(1, len(log)) if starts[number] is not None]
     for number in cuts:
         start = starts[number]
         assert start is not None
-        if number > gone and (floor is None or start <= floor or free < policy.min_free_bytes):
+        if number > gone and (min_required is None or start <= min_required or free < policy.min_free_bytes):
             # Anything purgeable that remains is within the size and age limits.
             assert policy.max_bytes is None or left <= policy.max_bytes or number > max(cuts)
             assert policy.max_age is None or any(one.age <= policy.max_age for one in log[: number + 1])

@@ -10,11 +10,11 @@ from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
 
 
 def test_four_dumps_read_at_a_time_and_all_get_a_slot() -> None:
-    turns, together = CatchUpLimiter(slot_seconds=60), threading.Barrier(4, timeout=60)
+    limiter, together = CatchUpLimiter(slot_seconds=60), threading.Barrier(4, timeout=60)
     inside: set[int] = set()
 
     def read(number: int) -> int:
-        with turns.slot():
+        with limiter.slot():
             inside.add(number)
             together.wait()
             seen = len(inside)
@@ -27,6 +27,6 @@ def test_four_dumps_read_at_a_time_and_all_get_a_slot() -> None:
 
 
 def test_slot_expires_when_its_holder_hangs() -> None:
-    turns = CatchUpLimiter(slot_seconds=0.01)
+    limiter = CatchUpLimiter(slot_seconds=0.01)
     with ExitStack() as hanging:
-        assert len([hanging.enter_context(turns.slot()) for _ in range(20)]) == 20
+        assert len([hanging.enter_context(limiter.slot()) for _ in range(20)]) == 20

@@ -158,9 +158,9 @@ def test_oversized_packet_is_refused() -> None:
 def received(channel: Channel) -> bytes:
     """Return everything that the peer sends until it closes the connection."""
     data = b""
-    ends = time.monotonic() + 60
+    deadline = time.monotonic() + 60
     with contextlib.suppress(DisconnectedError):
-        while time.monotonic() < ends:
+        while time.monotonic() < deadline:
             for part in channel.recv_pending():
                 data += part
     return data

@@ -21,7 +21,7 @@ from kingbus_node.serve.sql.view import (
 from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, text_of
 
 
-def dumping(table: ConnectionTable, worker: int, *, uuid: str = "", server_id: int = 0) -> int:
+def open_dump(table: ConnectionTable, worker: int, *, uuid: str = "", server_id: int = 0) -> int:
     """Open a connection on `worker`, start a dump on it and return its ID."""
     number = table.open(worker, "10.0.0.1", 5000)
     table.apply_message(worker, {"op": "login", "id": number, "user": "repl"})
@@ -32,11 +32,11 @@ def dumping(table: ConnectionTable, worker: int, *, uuid: str = "", server_id: i
 def test_least_loaded_worker_has_the_fewest_dumps() -> None:
     table = ConnectionTable()
     assert table.least_loaded([0, 1]) == 0
-    dumping(table, 0)
+    open_dump(table, 0)
     for _ in range(3):
         assert table.least_loaded([0, 1]) == 1
         table.open(1, "h", 1)
-    dumping(table, 1)
+    open_dump(table, 1)
     assert table.least_loaded([0, 1]) == 0
     assert table.least_loaded([1]) == 1
 
@@ -52,29 +52,29 @@ def test_ids_are_unique_and_wrap_at_32_bits() -> None:
 def test_eviction_prefers_host_with_most_unauthenticated_connections() -> None:
     table = ConnectionTable()
     replica = table.open(0, "10.0.0.2", 5000)
-    his = [table.open(0, "10.0.0.1", port) for port in range(3)]
-    table.apply_message(0, {"op": "login", "id": his.pop(), "user": "repl"})
-    assert [table.choose_eviction("10.0.0.3", 4) for _ in range(4)] == [his[0], replica, his[1], None]
+    flood = [table.open(0, "10.0.0.1", port) for port in range(3)]
+    table.apply_message(0, {"op": "login", "id": flood.pop(), "user": "repl"})
+    assert [table.choose_eviction("10.0.0.3", 4) for _ in range(4)] == [flood[0], replica, flood[1], None]
 
 
 @pytest.mark.parametrize("addresses", [1, 5])
 def test_connection_flood_does_not_lock_out_other_hosts(addresses: int) -> None:
-    table, most = ConnectionTable(), 100
+    table, limit = ConnectionTable(), 100
 
     def let_in(host: str) -> bool:
-        taken = len(table) < most or table.choose_eviction(host, most) is not None
+        taken = len(table) < limit or table.choose_eviction(host, limit) is not None
         if taken:
             table.open(0, host, 5000)
         return taken
 
-    his = [let_in(f"10.0.0.{number % addresses}") for number in range(1000)]
-    assert most < his.count(True) < 2 * most
+    flood = [let_in(f"10.0.0.{number % addresses}") for number in range(1000)]
+    assert limit < flood.count(True) < 2 * limit
     assert all(let_in("10.0.1.1") for _ in range(3))
 
 
 def test_a_dump_is_reported_with_its_progress() -> None:
     table = ConnectionTable()
-    number = dumping(table, 1, uuid="u", server_id=7)
+    number = open_dump(table, 1, uuid="u", server_id=7)
     progress: Message = {
         "op": "progress",
         "id": number,
@@ -95,10 +95,10 @@ def test_a_dump_is_reported_with_its_progress() -> None:
 
 def test_duplicate_replica_is_found_in_other_workers() -> None:
     table = ConnectionTable()
-    first, second = dumping(table, 0, uuid="u"), dumping(table, 1, uuid="u")
+    first, second = open_dump(table, 0, uuid="u"), open_dump(table, 1, uuid="u")
     assert table.workers_with_replica("u", 0, second) == {0}
     assert table.workers_with_replica("u", 0, first) == {1}
-    third = dumping(table, 0, server_id=5)
+    third = open_dump(table, 0, server_id=5)
     assert table.workers_with_replica("", 5, 0) == {0}
     assert table.workers_with_replica("", 5, third) == set()
     assert table.workers_with_replica("", 0, 0) == set()
@@ -106,7 +106,7 @@ def test_duplicate_replica_is_found_in_other_workers() -> None:
 
 def test_removing_a_worker_removes_its_connections() -> None:
     table = ConnectionTable()
-    gone, stays = dumping(table, 0), dumping(table, 1)
+    gone, stays = open_dump(table, 0), open_dump(table, 1)
     table.apply_message(0, {"op": "progress", "id": gone, "sent": 50})
     table.remove_worker(0)
     assert [report.connection_id for report in table.reports()] == [stays]
@@ -117,7 +117,7 @@ def test_removing_a_worker_removes_its_connections() -> None:
 
 def test_foreign_and_unknown_messages_are_ignored() -> None:
     table = ConnectionTable()
-    number = dumping(table, 0)
+    number = open_dump(table, 0)
     table.apply_message(1, {"op": "closed", "id": number})
     table.apply_message(0, {"op": "closed", "id": 4711})
     table.apply_message(0, {"op": "what is this", "id": number})
@@ -129,7 +129,7 @@ def test_foreign_and_unknown_messages_are_ignored() -> None:
 def test_process_list_shows_each_connections_command() -> None:
     table = ConnectionTable()
     table.open(0, "h", 1)
-    dumping(table, 0)
+    open_dump(table, 0)
     assert [process.command for process in table.processes()] == ["Connect", "Binlog Dump"]
 
 
@@ -164,8 +164,8 @@ def test_control_socket_keeps_message_boundaries_and_passes_sockets() -> None:
     assert passed is not None
     passed.sendall(b"hello")
     assert read.recv(10) == b"hello"
-    for one in (passed, read):
-        one.close()
+    for sock in (passed, read):
+        sock.close()
     ours.close()
     with pytest.raises(ControlClosedError):
         theirs.receive()
@@ -219,11 +219,11 @@ def progress(table: ConnectionTable, worker: int, number: int, sent: int) -> Non
 
 def test_sent_bytes_survive_reconnect_to_another_worker() -> None:
     table = ConnectionTable()
-    first = dumping(table, 0, uuid="u", server_id=7)
+    first = open_dump(table, 0, uuid="u", server_id=7)
     progress(table, 0, first, 1000)
     table.remove_worker(0)
     assert table.reports() == []
-    progress(table, 1, dumping(table, 1, uuid="u", server_id=7), 10)
+    progress(table, 1, open_dump(table, 1, uuid="u", server_id=7), 10)
     (report,) = table.reports()
     assert (report.identity, report.sent_before, report.sent_bytes) == ("u", 1000, 10)
     assert table.sent_bytes() == 1010
@@ -232,9 +232,9 @@ def test_sent_bytes_survive_reconnect_to_another_worker() -> None:
 def test_replica_identity_falls_back_to_server_id_then_empty() -> None:
     table = ConnectionTable()
     for server_id in (7, 0):
-        number = dumping(table, 0, server_id=server_id)
+        number = open_dump(table, 0, server_id=server_id)
         table.apply_message(0, {"op": "undump", "id": number, "code": 0, "sent": 5})
-        dumping(table, 0, server_id=server_id)
+        open_dump(table, 0, server_id=server_id)
     assert [(report.identity, report.sent_before) for report in table.reports()] == [("server-7", 5), ("", 0)]
     assert table.sent_bytes() == 10
 
@@ -242,7 +242,7 @@ def test_replica_identity_falls_back_to_server_id_then_empty() -> None:
 def test_disconnected_replica_history_is_bounded() -> None:
     table = ConnectionTable()
     for server_id in range(1, 1102):
-        number = dumping(table, 0, server_id=server_id)
+        number = open_dump(table, 0, server_id=server_id)
         table.apply_message(0, {"op": "undump", "id": number, "code": 1236, "sent": 1})
         table.apply_message(0, {"op": "closed", "id": number})
     assert len(table.disconnected()) == 1000
@@ -250,25 +250,25 @@ def test_disconnected_replica_history_is_bounded() -> None:
     assert table.dump_errors == {1236: 1101}
 
 
-def leave(table: ConnectionTable, number: int, error: str = "") -> None:
+def disconnect(table: ConnectionTable, number: int, error: str = "") -> None:
     table.apply_message(0, {"op": "undump", "id": number, "code": 1236 if error else 0, "error": error, "sent": 1})
     table.apply_message(0, {"op": "closed", "id": number})
 
 
 def test_disconnected_replica_keeps_position_or_error_until_reconnect() -> None:
     table = ConnectionTable()
-    first = dumping(table, 0, uuid="u", server_id=7)
+    first = open_dump(table, 0, uuid="u", server_id=7)
     table.apply_message(0, {"op": "progress", "id": first, "file": "b.1", "position": 99, "gtid_sent": "u:1-5"})
     assert table.disconnected() == []
-    leave(table, first)
+    disconnect(table, first)
     (left,) = table.disconnected()
     assert (left.identity, left.user, left.file, left.position, left.error) == ("u", "repl", "b.1", 99, "")
-    again = dumping(table, 0, uuid="u", server_id=7)
+    again = open_dump(table, 0, uuid="u", server_id=7)
     assert table.disconnected() == []
-    leave(table, again)
+    disconnect(table, again)
     (left,) = table.disconnected()
     assert (left.file, left.position, left.gtid_sent) == ("b.1", 99, "u:1-5"), "it was sent nothing the second time"
-    leave(table, dumping(table, 0, uuid="u", server_id=7), "purged" * 1000)
+    disconnect(table, open_dump(table, 0, uuid="u", server_id=7), "purged" * 1000)
     (left,) = table.disconnected()
     assert (left.file, left.gtid_sent) == ("", ""), "it has said that it is somewhere else"
     assert left.error == ("purged" * 1000)[:512]
@@ -276,20 +276,20 @@ def test_disconnected_replica_keeps_position_or_error_until_reconnect() -> None:
 
 def test_merged_replica_history_applies_only_if_newer() -> None:
     table, other = ConnectionTable(), ConnectionTable()
-    leave(other, dumping(other, 0, uuid="u", server_id=7))
-    (told,) = other.disconnected()
-    here = dumping(table, 0, uuid="u", server_id=7)
-    table.merge_disconnected([told])
+    disconnect(other, open_dump(other, 0, uuid="u", server_id=7))
+    (reported,) = other.disconnected()
+    here = open_dump(table, 0, uuid="u", server_id=7)
+    table.merge_disconnected([reported])
     assert table.reports()[0].sent_before == 0, "nothing is counted twice"
-    leave(table, here)
+    disconnect(table, here)
     assert other.forget("u")
     assert not other.forget("u")
     assert other.disconnected() == []
     table.merge_disconnected(other.disconnected(forgotten=True))
     assert table.disconnected() == [], "it is forgotten everywhere"
-    table.merge_disconnected([told])
+    table.merge_disconnected([reported])
     assert table.disconnected() == []
-    leave(table, dumping(table, 0, uuid="u", server_id=7))
+    disconnect(table, open_dump(table, 0, uuid="u", server_id=7))
     assert [left.identity for left in table.disconnected()] == ["u"], "it has come back"
 
 
@@ -297,13 +297,13 @@ def test_one_shot_and_churning_clients_evict_no_replica_history() -> None:
     table = ConnectionTable()
     replica = table.open(0, "10.0.0.9", 5000)
     table.apply_message(0, {"op": "dump", "id": replica, "uuid": "u", "server_id": 1})
-    leave(table, replica)
+    disconnect(table, replica)
     once = table.open(0, "10.0.0.1", 5000)
     table.apply_message(0, {"op": "dump", "id": once, "uuid": "", "server_id": 2, "once": True})
-    leave(table, once)
+    disconnect(table, once)
     assert [left.identity for left in table.disconnected()] == ["u"]
     for server_id in range(1100):
-        leave(table, dumping(table, 0, server_id=server_id))
+        disconnect(table, open_dump(table, 0, server_id=server_id))
     assert [left.identity for left in table.disconnected()][:2] == ["u", "server-101"]
     assert len(table.disconnected()) == 1000
 
@@ -325,5 +325,5 @@ def test_control_message_may_be_of_any_size() -> None:
     assert (found[0][0], found[1]) == (long, ({"op": "b"}, None))
     assert found[0][1] is not None
     assert ours.receive() == ({"n": 1}, None)
-    for one in (found[0][1], read, ours, theirs):
-        one.close()
+    for sock in (found[0][1], read, ours, theirs):
+        sock.close()

@@ -227,9 +227,9 @@ def test_strict_mode_ignores_gap_after_until_gtid(tmp_path: Path) -> None:
     wanted, unwanted = mariadb_group(MariadbGtid(1, 1, 1), 0), mariadb_group(MariadbGtid(2, 1, 5), 0)
     with ServedLog(tmp_path, Flavor.MARIADB) as log:
         log.importer.events("binlog.000001", with_positions([*head, *wanted, *unwanted]))
-        hole = {**CAPABLE, "slave_connect_state": b"2-1-4", "slave_gtid_strict_mode": 1}
-        assert "GTID strict mode" in log.run(from_file(), hole).message
-        assert log.run(from_file(), {**hole, "slave_until_gtid": b"1-1-1"}).error is None
+        gap = {**CAPABLE, "slave_connect_state": b"2-1-4", "slave_gtid_strict_mode": 1}
+        assert "GTID strict mode" in log.run(from_file(), gap).message
+        assert log.run(from_file(), {**gap, "slave_until_gtid": b"1-1-1"}).error is None
 
 
 def test_replica_ahead_in_a_new_domain_gets_retryable_error(tmp_path: Path) -> None:

@@ -29,19 +29,19 @@ def transactions(first: int, count: int) -> list[bytes]:
 
 
 class Gap:
-    """A file with transactions 1 and 2, a gap, and 3 to 5. `edge`: the end of 2; `behind`: the start of 3."""
+    """A file with transactions 1 and 2, a gap, and 3 to 5. `start`: the end of 2; `end`: the start of 3."""
 
     def __init__(self, directory: Path, target: int, *, filled: bool = True) -> None:
         self.served = ServedLog(directory, Flavor.MYSQL, target=target)
         self.before = with_positions([MAKER.format_description(), *transactions(1, 2)])
-        self.edge = 4 + sum(map(len, self.before))
-        self.behind = self.edge + GAP
-        self.after = with_positions(transactions(3, 3), self.behind)
+        self.start = 4 + sum(map(len, self.before))
+        self.end = self.start + GAP
+        self.after = with_positions(transactions(3, 3), self.end)
         self.served.importer.events(FILE, self.before)
         if filled:
-            self.go_on()
+            self.append_after_gap()
 
-    def go_on(self) -> None:
+    def append_after_gap(self) -> None:
         self.served.importer.skip(GAP)
         self.served.importer.append_events(self.after)
 
@@ -53,51 +53,51 @@ class Gap:
 
 @pytest.fixture(params=[1, 1 << 20])
 def gap(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Gap]:
-    made = Gap(tmp_path, request.param)
-    with made.served:
-        yield made
+    created = Gap(tmp_path, request.param)
+    with created.served:
+        yield created
 
 
 def test_replica_skips_gap_by_rotate_and_events_are_unchanged(gap: Gap) -> None:
     answer = gap.served.run(by_position(), replica=True)
-    assert answer.events == [rotate(4), *gap.before, rotate(gap.behind), gap.format, *gap.after]
+    assert answer.events == [rotate(4), *gap.before, rotate(gap.end), gap.format, *gap.after]
 
 
 def test_non_replica_client_gets_format_description_only_once(gap: Gap) -> None:
-    assert gap.served.run(by_position()).events == [rotate(4), *gap.before, rotate(gap.behind), *gap.after]
+    assert gap.served.run(by_position()).events == [rotate(4), *gap.before, rotate(gap.end), *gap.after]
 
 
 def test_dump_from_either_edge_of_gap_continues_after_it(gap: Gap) -> None:
-    answer = gap.served.run(by_position(gap.edge, FILE), replica=True)
-    assert answer.events == [rotate(gap.edge), gap.format, rotate(gap.behind), gap.format, *gap.after]
-    answer = gap.served.run(by_position(gap.behind, FILE), replica=True)
-    assert answer.events == [rotate(gap.behind), gap.format, *gap.after]
+    answer = gap.served.run(by_position(gap.start, FILE), replica=True)
+    assert answer.events == [rotate(gap.start), gap.format, rotate(gap.end), gap.format, *gap.after]
+    answer = gap.served.run(by_position(gap.end, FILE), replica=True)
+    assert answer.events == [rotate(gap.end), gap.format, *gap.after]
 
 
 @pytest.mark.parametrize("into", [1, GAP - 1])
 def test_position_inside_gap_is_refused_with_a_hint(gap: Gap, into: int) -> None:
-    message = gap.served.run(by_position(gap.edge + into, FILE), replica=True).message
-    assert message.startswith(f"Position {gap.edge + into} of {FILE} is not available")
+    message = gap.served.run(by_position(gap.start + into, FILE), replica=True).message
+    assert message.startswith(f"Position {gap.start + into} of {FILE} is not available")
     assert "SOURCE_AUTO_POSITION = 1" in message
 
 
 def test_replica_waiting_at_gap_continues_when_events_arrive(tmp_path: Path) -> None:
     gap = Gap(tmp_path, 1, filled=False)
-    with gap.served, gap.served.start(by_position(gap.edge, FILE, flags=0), replica=True) as client:
-        assert client.events(2) == [rotate(gap.edge), gap.format]
-        gap.go_on()
+    with gap.served, gap.served.start(by_position(gap.start, FILE, flags=0), replica=True) as client:
+        assert client.events(2) == [rotate(gap.start), gap.format]
+        gap.append_after_gap()
         client.dump.wakeup.set()
-        assert client.events(2 + len(gap.after)) == [rotate(gap.behind), gap.format, *gap.after]
+        assert client.events(2 + len(gap.after)) == [rotate(gap.end), gap.format, *gap.after]
 
 
 @pytest.mark.parametrize("held", [2, 4])
 def test_heartbeats_after_gap_never_move_position_back(gap: Gap, held: int) -> None:
     answer = gap.served.run(by_gtid(f"{format_uuid(UUID)}:1-{held}"), replica=True)
-    leap = answer.events.index(rotate(gap.behind))
-    later = answer.events[leap + 1 :]
+    rotate_index = answer.events.index(rotate(gap.end))
+    later = answer.events[rotate_index + 1 :]
     assert later[0] == gap.format
-    places = [int.from_bytes(event[13:17], "little") for event in later if event[4] == EventType.HEARTBEAT]
-    assert all(place >= gap.behind for place in places)
+    positions = [int.from_bytes(event[13:17], "little") for event in later if event[4] == EventType.HEARTBEAT]
+    assert all(position >= gap.end for position in positions)
     assert later[-1] == gap.after[-1]
 
 

@@ -46,11 +46,11 @@ def log(tmp_path: Path) -> Iterator[GrowingLog]:
 def caught_up(log: GrowingLog, client: Client, count: int) -> list[bytes]:
     """Return the next `count` events, once the dump has reached the end of the log."""
     taken = client.events(count)
-    wait_for_rest(log, client)
+    wait_until_idle(log, client)
     return taken
 
 
-def wait_for_rest(log: GrowingLog, client: Client) -> None:
+def wait_until_idle(log: GrowingLog, client: Client) -> None:
     wait_until(
         lambda: client.dump.index >= log.served.log.visible_index,
         TIMEOUT,
@@ -70,16 +70,16 @@ def test_transactions_and_files_are_sent_as_they_are_committed(log: GrowingLog) 
         rotate, artificial, *after = client.events(4)
         assert (rotate[4], artificial, after) == (_T.ROTATE, log.rotate(), head)
         assert log.transaction() == client.events(2)
-        wait_for_rest(log, client)
+        wait_until_idle(log, client)
         assert client.dump.gtid_sent() == f"{GtidSet.parse(gtid_range(1, end + 1))}"
 
 
 def test_downstream_cluster_is_disconnected_when_upstream_changes(log: GrowingLog) -> None:
     """On reconnecting, the cluster checks again for a replication loop. Ordinary replicas stay connected."""
-    told = dict(CRC32, kingbus_clusters=b"")
+    variables = dict(CRC32, kingbus_clusters=b"")
     with (
         log.served.start(by_position(flags=0)) as replica,
-        log.served.start(by_position(flags=0, server_id=6), told) as cluster,
+        log.served.start(by_position(flags=0, server_id=6), variables) as cluster,
     ):
         replica.events(3)
         cluster.events(3)
@@ -98,7 +98,7 @@ def test_no_heartbeats_without_a_period(log: GrowingLog) -> None:
         assert client.is_quiet(0.5)
 
 
-def three_in_time(client: Client, heartbeat: bytes) -> bool:
+def heartbeats_on_time(client: Client, heartbeat: bytes) -> bool:
     """Return whether three heartbeats arrive within ten times their nominal time; the machine sometimes stalls."""
     start = time.monotonic()
     assert client.events(3) == [heartbeat] * 3
@@ -114,14 +114,14 @@ def test_heartbeats_come_every_period_with_the_position(log: GrowingLog, version
         client.events(3)
         assert client.events(3) == [log.heartbeat(version)] * 3
         assert time.monotonic() - start > 0.25
-        wait_until(lambda: three_in_time(client, log.heartbeat(version)), TIMEOUT, "heartbeats to come in time")
-        made = log.transaction()
+        wait_until(lambda: heartbeats_on_time(client, log.heartbeat(version)), TIMEOUT, "heartbeats to come in time")
+        written = log.transaction()
         heartbeat = _T.HEARTBEAT_V2 if version == 2 else _T.HEARTBEAT
         taken: list[bytes] = []
-        while len(taken) < len(made):
+        while len(taken) < len(written):
             if (event := client.event())[4] != heartbeat:  # heartbeats may already be in flight
                 taken.append(event)
-        assert taken == made
+        assert taken == written
         assert client.event() == log.heartbeat(version)
 
 
@@ -139,9 +139,9 @@ def test_maximum_heartbeat_period_is_accepted(log: GrowingLog, period: int) -> N
     with log.served.start(by_position(flags=0), {**CRC32, "source_heartbeat_period": period}) as client:
         client.events(3)
         for _ in range(2):
-            made = log.transaction()
-            assert client.events(len(made)) == made
-            wait_for_rest(log, client)
+            written = log.transaction()
+            assert client.events(len(written)) == written
+            wait_until_idle(log, client)
 
 
 def test_source_heartbeat_period_overrides_master_heartbeat_period(log: GrowingLog) -> None:
@@ -157,7 +157,7 @@ def test_skipped_transaction_advances_position_by_heartbeat(log: GrowingLog) -> 
         assert caught_up(log, client, 4)[3] == log.heartbeat()
         log.transaction()
         assert client.event() == log.heartbeat()
-        wait_for_rest(log, client)
+        wait_until_idle(log, client)
         # An event outside any transaction is sent, although the transaction before it was skipped.
         stop = log.append([MAKER.event(_T.IGNORABLE)])
         assert client.events(1) == stop
@@ -256,8 +256,8 @@ def test_stop_just_before_dump_waits_is_not_missed(log: GrowingLog, monkeypatch:
     with log.served.start(by_position(flags=0)) as client:
         caught_up(log, client, 3)
         monkeypatch.setattr(Wakeup, "clear", clear_late)
-        made = log.transaction()
-        assert client.events(2) == made
+        written = log.transaction()
+        assert client.events(2) == written
         assert client.packet() == EOF
         assert client.packet() is None
 
@@ -277,12 +277,12 @@ def test_kill_ends_dump_whose_client_does_not_read(log: GrowingLog) -> None:
 )
 def test_stalled_dump_ends_after_net_write_timeout_or_when_it_is_stopped(log, default, net_write_timeout, stop):
     log.append([MAKER.gtid(1), MAKER.query(b"BEGIN"), MAKER.event(_T.WRITE_ROWS, bytes(9_000_000)), MAKER.xid()])
-    served, facts = log.served, ConnectionInfo(1, user_variables=dict(CRC32), write_timeout=net_write_timeout)
+    served, info = log.served, ConnectionInfo(1, user_variables=dict(CRC32), write_timeout=net_write_timeout)
     ours, theirs = socket.socketpair()
     channel = Channel(ours, timeout=default)
     with ThreadPoolExecutor() as threads, ours, theirs:
         dump = threads.submit(
-            run_dump, by_position(flags=0), facts, channel, served.reader, served.settings, served.registry
+            run_dump, by_position(flags=0), info, channel, served.reader, served.settings, served.registry
         )
         if stop is not None:
             wait_until(lambda: channel.sent_bytes > 10_000, TIMEOUT, "the big event to begin")
@@ -332,11 +332,11 @@ def test_many_dumps_follow_a_log_that_grows(log: GrowingLog) -> None:
     threads = [threading.Thread(target=read, args=(number,)) for number in range(len(clients))]
     for thread in threads:
         thread.start()
-    made = [event for _ in range(100) for event in log.transaction()]
+    written = [event for _ in range(100) for event in log.transaction()]
     for thread in threads:
         thread.join(TIMEOUT)
     for events_ in taken:
-        assert events_[3:] == made
+        assert events_[3:] == written
     for client in clients:
         client.disconnect()
 

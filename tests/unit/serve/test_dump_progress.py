@@ -44,8 +44,8 @@ FILES = 40
 SECONDS = 30.0
 
 
-def until(condition: bool, what: str, ends: float) -> None:
-    assert condition or time.monotonic() < ends, f"waited {SECONDS:g} s for {what}"
+def check_deadline(condition: bool, what: str, deadline: float) -> None:
+    assert condition or time.monotonic() < deadline, f"waited {SECONDS:g} s for {what}"
     time.sleep(0.005)
 
 
@@ -60,34 +60,34 @@ class Stream:
 
     @property
     def dump(self) -> Dump:
-        ends = time.monotonic() + SECONDS
+        deadline = time.monotonic() + SECONDS
         while not self.registry.dumps():
-            until(False, "the dump to begin", ends)
+            check_deadline(False, "the dump to begin", deadline)
         return self.registry.dumps()[0]
 
-    def read_a_little(self) -> None:
+    def read_then_stall(self) -> None:
         """Read a little, then stop reading and wait until the dump stalls."""
         taken = 0
         while taken < 200_000:
             taken += len(self.client.recv(16384))
-        ends, seen, since = time.monotonic() + SECONDS, -1, 0.0
+        deadline, seen, since = time.monotonic() + SECONDS, -1, 0.0
         while True:
             index = self.dump.index
             if index != seen:
                 seen, since = index, time.monotonic()
             elif index > 1 and time.monotonic() - since > 0.3:
                 return
-            until(False, "the dump to stand still", ends)
+            check_deadline(False, "the dump to stand still", deadline)
 
     def drain(self) -> None:
         """Read until the dump is at the end of the log."""
         self.client.setblocking(False)
-        ends = time.monotonic() + SECONDS
+        deadline = time.monotonic() + SECONDS
         while self.dump.index < self.log.commit_index:
             try:
                 self.client.recv(1 << 20)
             except BlockingIOError:
-                until(False, "the dump to come to the end", ends)
+                check_deadline(False, "the dump to come to the end", deadline)
 
 
 def serve_in_thread(
@@ -97,11 +97,11 @@ def serve_in_thread(
     ours, client = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
     channel = Channel(ours, timeout=None)
-    facts = ConnectionInfo(1, user_variables={"source_binlog_checksum": b"CRC32"})
+    info = ConnectionInfo(1, user_variables={"source_binlog_checksum": b"CRC32"})
 
     def run() -> None:
         try:
-            run_dump(request, facts, channel, reader, DumpSettings(server_id=9), registry)
+            run_dump(request, info, channel, reader, DumpSettings(server_id=9), registry)
         except DisconnectedError:
             pass
         except MySQLError as refusal:
@@ -143,7 +143,7 @@ def test_idle_dump_index_includes_trailing_control_entries(stream: Stream) -> No
 
 
 def test_gtid_sent_of_slow_client_matches_its_index(stream: Stream) -> None:
-    stream.read_a_little()
+    stream.read_then_stall()
     index = stream.dump.index
     assert index < stream.log.last_index
     assert stream.dump.gtid_sent() == str(stream.reader.state_after(index).executed)
@@ -151,7 +151,7 @@ def test_gtid_sent_of_slow_client_matches_its_index(stream: Stream) -> None:
 
 
 def test_gtid_sent_is_empty_after_purge_passes_slow_client(stream: Stream) -> None:
-    stream.read_a_little()
+    stream.read_then_stall()
     dump = stream.dump  # fetch it now: the purge ends a dump that stalled before its next read
     entry = stream.log.purge_entry(FILES)
     stream.log.commit(append(stream.log, [entry], 1))
@@ -181,10 +181,10 @@ def streaming(directory: Path) -> Iterator[tuple[bytes, Registry, socket.socket,
     request = DumpRequest(DumpKind.FILE, 0, 2, "binlog.000001", position)
     thread, _, client = serve_in_thread(request, LogReader(directory), registry)
     received = bytearray(client.recv(300))
-    ends = time.monotonic() + SECONDS
+    deadline = time.monotonic() + SECONDS
     while len(received) < 1 << 20:
         received += client.recv(1 << 16)
-        until(True, "the event", ends)
+        check_deadline(True, "the event", deadline)
     try:
         yield event, registry, client, received
     finally:
@@ -214,12 +214,12 @@ def test_stop_never_sends_error_or_eof_inside_an_event(tmp_path: Path, reason: S
             dump.request_stop(reason)
         while data := client.recv(1 << 20):
             received += data
-    found, whole = packets_of(received)
+    found, announced = packets_of(received)
     if last is None:
-        assert whole > len(received), "the event was sent to its end"
+        assert announced > len(received), "the event was sent to its end"
         assert not any(found[-1][24:])
     else:
-        assert whole == len(received)
+        assert announced == len(received)
         assert b"".join(found[-3:-1])[1:] == event
         assert found[-1].startswith(last)
 
@@ -231,6 +231,6 @@ def test_read_failure_inside_an_event_closes_without_error_packet(tmp_path: Path
         os.truncate(segment, 10_000_000)
         while data := client.recv(1 << 20):
             received += data
-    found, whole = packets_of(received)
-    assert whole > len(received)
+    found, announced = packets_of(received)
+    assert announced > len(received)
     assert not any(found[-1][24:])

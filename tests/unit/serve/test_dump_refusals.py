@@ -135,10 +135,10 @@ def test_position_inside_an_event_gets_mysql_error_text(mysql: ServedLog) -> Non
 
 def test_position_inside_an_event_gets_mariadb_error_text(mariadb: ServedLog) -> None:
     answer = mariadb.run(by_position(size(MARIADB_FILE) - 5, MARIADB_FILE))
-    place = size(MARIADB_FILE) - 5
+    position = size(MARIADB_FILE) - 5
     assert answer.message == (
         "binlog truncated in the middle of event; consider out of disk space on master"
-        + coordinates(MARIADB_FILE, place, place, place, path="")
+        + coordinates(MARIADB_FILE, position, position, position, path="")
     )
 
 

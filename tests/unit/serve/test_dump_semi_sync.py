@@ -26,7 +26,7 @@ LIMIT = 0xFFFFFF
 _T = EventType
 
 
-def wants(flavor: Flavor) -> dict[str, UserValue]:
+def semi_sync_variables(flavor: Flavor) -> dict[str, UserValue]:
     if flavor is Flavor.MYSQL:
         return CRC32 | {"rpl_semi_sync_replica": 1}
     return CAPABLE | {"rpl_semi_sync_slave": 1}
@@ -34,7 +34,7 @@ def wants(flavor: Flavor) -> dict[str, UserValue]:
 
 def stripped(payloads: list[bytes], sequences: list[int]) -> tuple[list[bytes], list[bytes]]:
     """Check headers and sequence numbers. Return the bare events, and those that request an acknowledgement."""
-    out, asked = [], []
+    out, need_ack = [], []
     numbers = iter(sequences)
     expected = 1
     for payload in payloads:
@@ -46,14 +46,14 @@ def stripped(payloads: list[bytes], sequences: list[int]) -> tuple[list[bytes], 
             assert next(numbers) == expected % 256
             expected += 1
         if payload[0] == 0 and payload[2]:
-            asked.append(out[-1])
+            need_ack.append(out[-1])
             expected = 1
     assert next(numbers, None) is None
-    return out, asked
+    return out, need_ack
 
 
-def ask(served: ServedLog) -> tuple[list[bytes], list[bytes]]:
-    client = served.start(by_position(), wants(served.flavor))
+def run_semi_sync_dump(served: ServedLog) -> tuple[list[bytes], list[bytes]]:
+    client = served.start(by_position(), semi_sync_variables(served.flavor))
     payloads = []
     with client:
         while (payload := client.packet()) is not None:
@@ -71,10 +71,10 @@ def test_semi_sync_dump_sends_the_same_events(name: str, target: int, block: int
     with ServedLog(tmp_path, flavor, target=target) as served:
         served.importer.events(name, events(name))
         served.with_block(block)
-        found, asked = ask(served)
+        found, need_ack = run_semi_sync_dump(served)
         assert found == served.run(by_position()).events
-    assert {event[4] for event in asked} <= ENDS_TRANSACTION
-    assert (asked[-1:] == found[-1:]) == (found[-1][4] in ENDS_TRANSACTION)
+    assert {event[4] for event in need_ack} <= ENDS_TRANSACTION
+    assert (need_ack[-1:] == found[-1:]) == (found[-1][4] in ENDS_TRANSACTION)
 
 
 @pytest.mark.parametrize("block", [pytest.param(65536, marks=pytest.mark.long), 1 << 20])
@@ -89,8 +89,8 @@ def test_semi_sync_header_counts_when_splitting_large_events(over: int, block: i
     with ServedLog(tmp_path, Flavor.MYSQL) as served:
         served.importer.events("binlog.000001", with_positions([maker.format_description(), *group, *again]))
         served.with_block(block)
-        found, asked = ask(served)
-        assert [event[4] for event in asked][-1:] == [_T.QUERY]
+        found, need_ack = run_semi_sync_dump(served)
+        assert [event[4] for event in need_ack][-1:] == [_T.QUERY]
         assert found == served.run(by_position()).events
 
 
@@ -101,14 +101,14 @@ def test_semi_sync_gtid_dump_skips_transactions_the_replica_has(tmp_path: Path) 
     held = f"{format_uuid(UUID)}:{gtids}"
     with ServedLog(tmp_path, Flavor.MYSQL) as served:
         served.importer.events("binlog.000001", with_positions([maker.format_description(), *groups]))
-        client = served.start(by_gtid(held), wants(Flavor.MYSQL))
+        client = served.start(by_gtid(held), semi_sync_variables(Flavor.MYSQL))
         payloads = []
         with client:
             while (payload := client.packet()) is not None:
                 payloads.append(payload)
-        found, asked = stripped(payloads, client.sequences)
+        found, need_ack = stripped(payloads, client.sequences)
         assert found == served.run(by_gtid(held)).events
-        assert len(asked) == 1
+        assert len(need_ack) == 1
 
 
 def test_acknowledgement_updates_count_and_position(tmp_path: Path) -> None:
@@ -116,15 +116,15 @@ def test_acknowledgement_updates_count_and_position(tmp_path: Path) -> None:
     group = [maker.gtid(1), maker.query(b"DROP TABLE t")]
     with ServedLog(tmp_path, Flavor.MYSQL) as served:
         served.importer.events("binlog.000001", with_positions([maker.format_description(), *group]))
-        with served.start(by_position(flags=0), wants(Flavor.MYSQL)) as client:
+        with served.start(by_position(flags=0), semi_sync_variables(Flavor.MYSQL)) as client:
             while client.packet()[2] != 1:  # type: ignore[index]
                 pass
             dump = client.dump
             packet = b"\xef" + struct.pack("<Q", 777) + b"binlog.000001"
             client.sock.sendall(len(packet).to_bytes(3, "little") + b"\0" + packet)
-            told = dump.acknowledged  # updated field by field, the count first
+            acks = dump.acknowledged  # updated field by field, the count first
             wait_until(
-                lambda: (told.count, told.file, told.position) == (1, "binlog.000001", 777), 60, "the acknowledgement"
+                lambda: (acks.count, acks.file, acks.position) == (1, "binlog.000001", 777), 60, "the acknowledgement"
             )
             dump.request_stop(StopReason.SHUTDOWN)
             end = client.packet()
@@ -134,11 +134,11 @@ def test_acknowledgement_updates_count_and_position(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("flags", [0, int(DumpFlag.NON_BLOCK)])
 def test_packet_that_is_not_an_acknowledgement_is_malformed(flags: int) -> None:
-    told = Acknowledgements()
+    acks = Acknowledgements()
     good = b"\x0a\0\0\0\xef" + struct.pack("<Q", 4) + b"f"
     for byte in good * 3:
-        told.feed(bytes((byte,)))
-    told.feed(b"\x01\0\0\0\x01")  # COM_QUIT
-    assert (told.count, told.position, told.file) == (3, 4, "f")
+        acks.feed(bytes((byte,)))
+    acks.feed(b"\x01\0\0\0\x01")  # COM_QUIT
+    assert (acks.count, acks.position, acks.file) == (3, 4, "f")
     with pytest.raises(MalformedError):
-        told.feed(b"\x0a\0\0\0\x03SELECT 12" if flags else b"\0\0\x10\0")
+        acks.feed(b"\x0a\0\0\0\x03SELECT 12" if flags else b"\0\0\x10\0")

@@ -63,12 +63,12 @@ def test_corrupt_key_or_certificate_is_regenerated(keys: Path, tmp_path: Path, n
     directory = tmp_path / "tls"
     shutil.copytree(keys, directory)
     path = directory / name
-    whole = path.read_bytes()
+    intact = path.read_bytes()
     if damage == "gone":
         path.unlink()
     else:
         other = (keys / (SERVER_CERTIFICATE if name == PRIVATE_KEY else CA_CERTIFICATE)).read_bytes()
-        path.write_bytes({"empty": b"", "zeroed": whole[:200] + bytes(len(whole) - 200), "another": other}[damage])
+        path.write_bytes({"empty": b"", "zeroed": intact[:200] + bytes(len(intact) - 200), "another": other}[damage])
     ensure_keys(directory, certificate=True)
     TlsContext(directory / SERVER_CERTIFICATE, directory / SERVER_KEY, None)
     assert RsaPair(directory).public_pem == (directory / PUBLIC_KEY).read_bytes()

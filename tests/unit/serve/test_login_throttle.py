@@ -13,47 +13,47 @@ class Clock:
 
 
 def test_delay_grows_exponentially_after_the_free_failures() -> None:
-    attempts = LoginThrottle(Clock())
-    delays = [attempts.record_failure("10.0.0.1").delay for _ in range(FREE_FAILURES + 7)]
+    throttle = LoginThrottle(Clock())
+    delays = [throttle.record_failure("10.0.0.1").delay for _ in range(FREE_FAILURES + 7)]
     assert delays == [0.0] * FREE_FAILURES + [0.25, 0.5, 1.0, 2.0, 4.0, 4.0, 4.0]
-    assert attempts.record_failure("10.0.0.2").delay == 0
+    assert throttle.record_failure("10.0.0.2").delay == 0
 
 
 def test_next_delay_predicts_the_delay_of_the_next_failure() -> None:
     clock = Clock()
-    attempts = LoginThrottle(clock)
-    assert attempts.next_delay("a") == 0
+    throttle = LoginThrottle(clock)
+    assert throttle.next_delay("a") == 0
     for _ in range(FREE_FAILURES + 7):
-        expected = attempts.next_delay("a")
-        assert attempts.record_failure("a").delay == expected
+        expected = throttle.next_delay("a")
+        assert throttle.record_failure("a").delay == expected
     clock.now += 301
-    assert attempts.next_delay("a") == 0
+    assert throttle.next_delay("a") == 0
 
 
 def test_success_or_elapsed_time_resets_the_delay() -> None:
     clock = Clock()
-    attempts = LoginThrottle(clock)
+    throttle = LoginThrottle(clock)
     for _ in range(FREE_FAILURES + 3):
-        attempts.record_failure("a")
-        attempts.record_failure("b")
-    attempts.record_success("a")
-    assert attempts.record_failure("a").delay == 0
+        throttle.record_failure("a")
+        throttle.record_failure("b")
+    throttle.record_success("a")
+    assert throttle.record_failure("a").delay == 0
     clock.now += 301
-    assert attempts.record_failure("b").delay == 0
+    assert throttle.record_failure("b").delay == 0
 
 
 def test_failure_logging_is_rate_limited_and_counts_suppressed() -> None:
     clock = Clock()
-    attempts = LoginThrottle(clock)
-    assert attempts.record_failure("a").log
-    assert not any(attempts.record_failure("a").log for _ in range(4))
+    throttle = LoginThrottle(clock)
+    assert throttle.record_failure("a").log
+    assert not any(throttle.record_failure("a").log for _ in range(4))
     clock.now += 11
-    verdict = attempts.record_failure("a")
-    assert (verdict.log, verdict.unlogged) == (True, 4)
+    penalty = throttle.record_failure("a")
+    assert (penalty.log, penalty.unlogged) == (True, 4)
 
 
 def test_number_of_tracked_hosts_is_bounded() -> None:
-    attempts = LoginThrottle(Clock())
+    throttle = LoginThrottle(Clock())
     for number in range(20_001):
-        attempts.record_failure(str(number))
-    assert len(attempts._hosts) == 10_000
+        throttle.record_failure(str(number))
+    assert len(throttle._hosts) == 10_000

@@ -28,16 +28,18 @@ class Logs:
     """A factory of `LogView`s over logs built from captured files."""
 
     def __init__(self, directory: Path) -> None:
-        self._folder = directory
+        self._directory = directory
         self._logs: list[Log] = []
         self._readers: list[LogReader] = []
 
     def view(
-        self, flavor: Flavor, *files: str | list[bytes], facts: dict[str, Json] | None = None, started: float = 0.0
+        self, flavor: Flavor, *files: str | list[bytes], metadata: dict[str, Json] | None = None, started: float = 0.0
     ) -> LogView:
-        log = Log.open(self._folder / f"log-{len(self._logs)}", segment_bytes=1 << 20)
+        log = Log.open(self._directory / f"log-{len(self._logs)}", segment_bytes=1 << 20)
         self._logs.append(log)
-        importer = Importer(log, flavor, metadata={"source": SOURCE, "cluster_uuid": UUID} if facts is None else facts)
+        importer = Importer(
+            log, flavor, metadata={"source": SOURCE, "cluster_uuid": UUID} if metadata is None else metadata
+        )
         log.commit(log.last_index)
         for number, file in enumerate(files, 1):
             importer.events(f"binlog.{number:06}", events(file) if isinstance(file, str) else file)
@@ -54,9 +56,9 @@ class Logs:
 
 @pytest.fixture
 def logs(tmp_path: Path) -> Iterator[Logs]:
-    made = Logs(tmp_path)
-    yield made
-    made.close()
+    created = Logs(tmp_path)
+    yield created
+    created.close()
 
 
 def test_view_of_an_empty_log(logs: Logs) -> None:
@@ -70,14 +72,14 @@ def test_view_of_an_empty_log(logs: Logs) -> None:
 
 def test_unready_reason_names_what_is_missing(logs: Logs) -> None:
     assert logs.view(Flavor.MYSQL).unready_reason() is None
-    assert logs.view(Flavor.MYSQL, facts={}).unready_reason() == "no source has been reached yet"
-    assert logs.view(Flavor.MYSQL, facts={"source": SOURCE}).unready_reason() == "the cluster has no server_uuid yet"
-    assert logs.view(Flavor.MARIADB, facts={"source": SOURCE}).unready_reason() is None
-    assert logs.view(Flavor.MARIADB, facts={}).version.startswith("10.")
+    assert logs.view(Flavor.MYSQL, metadata={}).unready_reason() == "no source has been reached yet"
+    assert logs.view(Flavor.MYSQL, metadata={"source": SOURCE}).unready_reason() == "the cluster has no server_uuid yet"
+    assert logs.view(Flavor.MARIADB, metadata={"source": SOURCE}).unready_reason() is None
+    assert logs.view(Flavor.MARIADB, metadata={}).version.startswith("10.")
 
 
 def test_checksum_and_row_metadata_come_from_the_source(logs: Logs) -> None:
-    view = logs.view(Flavor.MYSQL, facts={"source": SOURCE | {"checksum": "NONE", "row_metadata": "FULL"}})
+    view = logs.view(Flavor.MYSQL, metadata={"source": SOURCE | {"checksum": "NONE", "row_metadata": "FULL"}})
     assert (view.checksum, view.row_metadata) == ("NONE", "FULL")
     assert (logs.view(Flavor.MYSQL).row_metadata, logs.view(Flavor.MARIADB).row_metadata) == ("MINIMAL", "NO_LOG")
 
@@ -104,14 +106,14 @@ def test_the_events_of_a_file_are_listed_without_a_gap(logs: Logs, flavor: Flavo
 
 def test_events_with_zero_log_pos_are_listed_with_positions(logs: Logs) -> None:
     """MariaDB since 11.8 leaves log_pos at 0 within transactions."""
-    stated = events("mariadb-10.11.19-000001")
+    original = events("mariadb-10.11.19-000001")
     edges = {
         EventType.FORMAT_DESCRIPTION, EventType.GTID_LIST, EventType.BINLOG_CHECKPOINT, EventType.MARIADB_GTID,
         EventType.XID, EventType.ROTATE, EventType.STOP,
     }  # fmt: skip
-    silent = [event if event[4] in edges else event[:13] + bytes(4) + event[17:] for event in stated]
-    assert sum(one != other for one, other in zip(stated, silent, strict=True)) > 10
-    expected, view = logs.view(Flavor.MARIADB, stated), logs.view(Flavor.MARIADB, silent)
+    zeroed = [event if event[4] in edges else event[:13] + bytes(4) + event[17:] for event in original]
+    assert sum(one != other for one, other in zip(original, zeroed, strict=True)) > 10
+    expected, view = logs.view(Flavor.MARIADB, original), logs.view(Flavor.MARIADB, zeroed)
     listed = list(expected.events(None, 4))
     assert list(view.events(None, 4)) == listed
     for at, event in enumerate(listed):

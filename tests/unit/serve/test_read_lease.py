@@ -21,10 +21,10 @@ class Node:
     commit_index: int = 5
     known_commit_index: int = 5
     leases: list[int] = field(default_factory=list)
-    fence: ReadLease = field(init=False)
+    lease: ReadLease = field(init=False)
 
     def __post_init__(self) -> None:
-        self.fence = ReadLease(self, self, ISOLATION, lambda: self.now)
+        self.lease = ReadLease(self, self, ISOLATION, lambda: self.now)
 
     @property
     def waiting_for(self) -> str | None:
@@ -38,8 +38,8 @@ class Node:
         self.now = at
         if contact is not None:
             self.contact = contact
-        self.fence.renew()
-        return self.fence.unready_reason() is None
+        self.lease.renew()
+        return self.lease.unready_reason() is None
 
 
 @pytest.fixture
@@ -49,7 +49,7 @@ def node() -> Node:
 
 def test_node_does_not_serve_before_first_quorum_contact(node: Node) -> None:
     assert not node.serves(at=100.0)
-    reason = node.fence.unready_reason()
+    reason = node.lease.unready_reason()
     assert reason == "this node has not caught up with a quorum yet: nobody answers"
     assert node.leases == []
 
@@ -59,7 +59,7 @@ def test_lease_counts_from_last_contact_not_from_renewal(node: Node) -> None:
     assert node.leases == [100_000_000_000]
     assert node.serves(at=102.9)
     assert not node.serves(at=103.1)
-    assert "3.1 s ago: nobody answers" in (node.fence.unready_reason() or "")
+    assert "3.1 s ago: nobody answers" in (node.lease.unready_reason() or "")
     assert node.leases == [100_000_000_000], "looking prolongs nothing"
     assert node.serves(at=104.0, contact=103.5)
 
@@ -73,7 +73,7 @@ def test_losing_the_leader_does_not_shorten_the_lease(node: Node) -> None:
 def test_lagging_node_does_not_serve_despite_quorum_contact(node: Node) -> None:
     node.known_commit_index = 100
     assert not node.serves(at=100.0, contact=100.0)
-    assert "it is 95 entries behind" in (node.fence.unready_reason() or "")
+    assert "it is 95 entries behind" in (node.lease.unready_reason() or "")
     assert node.leases == []
     node.commit_index = 100
     assert node.serves(at=100.1)
@@ -103,10 +103,12 @@ def test_reconnected_node_is_not_caught_up_by_stale_commit_index(node: Node) -> 
 
 
 def test_blocked_node_stops_serving_immediately(node: Node) -> None:
-    why: list[str] = []
-    node.fence = ReadLease(node, node, ISOLATION, lambda: node.now, blocked_reason=lambda: why[0] if why else None)
+    reasons: list[str] = []
+    node.lease = ReadLease(
+        node, node, ISOLATION, lambda: node.now, blocked_reason=lambda: reasons[0] if reasons else None
+    )
     assert node.serves(at=100.0, contact=100.0)
-    why.append("this disk is of another cluster")
+    reasons.append("this disk is of another cluster")
     leases = list(node.leases)
     assert not node.serves(at=101.0, contact=101.0)
-    assert (node.fence.unready_reason(), node.leases) == (why[0], leases)
+    assert (node.lease.unready_reason(), node.leases) == (reasons[0], leases)

@@ -33,10 +33,10 @@ class Dumps:
         ours, theirs = socket.socketpair()
         self._sockets += ours, theirs
         self._last_id += 1
-        facts = ConnectionInfo(self._last_id)
+        info = ConnectionInfo(self._last_id)
         if uuid is not None:
-            facts.user_variables["replica_uuid"] = uuid.encode()
-        return Dump(facts, Channel(ours, timeout=5), DumpRequest(DumpKind.GTID, 0, server_id, "", 4), 0.0)
+            info.user_variables["replica_uuid"] = uuid.encode()
+        return Dump(info, Channel(ours, timeout=5), DumpRequest(DumpKind.GTID, 0, server_id, "", 4), 0.0)
 
     def close(self) -> None:
         for sock in self._sockets:
@@ -45,9 +45,9 @@ class Dumps:
 
 @pytest.fixture
 def dumps() -> Iterator[Dumps]:
-    made = Dumps()
-    yield made
-    made.close()
+    created = Dumps()
+    yield created
+    created.close()
 
 
 def readable(wakeup: Wakeup) -> bool:
@@ -104,21 +104,21 @@ def test_reconnecting_replica_stops_its_older_dump(dumps: Dumps) -> None:
 
 def test_duplicates_without_uuid_match_by_nonzero_server_id(dumps: Dumps) -> None:
     registry = Registry()
-    made = [dumps.make(server_id=server_id) for server_id in (5, 0, 0, 5)]
+    created = [dumps.make(server_id=server_id) for server_id in (5, 0, 0, 5)]
     with_uuid = dumps.make(uuid="x", server_id=5)
-    for dump in (*made, with_uuid):
+    for dump in (*created, with_uuid):
         registry.add(dump)
-    assert [dump.stop for dump in made] == [StopReason.DUPLICATE, None, None, None]
+    assert [dump.stop for dump in created] == [StopReason.DUPLICATE, None, None, None]
     assert with_uuid.stop is None
 
 
 def test_wake_all_wakes_every_dump(dumps: Dumps) -> None:
     registry = Registry()
-    made = [dumps.make(server_id=number) for number in range(1, 4)]
-    for dump in made:
+    created = [dumps.make(server_id=number) for number in range(1, 4)]
+    for dump in created:
         registry.add(dump)
     registry.wake_all()
-    assert all(readable(dump.wakeup) for dump in made)
+    assert all(readable(dump.wakeup) for dump in created)
 
 
 def test_kill_aborts_connection_of_an_already_stopping_dump(dumps: Dumps) -> None:
@@ -140,13 +140,13 @@ def test_closing_registry_stops_dumps_added_later(dumps: Dumps) -> None:
 
 
 def test_add_and_remove_callbacks_run_once(dumps: Dumps) -> None:
-    told: list[tuple[str, int]] = []
-    registry = Registry(lambda dump: told.append(("add", dump.id)), lambda dump: told.append(("remove", dump.id)))
+    calls: list[tuple[str, int]] = []
+    registry = Registry(lambda dump: calls.append(("add", dump.id)), lambda dump: calls.append(("remove", dump.id)))
     dump = dumps.make()
     registry.add(dump)
     registry.remove(dump)
     registry.remove(dump)
-    assert told == [("add", 1), ("remove", 1)]
+    assert calls == [("add", 1), ("remove", 1)]
 
 
 VALUES = st.one_of(st.none(), st.binary(max_size=10), st.integers(), st.decimals(allow_nan=False, allow_infinity=False))
@@ -154,15 +154,15 @@ VALUES = st.one_of(st.none(), st.binary(max_size=10), st.integers(), st.decimals
 
 @given(VALUES)
 def test_any_user_variable_reads_as_number_and_text(value: object) -> None:
-    facts = ConnectionInfo(1)
-    facts.user_variables["x"] = value  # type: ignore[assignment]
-    number, text = facts.number("x"), facts.text("x")
+    info = ConnectionInfo(1)
+    info.user_variables["x"] = value  # type: ignore[assignment]
+    number, text = info.number("x"), info.text("x")
     assert (number is None) == (text is None) == (value is None)
 
 
 def test_first_listed_variable_name_takes_precedence() -> None:
-    facts = ConnectionInfo(1)
-    facts.user_variables |= {"master_heartbeat_period": 1, "source_heartbeat_period": b"2000"}
-    assert facts.number("source_heartbeat_period", "master_heartbeat_period") == 2000
-    assert facts.number("nope", "master_heartbeat_period") == 1
-    assert facts.number("nope") is None
+    info = ConnectionInfo(1)
+    info.user_variables |= {"master_heartbeat_period": 1, "source_heartbeat_period": b"2000"}
+    assert info.number("source_heartbeat_period", "master_heartbeat_period") == 2000
+    assert info.number("nope", "master_heartbeat_period") == 1
+    assert info.number("nope") is None

@@ -46,29 +46,29 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 def test_without_a_source_replica_is_refused_after_the_timeout(clock: Clock) -> None:
-    waiting = ReplicaAheadPolicy(3.0, None)
-    assert waiting.next_delay(LATE, 7) == 3.0
+    policy = ReplicaAheadPolicy(3.0, None)
+    assert policy.next_delay(LATE, 7) == 3.0
     clock.now += 3
     with pytest.raises(MySQLError, match="Replica has more GTIDs"):
-        waiting.next_delay(LATE, 7)
+        policy.next_delay(LATE, 7)
 
 
 def test_replica_is_refused_once_log_has_caught_up_with_source(clock: Clock) -> None:
-    waiting = ReplicaAheadPolicy(3.0, Source(9))
-    step = waiting.next_delay(LATE, 7)
+    policy = ReplicaAheadPolicy(3.0, Source(9))
+    step = policy.next_delay(LATE, 7)
     assert step is not None
     assert 0 < step < 1, "most of what is late comes at once: nobody is asked about that"
     clock.now += step
-    assert waiting.next_delay(LATE, 7) == 0, "look again: what was asked for may have come with the answer"
-    assert waiting.next_delay(LATE, 8) == 3.0 - step, "this node has not got there itself"
+    assert policy.next_delay(LATE, 7) == 0, "look again: what was asked for may have come with the answer"
+    assert policy.next_delay(LATE, 8) == 3.0 - step, "this node has not got there itself"
     with pytest.raises(MySQLError, match="Replica has more GTIDs"):
-        waiting.next_delay(LATE, 9)
+        policy.next_delay(LATE, 9)
 
 
 def test_replica_must_retry_while_source_position_is_unknown(clock: Clock) -> None:
     source = Source(None)
-    waiting = ReplicaAheadPolicy(3.0, source)
-    while (step := waiting.next_delay(LATE, 7)) is not None:
+    policy = ReplicaAheadPolicy(3.0, source)
+    while (step := policy.next_delay(LATE, 7)) is not None:
         clock.now += step
     assert clock.now == 103.0
     assert source.asked == 3, "the source may be connected again meanwhile"

@@ -24,11 +24,11 @@ REPLICA = ReplicaReport(
 class Supervisor:
     """A fake supervisor that returns the replicas that the test gives it."""
 
-    here: list[ReplicaReport] = field(default_factory=list)
+    connected: list[ReplicaReport] = field(default_factory=list)
     left: list[ReplicaReport] = field(default_factory=list)
 
     def replicas(self) -> list[ReplicaReport]:
-        return self.here
+        return self.connected
 
     def disconnected(self, *, forgotten: bool) -> list[ReplicaReport]:
         assert forgotten

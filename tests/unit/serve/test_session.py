@@ -41,7 +41,7 @@ def server(keys: Keys) -> Iterator[TestServer]:
         yield running
 
 
-def one(connection: Client, statement: str) -> object:
+def query_value(connection: Client, statement: str) -> object:
     with connection.cursor() as cursor:
         cursor.execute(statement)
         row = cursor.fetchone()
@@ -69,8 +69,8 @@ def test_login_works_with_every_plugin_and_account_type(
     with TestServer(keys, mariadb=mariadb) as server:
         for _ in range(2):  # the second login may use caching_sha2_password's fast path
             with server.connect(user, tls=tls, default_auth=default_auth) as connection:
-                assert one(connection, "SELECT USER()") == f"{user}@127.0.0.1"
-                assert bool(one(connection, "SELECT 1")) is True
+                assert query_value(connection, "SELECT USER()") == f"{user}@127.0.0.1"
+                assert bool(query_value(connection, "SELECT 1")) is True
         assert server.logins == [user, user]
 
 
@@ -93,7 +93,7 @@ def test_missing_password_is_refused_with_using_password_no(server: TestServer) 
 @pytest.mark.parametrize("default_auth", [None, *PLUGINS])
 def test_an_empty_password_works_where_it_is_set(server: TestServer, default_auth: str | None) -> None:
     with server.connect("empty", "", default_auth=default_auth) as connection:
-        assert one(connection, "SELECT 1") == 1
+        assert query_value(connection, "SELECT 1") == 1
     assert refusal(lambda: server.connect("empty", "x"))[0] == 1045
 
 
@@ -104,8 +104,8 @@ def test_wrong_password_logging_is_rate_limited(
     with caplog.at_level(logging.INFO):
         for _ in range(4):
             refusal(lambda: server.connect("repl", "wrong"))
-    said = [record for record in caplog.records if "Access denied" in record.getMessage()]
-    assert [record.levelno for record in said] == [logging.WARNING]
+    logged = [record for record in caplog.records if "Access denied" in record.getMessage()]
+    assert [record.levelno for record in logged] == [logging.WARNING]
     assert "wrong" not in caplog.text
 
 
@@ -120,13 +120,13 @@ def test_disconnect_after_full_auth_request_counts_as_failed_login(
             for _ in range(login_throttle.FREE_FAILURES + 1):
                 with server.raw() as client:
                     started = time.monotonic()
-                    guess(client, user)
+                    guess_password(client, user)
                     seconds.append(time.monotonic() - started)
-                until_ended(server)
+                wait_until_closed(server)
     assert all(seconds[-1] >= 0.2 for seconds in took.values())
-    said = [record.getMessage() for record in caplog.records if "Access denied" in record.getMessage()]
+    logged = [record.getMessage() for record in caplog.records if "Access denied" in record.getMessage()]
     text = "Access denied for user '{}'@'127.0.0.1' (using password: YES): the client did not finish the login"
-    assert [line.partition(": ")[2] for line in said] == [text.format(user) for user in took]
+    assert [line.partition(": ")[2] for line in logged] == [text.format(user) for user in took]
 
 
 def test_auth_exchange_does_not_reveal_whether_a_user_exists(
@@ -136,7 +136,7 @@ def test_auth_exchange_does_not_reveal_whether_a_user_exists(
 
     def asked(user: str) -> bytes:
         with server.raw() as client:
-            prove(client, user, b"wrong")
+            send_sha2_login(client, user, b"wrong")
             return client.packet()[:22]
 
     assert asked("native") == b"\xfemysql_native_password", "which not all clients have: see `users._decoys`"
@@ -153,12 +153,12 @@ def test_failed_handshake_logging_is_rate_limited(
     with TestServer(keys, timeouts=Timeouts(connect=60 if said else 0.01)) as server:
         with caplog.at_level(logging.INFO):
             for _ in range(4):
-                with socket.create_connection(("127.0.0.1", server.port), 60) as stranger:
+                with socket.create_connection(("127.0.0.1", server.port), 60) as client:
                     if said:
-                        stranger.sendall(len(said).to_bytes(3, "little") + b"\1" + said)
-                    while stranger.recv(65536):
+                        client.sendall(len(said).to_bytes(3, "little") + b"\1" + said)
+                    while client.recv(65536):
                         pass
-            until_ended(server)
+            wait_until_closed(server)
         (line,) = [record.getMessage() for record in caplog.records if "connection" in record.getMessage()]
         assert line.startswith("connection 1 from 127.0.0.1:")
 
@@ -172,23 +172,23 @@ def test_login_delay_ends_when_the_connection_closes(
         monkeypatch.setattr(login_throttle, name, value)
     with TestServer(keys) as server:
         with server.raw() as client:
-            guess(client, "repl")
-        until_ended(server)
+            guess_password(client, "repl")
+        wait_until_closed(server)
         with server.raw() as client:
-            prove(client, "repl", password)
+            send_sha2_login(client, "repl", password)
             if not leaves:
                 server.sessions[-1].abort()
-                until_ended(server)
-        until_ended(server)
+                wait_until_closed(server)
+        wait_until_closed(server)
 
 
-def guess(client: RawClient, user: str) -> None:
+def guess_password(client: RawClient, user: str) -> None:
     """Send a wrong caching_sha2_password response and read the request for full authentication."""
-    prove(client, user, b"wrong")
+    send_sha2_login(client, user, b"wrong")
     assert client.packet() == b"\x01\x04"
 
 
-def prove(client: RawClient, user: str, password: bytes) -> None:
+def send_sha2_login(client: RawClient, user: str, password: bytes) -> None:
     """Send a caching_sha2_password handshake response without reading the reply."""
     rest = client.greeting.split(b"\0", 1)[1]
     scramble = rest[4:12] + rest[31:43]
@@ -198,7 +198,7 @@ def prove(client: RawClient, user: str, password: bytes) -> None:
     client.send(struct.pack("<IIB23x", flags, 1 << 24, 45) + named, 1)
 
 
-def until_ended(server: TestServer) -> None:
+def wait_until_closed(server: TestServer) -> None:
     """Wait until all connections have ended."""
     for thread in server.threads:
         thread.join(60)
@@ -208,10 +208,10 @@ def until_ended(server: TestServer) -> None:
 def test_long_user_name_is_truncated_in_the_log(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.DEBUG):
         assert refusal(lambda: server.connect("x" * 50_000, "wrong"))[0] == 1045
-        until_ended(server)
-    said = [record.getMessage() for record in caplog.records if "Access denied" in record.getMessage()]
-    assert said
-    assert max(map(len, said)) < 1000
+        wait_until_closed(server)
+    logged = [record.getMessage() for record in caplog.records if "Access denied" in record.getMessage()]
+    assert logged
+    assert max(map(len, logged)) < 1000
 
 
 def test_passwords_are_not_logged(server: TestServer, caplog: pytest.LogCaptureFixture) -> None:
@@ -317,7 +317,7 @@ def test_connection_survives_failed_statements(server: TestServer) -> None:
     with server.connect() as connection:
         for statement in ("FROBNICATE", "SELECT @@nope", "", "UPDATE t SET a=1"):
             refusal(lambda statement=statement: connection.query(statement))
-            assert one(connection, "SELECT @@server_id") == 101
+            assert query_value(connection, "SELECT @@server_id") == 101
 
 
 def test_store_error_fails_only_the_statement(server: TestServer, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -328,15 +328,15 @@ def test_store_error_fails_only_the_statement(server: TestServer, monkeypatch: p
     monkeypatch.setattr(server.view, "log_files", purged)
     with server.connect() as connection:
         assert refusal(lambda: connection.query("SHOW BINARY LOGS")) == (1105, "source file 2 was purged")
-        assert one(connection, "SELECT 1") == 1
+        assert query_value(connection, "SELECT 1") == 1
 
 
 def test_simple_commands_are_answered(server: TestServer) -> None:
     with server.connect(database="information_schema") as connection:
         connection.ping(reconnect=False)
-        assert one(connection, "SELECT DATABASE()") == "information_schema"
+        assert query_value(connection, "SELECT DATABASE()") == "information_schema"
         connection.select_db("other")
-        assert one(connection, "SELECT DATABASE()") == "other"
+        assert query_value(connection, "SELECT DATABASE()") == "other"
         assert refusal(lambda: connection.select_db("x" * 65)) == (1102, f"Incorrect database name '{'x' * 65}'")
         connection.kill_connection(7)
         assert server.neighbours.killed == [7]
@@ -356,7 +356,7 @@ def test_invalid_database_name_fails_the_login(server: TestServer) -> None:
 def test_kill_query_leaves_an_idle_connection_alone(server: TestServer) -> None:
     with server.connect() as connection:
         server.sessions[-1].interrupt()
-        assert one(connection, "SELECT 1") == 1
+        assert query_value(connection, "SELECT 1") == 1
 
 
 @pytest.mark.parametrize("command", [0x00, 0x04, 0x16, 0x19, 0x1D, 0x7F, 0xFF])
@@ -372,8 +372,8 @@ def test_reset_connection_clears_session_variables(server: TestServer) -> None:
         connection.query("SET @x = 1, wait_timeout = 99")
         connection.command(0x1F, b"")
         connection.receive()
-        assert one(connection, "SELECT @x") is None
-        assert one(connection, "SELECT @@wait_timeout") == 28800
+        assert query_value(connection, "SELECT @x") is None
+        assert query_value(connection, "SELECT @@wait_timeout") == 28800
 
 
 @pytest.mark.parametrize("plugin", PLUGINS)
@@ -381,8 +381,8 @@ def test_change_user_switches_user_and_clears_variables(server: TestServer, plug
     with server.connect("sha2") as connection:
         connection.query("SET @x = 1")
         assert change_user(connection, "repl", plugin)[0] == 0
-        assert one(connection, "SELECT USER()") == "repl@127.0.0.1"
-        assert one(connection, "SELECT @x") is None
+        assert query_value(connection, "SELECT USER()") == "repl@127.0.0.1"
+        assert query_value(connection, "SELECT @x") is None
 
 
 def test_refused_change_user_closes_the_connection(server: TestServer) -> None:
@@ -435,10 +435,10 @@ def test_the_status_flags_follow_autocommit(server: TestServer) -> None:
 
 def test_process_list_shows_an_idle_connection_as_sleep(server: TestServer) -> None:
     with server.connect() as connection:
-        one(connection, "SELECT 1")
-        ends = time.monotonic() + 60
+        query_value(connection, "SELECT 1")
+        deadline = time.monotonic() + 60
         while (process := server.sessions[0].process()).command != "Sleep":
-            assert time.monotonic() < ends
+            assert time.monotonic() < deadline
         assert (process.user, process.connection_id, process.info) == ("repl", 1, None)
 
 
@@ -458,7 +458,7 @@ def test_process_list_survives_invalid_utf8_database_name(server: TestServer, co
         with administrator.cursor() as cursor:
             cursor.execute("SHOW PROCESSLIST")
             assert [row[3] for row in cursor.fetchall()] == [shown, None]
-        assert one(odd, "SELECT DATABASE()") == shown
+        assert query_value(odd, "SELECT DATABASE()") == shown
 
 
 # -- dumps
@@ -473,17 +473,17 @@ def test_dump_receives_the_request_and_connection_info(server: TestServer) -> No
         assert connection.receive() == b"\0an event"
         assert connection.receive()[0] == 0xFE
         assert connection.sock.recv(1) == b""
-    ((request, facts),) = server.dumps
+    ((request, info),) = server.dumps
     assert request == DumpRequest(DumpKind.FILE, 2, 2, "binlog.000002", 198)
-    assert facts.replica_uuid == "aaaa"
-    assert facts.registration == Registration(2, "127.0.0.1", "", 33971, 0, 0)
-    assert facts.client_version
+    assert info.replica_uuid == "aaaa"
+    assert info.registration == Registration(2, "127.0.0.1", "", 33971, 0, 0)
+    assert info.client_version
 
 
 def test_refused_dump_sends_its_error_to_the_client(keys: Keys) -> None:
-    def refuse(request: DumpRequest, facts: ConnectionInfo, channel: Channel) -> None:
+    def refuse(request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
         channel.send_packet(b"\0one event")
-        raise error(1236, f"Could not find {request.file} for {facts.user}")
+        raise error(1236, f"Could not find {request.file} for {info.user}")
 
     with TestServer(keys, dump=refuse) as server, server.connect() as connection:
         connection.command(0x1E, bytes.fromhex("020002000000000000000400000000000000080000000000000000000000"))

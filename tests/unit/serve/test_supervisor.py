@@ -32,11 +32,11 @@ from kingbus_node.store.errors import StoreError
 
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
-    made = Node(tmp_path)
+    created = Node(tmp_path)
     try:
-        yield made.start()
+        yield created.start()
     finally:
-        made.stop()
+        created.stop()
 
 
 def test_connections_on_all_workers_appear_in_the_process_list(node: Node) -> None:
@@ -85,14 +85,14 @@ def test_oversized_client_identifiers_do_not_crash_workers(node: Node) -> None:
     replica = node.dump(uuid=long)
     wait_for(node.replicas, "the dump's report")
     assert node.replicas()[0].uuid == long[:255]
-    talkers = [node.connect() for _ in range(4)]
-    for client in talkers:
+    clients = [node.connect() for _ in range(4)]
+    for client in clients:
         client.command(0x11, b"repl\0\0" + long[:64].encode() + b"\0\x21\0caching_sha2_password\0")
     client = node.connect()
     wait_for(lambda: len(rows(client, "SHOW PROCESSLIST")) == 6, "all to be known")
     assert [row[:2] for row in rows(client, "SHOW REPLICAS")] == [(2, "my-own")]
     assert workers() == before
-    for one in (*talkers, replica, client):
+    for one in (*clients, replica, client):
         one.close()
 
 
@@ -170,14 +170,14 @@ def test_source_status_failure_is_an_error_not_an_empty_result(node: Node, monke
 
 
 def test_worker_restart_is_retried_after_emfile(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    made = socket.socketpair
+    created = socket.socketpair
     calls: list[float] = []
 
     def scarce(*arguments: int) -> tuple[socket.socket, socket.socket]:
         calls.append(time.monotonic())
         if len(calls) < 3:
             raise OSError(errno.EMFILE, "Too many open files")
-        return made(*arguments)
+        return created(*arguments)
 
     monkeypatch.setattr(socket, "socketpair", scarce)
     os.kill(workers()[0], signal.SIGKILL)
@@ -211,7 +211,7 @@ def test_crashed_worker_loses_only_its_connections_and_restarts(node: Node) -> N
     assert len(before) == 2
     os.kill(before[0], signal.SIGKILL)
     wait_for(lambda: node.supervisor.connections() == 1, "its connection to be gone")
-    assert sorted([answers(first), answers(second)]) == [False, True]
+    assert sorted([is_alive(first), is_alive(second)]) == [False, True]
     wait_for(lambda: node.supervisor.workers_ready() == 2, "another worker")
     assert len(set(workers()) - set(before)) == 1
     node.connect().close()
@@ -264,7 +264,7 @@ def test_unresponsive_core_gives_an_error_not_an_empty_result(node: Node, monkey
     assert len(rows(clients[0], "SHOW PROCESSLIST")) == 3
 
 
-def answers(client: Client) -> bool:
+def is_alive(client: Client) -> bool:
     """Return whether the connection is alive."""
     try:
         return rows(client, "SELECT 1") == [(1,)]
@@ -298,7 +298,7 @@ def test_briefly_paused_worker_gets_no_new_connections_and_survives(node: Node) 
     clients = [node.connect() for _ in range(2)]
     os.kill(before[0], signal.SIGCONT)
     wait_for(lambda: slot.missed == 0, "a sign of life")
-    assert [answers(client) for client in clients] == [True, True]
+    assert [is_alive(client) for client in clients] == [True, True]
     assert workers() == before
 
 

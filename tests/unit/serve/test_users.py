@@ -135,7 +135,7 @@ def test_missing_users_file_is_reported() -> None:
         load_users(Path("/nowhere/users.yaml"))
 
 
-class Watched:
+class ReloadedUsers:
     """A users file that is checked for changes on every lookup."""
 
     def __init__(self, directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -156,7 +156,7 @@ class Watched:
 
 
 def test_a_rotated_password_is_in_force_without_a_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    watched = Watched(tmp_path, monkeypatch)
+    watched = ReloadedUsers(tmp_path, monkeypatch)
     assert watched.digest() == sha2_digest(b"one")
     (tmp_path / "pw").write_text("another")
     assert watched.digest() == sha2_digest(b"another")
@@ -169,7 +169,7 @@ def test_a_rotated_password_is_in_force_without_a_restart(tmp_path: Path, monkey
 def test_invalid_reload_keeps_the_previous_users(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, mistake: str
 ) -> None:
-    watched = Watched(tmp_path, monkeypatch)
+    watched = ReloadedUsers(tmp_path, monkeypatch)
     watched.write(mistake)
     with caplog.at_level(logging.ERROR):
         assert watched.digest() == sha2_digest(b"one")
@@ -182,7 +182,7 @@ def test_invalid_reload_keeps_the_previous_users(
 def test_missing_password_file_is_loaded_once_it_appears(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    watched = Watched(tmp_path, monkeypatch)
+    watched = ReloadedUsers(tmp_path, monkeypatch)
     watched.write("- {user: repl, password_file: later}")
     assert watched.digest() == watched.digest() == sha2_digest(b"one")
     assert [record.levelname for record in caplog.records] == ["ERROR"]
@@ -194,7 +194,7 @@ def test_missing_password_file_is_loaded_once_it_appears(
 def test_a_file_that_changes_while_it_is_read_is_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str
 ) -> None:
-    watched = Watched(tmp_path, monkeypatch)
+    watched = ReloadedUsers(tmp_path, monkeypatch)
 
     def load_late(path: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
         """Change a file after it was read but before the result is used."""
@@ -216,7 +216,7 @@ def test_a_file_that_changes_while_it_is_read_is_read_again(
 
 
 def test_sha2_cache_survives_a_reload(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    watched = Watched(tmp_path, monkeypatch)
+    watched = ReloadedUsers(tmp_path, monkeypatch)
     watched.write(f"- {{user: s, auth_string: '{STORED}'}}")
     account = watched.users.find("s")
     assert account is not None

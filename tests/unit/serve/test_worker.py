@@ -43,7 +43,7 @@ class Core:
         self.control.send({"op": "accept", "id": number, "host": "127.0.0.1", "port": 7}, sock)
         self.worker._handle_message()
 
-    def told(self) -> Message:
+    def receive(self) -> Message:
         """Return the worker's next message."""
         received = self.control.receive()
         assert received is not None
@@ -60,12 +60,12 @@ def core(tmp_path: Path) -> Iterator[Core]:
     ours.settimeout(SECONDS)
     wake = os.eventfd(0, os.EFD_NONBLOCK)
     with contextlib.closing(ControlSocket(ours)) as control:
-        made = Worker(WorkerSettings(options, theirs.detach(), wake, 3306, 0.0))
-        yield Core(made, control)
+        created = Worker(WorkerSettings(options, theirs.detach(), wake, 3306, 0.0))
+        yield Core(created, control)
         for thread in threading.enumerate():
             if thread.name.startswith("connection-"):
                 thread.join(SECONDS)
-    made._control.close()
+    created._control.close()
     os.close(wake)
     log.close()
 
@@ -91,7 +91,7 @@ def test_thread_exhaustion_closes_only_the_new_connection(core: Core, monkeypatc
         client.settimeout(SECONDS)
         assert not client.recv(1)
     core.worker._report({})
-    assert core.told() == {"op": "closed", "id": 5}
+    assert core.receive() == {"op": "closed", "id": 5}
     assert not core.worker.local_processes()
 
 
@@ -106,7 +106,7 @@ def test_unreadable_log_fails_only_the_connection(core: Core, monkeypatch: pytes
         core.accept(5, ours)
         client.settimeout(SECONDS)
         assert b"Internal error" in client.recv(1000)
-    assert core.told() == {"op": "closed", "id": 5}
+    assert core.receive() == {"op": "closed", "id": 5}
 
 
 def test_poll_timeout_ends_when_the_read_lease_expires(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -115,9 +115,9 @@ def test_poll_timeout_ends_when_the_read_lease_expires(core: Core, monkeypatch: 
     worker._read_lease = 3.0
     with monkeypatch.context() as patch:
         patch.setattr(time, "monotonic", lambda: now)
-        for age, look in ((0.5, worker._poll_ms), (2.9, 101), (3.1, worker._poll_ms)):
+        for age, expected_ms in ((0.5, worker._poll_ms), (2.9, 101), (3.1, worker._poll_ms)):
             patch.setattr(LogReader, "quorum_contact", int((now - age) * 1e9))
-            assert worker._poll_timeout() == pytest.approx(look, abs=1)
+            assert worker._poll_timeout() == pytest.approx(expected_ms, abs=1)
             assert (worker._lease_error() is None) == (age < 3)
 
 
@@ -125,9 +125,9 @@ def test_poll_timeout_ends_when_the_read_lease_expires(core: Core, monkeypatch: 
 def stream(number: int) -> Iterator[Dump]:
     """Yield a dump on an open connection."""
     ours, client = socket.socketpair()
-    facts = ConnectionInfo(number, user_variables={"replica_uuid": str(number).encode()})
+    info = ConnectionInfo(number, user_variables={"replica_uuid": str(number).encode()})
     with client, contextlib.closing(Channel(ours, timeout=None)) as channel:
-        yield Dump(facts, channel, DumpRequest(DumpKind.FILE, 0, number, "", 4), 0.0)
+        yield Dump(info, channel, DumpRequest(DumpKind.FILE, 0, number, "", 4), 0.0)
 
 
 def test_progress_is_reported_even_if_gtid_sent_fails(core: Core) -> None:
@@ -140,13 +140,13 @@ def test_progress_is_reported_even_if_gtid_sent_fails(core: Core) -> None:
         first.gtid_sent, second.gtid_sent = unknown, lambda: "a:1"
         for dump in (first, second):
             core.worker._registry.add(dump)
-            assert core.told()["op"] == "dump"
+            assert core.receive()["op"] == "dump"
             dump.index = 7
         core.worker._report({})
-        told = [core.told() for _ in range(2)]
+        messages = [core.receive() for _ in range(2)]
         for dump in (first, second):
             core.worker._registry.remove(dump)
-    assert [(one["op"], one["id"], one["index"], one["gtid_sent"]) for one in told] == [
+    assert [(one["op"], one["id"], one["index"], one["gtid_sent"]) for one in messages] == [
         ("progress", 1, 7, ""),
         ("progress", 2, 7, "a:1"),
     ]

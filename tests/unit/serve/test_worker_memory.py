@@ -22,17 +22,17 @@ MARGIN = 160 * MIB
 @pytest.fixture
 def node(tmp_path: Path) -> Iterator[Node]:
     """Start a node with one worker and a user without privileges."""
-    made = Node(tmp_path)
-    made.options.users_file.write_text(f"{USERS}- {{user: nobody, password: {PASSWORD}, privileges: []}}\n")
-    made.supervisor = Supervisor(replace(made.options, workers=1))
-    made.supervisor.start()
+    created = Node(tmp_path)
+    created.options.users_file.write_text(f"{USERS}- {{user: nobody, password: {PASSWORD}, privileges: []}}\n")
+    created.supervisor = Supervisor(replace(created.options, workers=1))
+    created.supervisor.start()
     try:
-        yield made
+        yield created
     finally:
-        made.stop()
+        created.stop()
 
 
-def most(pid: int) -> int:
+def peak_memory(pid: int) -> int:
     """Return the peak resident memory of a process, in bytes."""
     lines = Path(f"/proc/{pid}/status").read_text().splitlines()
     return next(int(line.split()[1]) * 1024 for line in lines if line.startswith("VmHWM"))
@@ -60,14 +60,14 @@ def does_not_end_a_command(client: Client) -> None:
 def test_serve_process_stays_within_its_memory_limit(node: Node, greed: Callable[[Client], None], clients: int) -> None:
     replica, modest = node.dump(), node.connect()
     (pid,) = workers()
-    before = most(pid)
+    before = peak_memory(pid)
     greedy = [node.connect("nobody") for _ in range(clients)]
     refused = [error for error in (refusal(greed, client) for client in greedy) if error]
     assert set(refused) <= {1040, 2006, 2013}, "expected 'Too many connections', or a connection that was cut after it"
     assert rows(modest, "SELECT 1") == [(1,)]
     node.grow()
     assert replica.receive()[0] == 0
-    assert most(pid) - before < limits.PROCESS_MEMORY + MARGIN
+    assert peak_memory(pid) - before < limits.PROCESS_MEMORY + MARGIN
     assert workers() == [pid]
     for client in greedy:
         if client.open:

@@ -24,20 +24,20 @@ def receiver(data: bytes, portions: Iterator[int]) -> Callable[[memoryview], int
     """Return a fake socket read that delivers `data` in the given portions, and then reports a disconnect."""
     left = memoryview(data)
 
-    def receive(room: memoryview) -> int:
+    def receive(buffer: memoryview) -> int:
         nonlocal left
         if not left:
             raise Disconnected("the source closed the connection")
-        count = min(len(room), len(left), next(portions))
-        room[:count], left = left[:count], left[count:]
+        count = min(len(buffer), len(left), next(portions))
+        buffer[:count], left = left[:count], left[count:]
         return count
 
     return receive
 
 
-def read(stream: CompressedStream, receive: Callable[[memoryview], int], room: int) -> bytes:
+def read(stream: CompressedStream, receive: Callable[[memoryview], int], buffer_size: int) -> bytes:
     """Read until the connection ends."""
-    out, buffer = bytearray(), memoryview(bytearray(room))
+    out, buffer = bytearray(), memoryview(bytearray(buffer_size))
     while True:
         try:
             count = stream.receive_into(buffer, receive)
@@ -93,9 +93,9 @@ def test_invalid_stream_ends_in_stream_error_or_disconnect(
 ) -> None:
     sent = bytearray(b"".join(Compression(algorithm).deflate([b"event" * 300, data, b"event" * 300])))
     sent[at % len(sent)] ^= bits
-    for damaged in (bytes(sent), data, bytes(sent) + data):
+    for corrupt in (bytes(sent), data, bytes(sent) + data):
         with contextlib.suppress(StreamError):
-            read(CompressedStream(algorithm), receiver(damaged, itertools.repeat(100)), 1000)
+            read(CompressedStream(algorithm), receiver(corrupt, itertools.repeat(100)), 1000)
 
 
 @BOTH
@@ -116,11 +116,11 @@ def test_memory_is_bounded_for_highly_compressed_stream(algorithm: Algorithm) ->
     try:
         while total < expected:
             total += stream.receive_into(buffer, receive)
-        most = tracemalloc.get_traced_memory()[1]
+        peak = tracemalloc.get_traced_memory()[1]
     finally:
         tracemalloc.stop()
     assert total == expected
-    assert most < 4 << 20
+    assert peak < 4 << 20
 
 
 def test_each_command_resets_compressed_sequence_id() -> None:

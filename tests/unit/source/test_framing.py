@@ -29,9 +29,9 @@ def received(framer: Framer, data: bytes, portions: Iterator[int], *, release: b
     left = memoryview(data)
     count = 0
     while left:
-        room = framer.free_space()
-        size = min(len(room), len(left), next(portions))
-        room[:size] = left[:size]
+        space = framer.free_space()
+        size = min(len(space), len(left), next(portions))
+        space[:size] = left[:size]
         left = left[size:]
         framer.received(size)
         frame = framer.frame()
@@ -98,9 +98,9 @@ def test_memory_is_bounded_by_a_packet_and_a_block() -> None:
     biggest = 0
     left = memoryview(data)
     while left:
-        room = framer.free_space()
-        size = min(len(room), len(left), 1 << 20)
-        room[:size] = left[:size]
+        space = framer.free_space()
+        size = min(len(space), len(left), 1 << 20)
+        space[:size] = left[:size]
         left = left[size:]
         framer.received(size)
         framer.frame()
@@ -109,23 +109,23 @@ def test_memory_is_bounded_by_a_packet_and_a_block() -> None:
     assert biggest < MAX_PACKET + (4 << 20)
 
 
-def checked(size: int, filler: int) -> bytes:
+def checksummed_event(size: int, filler: int) -> bytes:
     """Build an event of `size` bytes that ends in its CRC32."""
     return make_event(EventType.WRITE_ROWS, bytes([filler]) * (size - 23), server_id=1, checksum=True)
 
 
-def sound(framer: Framer, data: bytes) -> bool:
+def is_verified(framer: Framer, data: bytes) -> bool:
     """Return whether the framer verifies the checksums of `data`, received in several portions."""
     left = memoryview(data)
     while left:
-        room = framer.free_space()
-        size = min(len(room), len(left), 20_000)
-        room[:size], left = left[:size], left[size:]
+        space = framer.free_space()
+        size = min(len(space), len(left), 20_000)
+        space[:size], left = left[:size], left[size:]
         framer.received(size)
     return framer.frame().verified
 
 
-BIG = [checked(17_000 + 1000 * i, i) for i in range(5)]
+BIG = [checksummed_event(17_000 + 1000 * i, i) for i in range(5)]
 
 
 @SEMI_SYNC
@@ -133,7 +133,11 @@ def test_large_events_are_verified_on_arrival_after_first_frame(semi_sync: bool)
     framer = Framer(semi_sync=semi_sync)
     data = stream(BIG, semi_sync=semi_sync)
     half = len(data) - 5000  # the last event is incomplete when the others are framed
-    assert [sound(framer, data), sound(framer, data[:half]), sound(framer, data[half:])] == [False, True, True]
+    assert [is_verified(framer, data), is_verified(framer, data[:half]), is_verified(framer, data[half:])] == [
+        False,
+        True,
+        True,
+    ]
 
 
 @SEMI_SYNC
@@ -150,24 +154,29 @@ def test_large_events_are_framed_in_stored_form(semi_sync: bool, portion: int) -
 def test_corrupt_large_event_is_not_marked_verified(semi_sync: bool, at: int) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = bytearray(stream(BIG, semi_sync=semi_sync))
-    sound(framer, bytes(data))
+    is_verified(framer, bytes(data))
     data[at] ^= 1
-    assert not sound(framer, bytes(data))
+    assert not is_verified(framer, bytes(data))
 
 
 @SEMI_SYNC
 def test_events_without_checksums_are_never_marked_verified(semi_sync: bool) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = stream([event(len(one)) for one in BIG], semi_sync=semi_sync)
-    assert not any(sound(framer, data) for _ in range(3))
+    assert not any(is_verified(framer, data) for _ in range(3))
 
 
 @SEMI_SYNC
 def test_frame_with_multi_packet_event_is_not_marked_verified(semi_sync: bool) -> None:
     framer = Framer(semi_sync=semi_sync)
     data = stream(BIG, semi_sync=semi_sync)
-    long = stream([*BIG, checked(MAX_PACKET + 5, 9)], semi_sync=semi_sync)
-    assert [sound(framer, data), sound(framer, data), sound(framer, long), sound(framer, data)] == [
+    long = stream([*BIG, checksummed_event(MAX_PACKET + 5, 9)], semi_sync=semi_sync)
+    assert [
+        is_verified(framer, data),
+        is_verified(framer, data),
+        is_verified(framer, long),
+        is_verified(framer, data),
+    ] == [
         False,
         True,
         False,
@@ -178,8 +187,8 @@ def test_frame_with_multi_packet_event_is_not_marked_verified(semi_sync: bool) -
 @SEMI_SYNC
 def test_small_events_are_not_verified_on_arrival(semi_sync: bool) -> None:
     framer = Framer(semi_sync=semi_sync)
-    data = stream([checked(100, i) for i in range(250)], semi_sync=semi_sync)
-    assert not any(sound(framer, data) for _ in range(2))
+    data = stream([checksummed_event(100, i) for i in range(250)], semi_sync=semi_sync)
+    assert not any(is_verified(framer, data) for _ in range(2))
 
 
 def test_released_views_are_never_overwritten() -> None:
@@ -242,10 +251,10 @@ def test_a_semi_sync_stream_without_its_prefix_is_refused(payload: bytes) -> Non
 
 
 def test_a_long_semi_sync_event_with_a_short_size_field_is_refused() -> None:
-    lying = bytearray(frame_with_prefix(event(MAX_PACKET), wants_ack=False))
-    lying[4 + 3 + 9 : 4 + 3 + 13] = (500).to_bytes(4, "little")
+    wrong_size = bytearray(frame_with_prefix(event(MAX_PACKET), wants_ack=False))
+    wrong_size[4 + 3 + 9 : 4 + 3 + 13] = (500).to_bytes(4, "little")
     with pytest.raises(StreamError):
-        received(Framer(semi_sync=True), bytes(lying), forever(1 << 30))
+        received(Framer(semi_sync=True), bytes(wrong_size), forever(1 << 30))
 
 
 def cycle(portions: Sequence[int]) -> Iterator[int]:

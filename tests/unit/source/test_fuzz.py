@@ -15,7 +15,7 @@ from kingbus_node.source import framing
 from kingbus_node.source.errors import Disconnected, SourceError
 
 
-def is_beginning(harness: Harness, origin: SourceModel) -> bool:
+def is_prefix(harness: Harness, origin: SourceModel) -> bool:
     """Return whether everything in the log matches the source at the same position."""
     files = {file.name: file.bytes for file in origin.files}
     return all(files.get(name, b"").startswith(data) for name, data in harness.log.files().items())
@@ -31,7 +31,7 @@ def test_garbage_after_any_byte_is_a_clear_error(semi_sync: bool, garbage: bytes
     )
     assert isinstance(error, SourceError)
     assert str(error)
-    assert is_beginning(harness, origin)
+    assert is_prefix(harness, origin)
     assert isinstance(harness.session(origin, semi_sync=semi_sync), Disconnected)
     assert_holds(harness, origin)
 
@@ -50,7 +50,7 @@ def test_garbage_after_any_byte_is_a_clear_error(semi_sync: bool, garbage: bytes
 def test_changed_bytes_never_reach_the_log(
     flavor: Flavor, changes: list[tuple[int, int]], semi_sync: bool, big: bool, portion: int
 ) -> None:
-    def damage(data: bytes) -> bytes:
+    def corrupt(data: bytes) -> bytes:
         changed = bytearray(data)
         for at, bits in changes:
             changed[at % len(changed)] ^= bits
@@ -60,9 +60,9 @@ def test_changed_bytes_never_reach_the_log(
     # Large events are checksummed on arrival, small ones after each read.
     with mock.patch.object(framing, "EARLY_CRC_FROM", 1 if big else framing.EARLY_CRC_FROM):
         assert isinstance(
-            harness.session(origin, semi_sync=semi_sync, corrupt=damage, chunks=chunks_of(portion)), SourceError
+            harness.session(origin, semi_sync=semi_sync, corrupt=corrupt, chunks=chunks_of(portion)), SourceError
         )
-        assert is_beginning(harness, origin)
+        assert is_prefix(harness, origin)
         assert isinstance(harness.session(origin, chunks=chunks_of(portion)), Disconnected)
     assert_holds(harness, origin)
 
@@ -76,14 +76,14 @@ def test_changed_bytes_never_reach_the_log(
 def test_corruption_without_checksums_raises_only_source_errors(
     flavor: Flavor, changes: list[tuple[int, int]], semi_sync: bool
 ) -> None:
-    def damage(data: bytes) -> bytes:
+    def corrupt(data: bytes) -> bytes:
         changed = bytearray(data)
         for at, bits in changes:
             changed[at % len(changed)] ^= bits
         return bytes(changed)
 
     origin = small_source(flavor, checksum=False)
-    assert isinstance(Harness().session(origin, semi_sync=semi_sync, corrupt=damage), SourceError)
+    assert isinstance(Harness().session(origin, semi_sync=semi_sync, corrupt=corrupt), SourceError)
 
 
 @pytest.mark.fuzz
@@ -94,11 +94,11 @@ def test_corruption_without_checksums_raises_only_source_errors(
     again=st.booleans(),
 )
 def test_dropped_or_repeated_bytes_never_reach_the_log(flavor: Flavor, low: int, count: int, again: bool) -> None:
-    def damage(data: bytes) -> bytes:
+    def corrupt(data: bytes) -> bytes:
         return data[: low + count] + data[low:] if again else data[:low] + data[low + count :]
 
     origin, harness = small_source(flavor), Harness()
-    assert isinstance(harness.session(origin, corrupt=damage), SourceError)
-    assert is_beginning(harness, origin)
+    assert isinstance(harness.session(origin, corrupt=corrupt), SourceError)
+    assert is_prefix(harness, origin)
     assert isinstance(harness.session(origin), Disconnected)
     assert_holds(harness, origin)

@@ -14,7 +14,7 @@ from kingbus_node.source.entry_builder import Batch
 from kingbus_node.source.proposal_queue import DEPTH, INLINE, ProposalQueue
 from kingbus_node.store.entry import Entry, Kind
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 class Consensus:
@@ -33,7 +33,7 @@ class Consensus:
         return len(self.entries)
 
     def propose(self, entries: Sequence[Entry]) -> int:
-        assert self.open.wait(PATIENCE)
+        assert self.open.wait(TIMEOUT)
         if self.refusal is not None:
             raise self.refusal
         self.entries += entries
@@ -55,11 +55,11 @@ def batch(size: int, position: int | None = None, *first: Entry) -> Batch:
 def test_small_batches_are_proposed_inline_and_large_in_thread() -> None:
     consensus = Consensus()
     me = threading.current_thread().name
-    with ProposalQueue(consensus, lambda: None) as outbox:
-        outbox.put(batch(100))
+    with ProposalQueue(consensus, lambda: None) as queue:
+        queue.put(batch(100))
         assert consensus.threads == [me]
-        outbox.put(batch(INLINE, None, Entry(Kind.STATE)))
-        outbox.drain()
+        queue.put(batch(INLINE, None, Entry(Kind.STATE)))
+        queue.drain()
         assert consensus.threads == [me, "source-outbox"]
     assert [entry.kind for entry in consensus.entries] == [Kind.DATA, Kind.STATE, Kind.DATA]
 
@@ -67,11 +67,11 @@ def test_small_batches_are_proposed_inline_and_large_in_thread() -> None:
 def test_small_batch_waits_for_earlier_large_batch() -> None:
     consensus = Consensus()
     consensus.open.clear()
-    with ProposalQueue(consensus, lambda: None) as outbox:
-        outbox.put(batch(INLINE, 1))
+    with ProposalQueue(consensus, lambda: None) as queue:
+        queue.put(batch(INLINE, 1))
         for position in range(2, 9):
-            outbox.put(batch(10, position))
-        assert not outbox.idle
+            queue.put(batch(10, position))
+        assert not queue.idle
         consensus.open.set()
     assert [entry.timestamp for entry in consensus.entries] == [1, 2, 3, 4, 5, 6, 7, 8]
 
@@ -79,9 +79,9 @@ def test_small_batch_waits_for_earlier_large_batch() -> None:
 def test_exit_waits_until_all_batches_are_proposed() -> None:
     consensus = Consensus()
     consensus.open.clear()
-    with ProposalQueue(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as queue:
         for _ in range(5):
-            outbox.put(batch(INLINE))
+            queue.put(batch(INLINE))
         threading.Timer(0.01, consensus.open.set).start()
     assert len(consensus.entries) == 5
 
@@ -90,60 +90,60 @@ def test_put_blocks_while_queue_is_full() -> None:
     consensus = Consensus()
     consensus.open.clear()
     done = threading.Event()
-    with ProposalQueue(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as queue:
 
         def fill() -> None:
             for _ in range(4):
-                outbox.put(batch(DEPTH // 3))
+                queue.put(batch(DEPTH // 3))
             done.set()
 
         filler = threading.Thread(target=fill)
         filler.start()
         assert not done.wait(0.05)
         consensus.open.set()
-        assert done.wait(PATIENCE)
+        assert done.wait(TIMEOUT)
         filler.join()
     assert len(consensus.entries) == 4
 
 
 def test_ack_position_is_returned_once_its_entry_commits() -> None:
     consensus = Consensus()
-    with ProposalQueue(consensus, lambda: None) as outbox:
-        outbox.put(
+    with ProposalQueue(consensus, lambda: None) as queue:
+        queue.put(
             Batch(
                 [Entry(Kind.STATE), *batch(10, 100).entries, *batch(10, 200).entries, *batch(10).entries],
                 1,
                 ("file", 200),
             )
         )
-        outbox.put(batch(INLINE, 300))
-        outbox.drain()
-        assert outbox.committed(2) is None
-        assert outbox.committed(3) == ("file", 200)
-        assert outbox.committed(4) is None
-        assert outbox.committed(5) == ("file", 300)
-        assert outbox.committed(9) is None
+        queue.put(batch(INLINE, 300))
+        queue.drain()
+        assert queue.committed(2) is None
+        assert queue.committed(3) == ("file", 200)
+        assert queue.committed(4) is None
+        assert queue.committed(5) == ("file", 300)
+        assert queue.committed(9) is None
 
 
 def test_wakes_reader_when_commit_precedes_propose_return() -> None:
     consensus = Consensus()
     woken = threading.Event()
-    with ProposalQueue(consensus, woken.set) as outbox:
+    with ProposalQueue(consensus, woken.set) as queue:
         consensus.commit_index = 1  # before the queue knows that entry 1 is its own
-        outbox.put(batch(INLINE, 100))
-        assert woken.wait(PATIENCE)
-        assert outbox.idle
-        assert outbox.committed(1) == ("file", 100)
+        queue.put(batch(INLINE, 100))
+        assert woken.wait(TIMEOUT)
+        assert queue.idle
+        assert queue.committed(1) == ("file", 100)
 
 
 def test_background_error_is_raised_by_every_later_call() -> None:
     consensus = Consensus()
     consensus.refusal = NotLeaderError("another")
     woken = threading.Event()
-    with ProposalQueue(consensus, woken.set) as outbox:
-        outbox.put(batch(INLINE))
-        assert woken.wait(PATIENCE)
-        for call in (outbox.check, outbox.drain, lambda: outbox.put(batch(1))):
+    with ProposalQueue(consensus, woken.set) as queue:
+        queue.put(batch(INLINE))
+        assert woken.wait(TIMEOUT)
+        for call in (queue.check, queue.drain, lambda: queue.put(batch(1))):
             with pytest.raises(NotLeaderError):
                 call()
     assert consensus.entries == []
@@ -160,15 +160,15 @@ def test_queue_emptied_by_failure_rejects_next_batch() -> None:
             if threading.current_thread().name != "source-outbox" and len(self):
                 consensus.refusal = NoSpaceError("full")
                 consensus.open.set()
-                wait_until(lambda: not len(self), PATIENCE, "the outbox to be empty")
+                wait_until(lambda: not len(self), TIMEOUT, "the outbox to be empty")
                 consensus.refusal = None
             return len(self) > 0
 
-    with ProposalQueue(consensus, lambda: None) as outbox:
-        outbox._waiting = Emptied()
-        outbox.put(batch(INLINE, 1))
+    with ProposalQueue(consensus, lambda: None) as queue:
+        queue._waiting = Emptied()
+        queue.put(batch(INLINE, 1))
         with pytest.raises(NoSpaceError):
-            outbox.put(batch(100, 2))
+            queue.put(batch(100, 2))
     assert consensus.entries == []
 
 
@@ -177,7 +177,7 @@ def test_large_batch_is_proposed_inline_if_thread_cannot_start(monkeypatch: pyte
         raise RuntimeError("can't start new thread")
 
     consensus = Consensus()
-    with ProposalQueue(consensus, lambda: None) as outbox:
+    with ProposalQueue(consensus, lambda: None) as queue:
         monkeypatch.setattr(threading.Thread, "start", refuse)
-        outbox.put(batch(INLINE, 1))
+        queue.put(batch(INLINE, 1))
         assert consensus.threads == [threading.current_thread().name]

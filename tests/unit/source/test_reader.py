@@ -110,14 +110,14 @@ def is_connected(reader: SourceReader) -> Callable[[], bool]:
 def refusal(reader: SourceReader) -> str:
     """Wait until the reader is refused and return the reason, which may be published just after the state."""
 
-    def told() -> str | None:
+    def reason() -> str | None:
         status = reader.status()
         return status.error if status.state is SourceState.REFUSED else None
 
-    return wait_until(told, 60, "a refusal", interval=0.002)
+    return wait_until(reason, 60, "a refusal", interval=0.002)
 
 
-def holds_all(setup: Setup) -> Callable[[], bool]:
+def caught_up(setup: Setup) -> Callable[[], bool]:
     return lambda: setup.log.files() == {file.name: file.bytes for file in setup.source.origin.files}
 
 
@@ -125,7 +125,7 @@ def test_reader_connects_and_copies_source_binlogs(setup: Setup) -> None:
     reader = setup.reader()
     assert reader.status().state is SourceState.STOPPED
     reader.start()
-    eventually(holds_all(setup), "the log to hold the files")
+    eventually(caught_up(setup), "the log to hold the files")
     eventually(lambda: reader.status().lag_seconds == 0, "all to be here")
     status = reader.status()
     assert (status.state, status.error, status.file, status.version) == ("connected", None, "binlog.000001", "9.7.4-2")
@@ -149,20 +149,20 @@ def test_reader_connects_and_copies_source_binlogs(setup: Setup) -> None:
 
 def test_reader_copies_mariadb_source(mariadb: Setup) -> None:
     mariadb.started()
-    eventually(holds_all(mariadb), "the log to hold the files")
+    eventually(caught_up(mariadb), "the log to hold the files")
 
 
 def test_mysql_handshake_matches_native_replica(setup: Setup) -> None:
     eventually(is_connected(setup.started()), "a connection")
-    said = [text for text in setup.source.statements if "UTF8" not in text.upper()]
-    assert said[:3] == [
+    statements = [text for text in setup.source.statements if "UTF8" not in text.upper()]
+    assert statements[:3] == [
         "SELECT UNIX_TIMESTAMP()",
         "SELECT @@GLOBAL.SERVER_ID",
         "SELECT @@GLOBAL.log_bin",
     ]
     period = int(HEARTBEAT * 1e9)
-    assert f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}" in said
-    assert f"SET @slave_uuid = '{OUR_UUID}', @replica_uuid = '{OUR_UUID}'" in said
+    assert f"SET @master_heartbeat_period = {period}, @source_heartbeat_period = {period}" in statements
+    assert f"SET @slave_uuid = '{OUR_UUID}', @replica_uuid = '{OUR_UUID}'" in statements
     register = next(command for command in setup.source.commands if command[0] == 0x15)
     assert register == b"\x15\x64\0\0\0\x07kingbus\0\0\xea\x0c" + bytes(8)
 
@@ -197,21 +197,21 @@ def test_a_mariadb_with_binlog_storage_engine_is_refused_by_name(mariadb: Setup)
     assert "has binlog_storage_engine = innodb, which is not supported" in refusal(reader)
     assert not mariadb.log.entries
     mariadb.source.variables = {"binlog_storage_engine": None}
-    eventually(holds_all(mariadb), "the source's binlog")
+    eventually(caught_up(mariadb), "the source's binlog")
 
 
 def test_status_state_and_error_change_atomically(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     """Users must never see REFUSED without a reason, or CONNECTED with an error."""
     seen: set[tuple[SourceState, str | None]] = set()
 
-    def set_and_look(reader: SourceReader, name: str, value: object) -> None:
+    def set_and_record(reader: SourceReader, name: str, value: object) -> None:
         object.__setattr__(reader, name, value)
-        told = reader.status()
-        seen.add((told.state, told.error))
+        status = reader.status()
+        seen.add((status.state, status.error))
 
     setup.source.variables = {"gtid_mode": "OFF"}
     reader = setup.started()
-    monkeypatch.setattr(SourceReader, "__setattr__", set_and_look, raising=False)
+    monkeypatch.setattr(SourceReader, "__setattr__", set_and_record, raising=False)
     eventually(lambda: reader.status().state is SourceState.REFUSED, "a refusal")
     reason = reader.status().error
     setup.source.variables = {}
@@ -301,7 +301,7 @@ def test_reader_reconnects_after_disconnect(setup: Setup) -> None:
     eventually(is_connected(reader), "a connection")
     setup.source.origin.write(b"two")
     setup.source.disconnect()
-    eventually(holds_all(setup), "the log to hold the files")
+    eventually(caught_up(setup), "the log to hold the files")
     eventually(lambda: reader.status().reconnects == 1, "one more connection")
 
 
@@ -320,13 +320,13 @@ def test_missed_heartbeats_cause_reconnect(setup: Setup) -> None:
     setup.source.heartbeat = 0.05
     setup.source.origin.write(b"two")
     setup.source.disconnect()  # a reader that has already reconnected got only the earlier events
-    eventually(holds_all(setup), "the log to hold the files")
+    eventually(caught_up(setup), "the log to hold the files")
 
 
 def test_lag_is_not_zero_before_first_heartbeat(setup: Setup) -> None:
     """A source sends nothing while it searches its binlogs for the start position, and may be far ahead."""
     first = setup.started()
-    eventually(holds_all(setup), "the log to hold the files")
+    eventually(caught_up(setup), "the log to hold the files")
     assert first.stop(60)
     setup.source.heartbeat = None
     reader = setup.started()
@@ -349,9 +349,9 @@ def test_heartbeats_keep_an_idle_connection(setup: Setup) -> None:
 
 
 def test_next_endpoint_is_tried_when_first_is_unreachable(setup: Setup) -> None:
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))  # not listening, and nothing else can take the port while it is bound
-        gone = Address("127.0.0.1", nobody.getsockname()[1])
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))  # not listening, and nothing else can take the port while it is bound
+        gone = Address("127.0.0.1", unused.getsockname()[1])
         reader = setup.started(gone, setup.source.endpoint)
         eventually(is_connected(reader), "a connection")
         assert reader.status().endpoint == setup.source.endpoint
@@ -368,7 +368,7 @@ def test_unsupported_address_family_is_skipped(setup: Setup, monkeypatch: pytest
 
 def test_endpoint_with_missing_gtids_is_skipped(setup: Setup) -> None:
     reader = setup.started()
-    eventually(holds_all(setup), "the log to hold the files")
+    eventually(caught_up(setup), "the log to hold the files")
     assert reader.stop()
     stale = SourceModel(Flavor.MYSQL, server_id=7)
     with FakeSource(stale) as other:
@@ -382,13 +382,13 @@ def test_endpoint_with_missing_gtids_is_skipped(setup: Setup) -> None:
 def test_restarted_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) -> None:
     for setup in _setup(tmp_path, flavor):
         reader = setup.started()
-        eventually(holds_all(setup), "the log to hold the files")
+        eventually(caught_up(setup), "the log to hold the files")
         assert reader.stop()
         entries = len(setup.log.entries)
         setup.source.origin.rotate()
         setup.source.origin.write(b"two")
         reader.start()
-        eventually(holds_all(setup), "the log to hold the files")
+        eventually(caught_up(setup), "the log to hold the files")
         assert len(setup.log.entries) > entries
 
 
@@ -431,7 +431,7 @@ def test_semi_sync_ack_is_sent_only_after_commit(setup: Setup) -> None:
     source.wanted = [origin.files[0].events[-1].data]
     setup.log.held_back = True
     reader = setup.started()
-    eventually(holds_all(setup), "the log to hold the files")
+    eventually(caught_up(setup), "the log to hold the files")
     eventually(is_connected(reader), "a connection")
     assert reader.status().semi_sync
     began = time.monotonic()
@@ -457,7 +457,7 @@ def test_one_semi_sync_ack_covers_whole_commit_batch(setup: Setup) -> None:
 def test_resent_transaction_is_acknowledged_after_reconnect(setup: Setup) -> None:
     origin, source = setup.source.origin, setup.source
     reader = setup.started(semi_sync=False)
-    eventually(holds_all(setup), "the log to hold the files")
+    eventually(caught_up(setup), "the log to hold the files")
     assert reader.stop()
     source.statements.clear()
     source.semi_sync = True
@@ -483,8 +483,8 @@ class Trickle:
         self.arrived = BULK
         monkeypatch.setattr(reader_module, "time", SimpleNamespace(monotonic=lambda: self.clock))
 
-    def receive_into(self, room: memoryview) -> int:
-        count, self.arrived = min(self.arrived, len(room)), 0
+    def receive_into(self, buffer: memoryview) -> int:
+        count, self.arrived = min(self.arrived, len(buffer)), 0
         return count
 
     def has_data(self, timeout: float) -> bool:
@@ -495,22 +495,22 @@ class Trickle:
 
 def test_trickle_after_burst_does_not_delay_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     link, framer = Trickle(monkeypatch), Framer(semi_sync=False)
-    begun = link.clock
+    start = link.clock
     taken = SourceReader._read(cast("DumpSocket", link), framer)
     assert BULK < taken < framer.read_size
-    assert link.clock - begun < MAX_COLLECT_TIME + LINGER
+    assert link.clock - start < MAX_COLLECT_TIME + LINGER
 
 
 def test_reader_does_not_connect_while_disk_is_full(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     full = threading.Event()
     full.set()
 
-    def check_room() -> None:
+    def check_free_space() -> None:
         if full.is_set():
             raise NoSpaceError("the disk is full")
 
     reader = setup.reader()
-    monkeypatch.setattr(setup.log, "check_free_space", check_room)
+    monkeypatch.setattr(setup.log, "check_free_space", check_free_space)
     reader.start()
     wait_until(lambda: reader.status().error == "the disk is full", 60, "it to say so")
     assert not setup.source.logins

@@ -97,12 +97,12 @@ def test_start_far_into_file_gets_correct_position(small_positions: int, flavor:
     origin = SourceModel(flavor, wrap=small_positions)
     for size in (500, 600) if flavor is Flavor.MARIADB else (500, 600, 700, 800):
         origin.write(bytes(size))
-    start, place = str(origin.executed), origin.files[0].end
+    start, position = str(origin.executed), origin.files[0].end
     origin.write(b"wanted")
     harness = Harness(start=start)
     harness.session(origin)
     entries = [entry for entry in harness.log.live() if not entry.flags & Flag.FILE_START]
-    assert [(entry.start_pos, entry.end_pos) for entry in entries] == [(place, origin.files[0].end)]
+    assert [(entry.start_pos, entry.end_pos) for entry in entries] == [(position, origin.files[0].end)]
     origin.write(b"more")
     harness.session(origin)
     assert harness.log.state.end_pos == origin.files[0].end
@@ -306,10 +306,10 @@ def test_resume_in_next_file_when_source_purged_current_file(flavor: Flavor, leg
     assert str(harness.log.state.executed) == str(origin.executed)
 
 
-def damaged(number: int) -> Callable[[bytes], bytes]:
+def corrupt_packet(number: int) -> Callable[[bytes], bytes]:
     """Change a byte in packet `number` of a dump."""
 
-    def damage(data: bytes) -> bytes:
+    def corrupt(data: bytes) -> bytes:
         at = 0
         for _ in range(number):
             at += 4 + int.from_bytes(data[at : at + 3], "little")
@@ -317,7 +317,7 @@ def damaged(number: int) -> Callable[[bytes], bytes]:
         changed[at + 30] ^= 1
         return bytes(changed)
 
-    return damage
+    return corrupt
 
 
 @SEMI_SYNC
@@ -329,7 +329,9 @@ def test_bad_event_at_resume_position_is_divergence(semi_sync: bool) -> None:
     harness.session(origin)
     before = harness.log.files()
     origin.write(b"five")
-    error = harness.session(origin, semi_sync=semi_sync, corrupt=damaged(2))  # after ROTATE and FORMAT_DESCRIPTION
+    error = harness.session(
+        origin, semi_sync=semi_sync, corrupt=corrupt_packet(2)
+    )  # after ROTATE and FORMAT_DESCRIPTION
     position = parse_binlog_dump_gtid(harness.commands[-1][1:]).position
     assert isinstance(error, Diverged)
     assert f"event at position {position} of binlog.000002, but the source does not" in str(error)
@@ -403,8 +405,8 @@ def test_purged_mariadb_gtids_are_described_per_domain(ours: str, purged: str, m
 )
 def test_mariadb_missing_gtids_consider_binlog_state_and_slave_pos(state: str, applied: str, missing: str) -> None:
     origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
-    facts = replace(origin.info(), applied=MariadbState.parse(applied))
-    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts) == missing
+    info = replace(origin.info(), applied=MariadbState.parse(applied))
+    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), info) == missing
 
 
 @pytest.mark.parametrize(
@@ -413,8 +415,8 @@ def test_mariadb_missing_gtids_consider_binlog_state_and_slave_pos(state: str, a
 )
 def test_deleted_domain_is_not_reported_missing(state: str, applied: str, missing: str) -> None:
     origin = SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
-    facts = replace(origin.info(), applied=MariadbState.parse(applied))
-    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), facts, deleted={7}) == missing
+    info = replace(origin.info(), applied=MariadbState.parse(applied))
+    assert missing_gtids(MariadbState.parse("0-1-10,7-2-4"), info, deleted={7}) == missing
 
 
 def test_deleted_domains_are_detected_from_gtid_list_event() -> None:
@@ -452,8 +454,8 @@ def test_mariadb_gtid_reuse_risk_suggests_gtid_slave_pos(
     ours: str, state: str, applied: str, gtids: str, position: str
 ) -> None:
     origin = SourceModel(Flavor.MARIADB, server_id=1, executed=MariadbState.parse(state))
-    again = find_reuse_risk(MariadbState.parse(ours), replace(origin.info(), applied=MariadbState.parse(applied)))
-    found = None if again is None else (again.gtids, again.remedy)
+    risk = find_reuse_risk(MariadbState.parse(ours), replace(origin.info(), applied=MariadbState.parse(applied)))
+    found = None if risk is None else (risk.gtids, risk.remedy)
     assert found == ((gtids, f"SET GLOBAL gtid_slave_pos = '{position}'") if gtids else None)
 
 
@@ -491,10 +493,10 @@ def test_reused_mysql_gtids_are_refused_through_replica(connected: bool) -> None
     write(b"its own", relay)
     for _ in range(2):  # by GTID, and by position
         assert isinstance(harness.session(relay), Disconnected)
-    before, facts = harness.log.files(), relay.info()
+    before, info = harness.log.files(), relay.info()
     write(b"another two", origin)
     if connected:  # it did not have that GTID yet when it was checked
-        relay.info = lambda **_: facts  # type: ignore[method-assign]
+        relay.info = lambda **_: info  # type: ignore[method-assign]
     error = harness.session(relay)
     assert isinstance(error, Diverged)
     assert error.missing == f"{origin.server_uuid}:2"
@@ -537,16 +539,16 @@ def test_forced_switch_does_not_duplicate_shared_mariadb_gtids() -> None:
 )
 def test_mariadb_purged_gtids_are_inferred_from_first_gtid(purged: str, first: str | None, missing: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(purged))
-    facts = replace(origin.info(), first=None if first is None else MariadbGtid.parse(first))
-    assert describe_purged(ours, purged_position(ours, facts)) == missing
+    info = replace(origin.info(), first=None if first is None else MariadbGtid.parse(first))
+    assert describe_purged(ours, purged_position(ours, info)) == missing
 
 
 @pytest.mark.parametrize("state", ["", "0-2-22"])
 def test_mariadb_applied_but_unlogged_gtids_count_as_purged(state: str) -> None:
     ours, origin = MariadbState.parse("0-1-17"), SourceModel(Flavor.MARIADB, executed=MariadbState.parse(state))
     for applied, missing in (("0-1-21", "domain 0: after 0-1-17, up to 0-1-21"), ("0-1-17", ""), ("9-1-4", "")):
-        facts = replace(origin.info(), applied=MariadbState.parse(applied), purged=MariadbState())
-        assert describe_purged(ours, purged_position(ours, facts)) == missing
+        info = replace(origin.info(), applied=MariadbState.parse(applied), purged=MariadbState())
+        assert describe_purged(ours, purged_position(ours, info)) == missing
 
 
 def test_forced_mariadb_switch_resumes_from_last_shared_gtid() -> None:
@@ -663,10 +665,10 @@ def test_crash_after_recording_new_source_keeps_binlogs_apart(flavor: Flavor) ->
     assert {file.name for file in promoted.files} >= {origin.files[-1].name}
     harness.session(promoted)
     entries = harness.log.entries
-    note = max(i for i, entry in enumerate(entries) if entry.kind == Kind.STATE)
-    assert any(entry.kind == Kind.DATA for entry in entries[note:])
+    state_index = max(i for i, entry in enumerate(entries) if entry.kind == Kind.STATE)
+    assert any(entry.kind == Kind.DATA for entry in entries[state_index:])
     after = Harness()
-    after.log.propose(entries[: note + 1])
+    after.log.propose(entries[: state_index + 1])
     assert isinstance(after.session(promoted), Disconnected)
     assert after.log.files() == harness.log.files()
     assert str(after.log.state.executed) == str(harness.log.state.executed)
@@ -690,9 +692,9 @@ def test_crash_after_recording_gap_still_skips_next_file_name() -> None:
     assert isinstance(harness.session(second), Disconnected)
     assert announced not in harness.log.files()
     entries = harness.log.entries
-    note = max(i for i, entry in enumerate(entries) if entry.kind == Kind.STATE)
+    state_index = max(i for i, entry in enumerate(entries) if entry.kind == Kind.STATE)
     after = Harness()
-    after.log.propose(entries[: note + 1])
+    after.log.propose(entries[: state_index + 1])
     assert isinstance(after.session(second), Disconnected)
     assert after.log.files() == harness.log.files()
 

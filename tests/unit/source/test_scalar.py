@@ -92,12 +92,12 @@ def test_corrupt_byte_has_same_effect_on_both_parsers(flavor: Flavor, semi_sync:
     refused = 0
     for at in range(pieces[0], pieces[0] + pieces[1]):
 
-        def damage(data: bytes, at: int = at) -> bytes:
+        def corrupt(data: bytes, at: int = at) -> bytes:
             return data[:at] + bytes([data[at] ^ 0x10]) + data[at + 1 :]
 
         live, bulk = Harness(live=True), Harness()
         errors = [
-            harness.session(origin, chunks=cycle(pieces), semi_sync=semi_sync, corrupt=damage)
+            harness.session(origin, chunks=cycle(pieces), semi_sync=semi_sync, corrupt=corrupt)
             for harness in (live, bulk)
         ]
         assert stored(live) == stored(bulk), at

@@ -363,15 +363,15 @@ def test_cached_entry_locations_match_index(tmp_path: Path) -> None:
         found = []
         for first in range(1, log.last_index + 1):
             for last in range(first, log.last_index + 1):
-                for most in (1, 200, 4_000, 15_000, 1 << 20):
-                    file, places = log.locate_entries(first, last, most)
-                    found.append((file.path.name, places))
+                for max_bytes in (1, 200, 4_000, 15_000, 1 << 20):
+                    file, locations = log.locate_entries(first, last, max_bytes)
+                    found.append((file.path.name, locations))
         return found
 
-    remembered = everything(log)
+    cached = everything(log)
     log.close()
     log = Log.open(tmp_path, segment_bytes=20_000)
-    assert everything(log) == remembered
+    assert everything(log) == cached
     log.close()
 
 
@@ -382,9 +382,9 @@ def test_truncation_invalidates_cached_entry_locations(tmp_path: Path) -> None:
     log.truncate_from(last)
     append(log, [Entry(Kind.NOOP)], 2)
     log.commit(last)
-    file, places = log.locate_entries(last, last, 1 << 20)
-    assert (places[0].term, places[0].kind, places[0].size) == (2, Kind.NOOP, HEADER_SIZE)
-    assert places[0].offset + HEADER_SIZE == file.size()
+    file, locations = log.locate_entries(last, last, 1 << 20)
+    assert (locations[0].term, locations[0].kind, locations[0].size) == (2, Kind.NOOP, HEADER_SIZE)
+    assert locations[0].offset + HEADER_SIZE == file.size()
     assert log.state.term == 2
     log.close()
 

@@ -51,11 +51,11 @@ def test_reader_processes_see_only_whole_transactions(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=32 << 10)
     followers = []
     for _ in range(2):
-        here, there = context.Pipe()
-        process = context.Process(target=_follow, args=(tmp_path, there))
+        parent, child = context.Pipe()
+        process = context.Process(target=_follow, args=(tmp_path, child))
         process.start()
-        there.close()
-        followers.append((process, here))
+        child.close()
+        followers.append((process, parent))
     for _, pipe in followers:
         assert pipe.poll(60)
         assert pipe.recv() == "ready"
@@ -72,8 +72,8 @@ def test_reader_processes_see_only_whole_transactions(tmp_path: Path) -> None:
             write(log, source.fragment(last=True))
         if number % 50 == 49:
             write(log, source.end_of_file(), source.file())
-        room = TRANSACTIONS - source.number
-        write(log, *(source.transaction((79, 100 + n, 31)) for n in range(min(3, room))))
+        remaining = TRANSACTIONS - source.number
+        write(log, *(source.transaction((79, 100 + n, 31)) for n in range(min(3, remaining))))
     ends = [info.end_pos for info in LogReader(tmp_path).files()]
     for process, pipe in followers:
         assert pipe.poll(120)
@@ -106,16 +106,16 @@ def test_purge_by_another_process_raises_purged_error(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=100)
     write(log, source.end_of_file(), source.file(), source.transaction())
     context = multiprocessing.get_context("spawn")
-    here, there = context.Pipe()
-    process = context.Process(target=_read_until_purged, args=(tmp_path, there))
+    parent, child = context.Pipe()
+    process = context.Process(target=_read_until_purged, args=(tmp_path, child))
     process.start()
-    assert here.poll(60)
-    assert here.recv() >= 2
+    assert parent.poll(60)
+    assert parent.recv() >= 2
     write(log, log.purge_entry(2))
-    here.send("go")
-    assert here.poll(60)
-    assert "was purged: the oldest retained is" in here.recv()
-    assert here.recv() == 2
+    parent.send("go")
+    assert parent.poll(60)
+    assert "was purged: the oldest retained is" in parent.recv()
+    assert parent.recv() == 2
     process.join(30)
     assert process.exitcode == 0
     log.close()

@@ -39,7 +39,7 @@ from kingbus_node.store.segment import list_segments, log_path
 def test_cursor_returns_every_committed_event_once_in_order(
     plan: list[tuple[str, int]], segment_bytes: int, max_bytes: int, gather: bool
 ) -> None:
-    with generated_log(plan, segment_bytes) as (directory, story), pytest.MonkeyPatch.context() as patch:
+    with generated_log(plan, segment_bytes) as (directory, history), pytest.MonkeyPatch.context() as patch:
         patch.setattr(cursor_module, "_SMALL", 1 << 30 if gather else 0)
         cursor = LogReader(directory).cursor(1)
         data = bytearray()
@@ -57,36 +57,36 @@ def test_cursor_returns_every_committed_event_once_in_order(
             indexes += [n for n in block.records["index"].tolist() if n not in indexes[-1:]]
             data += block.data
             block.data[:1] = b"!"  # the buffer is writable
-        assert bytes(data) == b"".join(bytes(entry.payload) for _, entry in story.served)
-        assert indexes == [index for index, _ in story.served]
-        assert starts == story.source.file_id
+        assert bytes(data) == b"".join(bytes(entry.payload) for _, entry in history.served)
+        assert indexes == [index for index, _ in history.served]
+        assert starts == history.source.file_id
         expected: list[int] = []
         at = 0
-        for _, entry in story.served:
+        for _, entry in history.served:
             expected += (at + (entry.packets & OFFSET_MASK).astype(np.int64)).tolist()
             at += len(entry.payload)
         assert packets == expected
-        assert continuation == [bool(p >= CONTINUATION) for _, entry in story.served for p in entry.packets]
+        assert continuation == [bool(p >= CONTINUATION) for _, entry in history.served for p in entry.packets]
 
 
 @pytest.mark.fuzz
 @examples(5)
 @given(plans, st.sampled_from([4096, 1 << 20]))
 def test_every_event_is_found_by_file_and_position(plan: list[tuple[str, int]], segment_bytes: int) -> None:
-    with generated_log(plan, segment_bytes) as (directory, story):
+    with generated_log(plan, segment_bytes) as (directory, history):
         reader = LogReader(directory)
         starts: dict[int, list[int]] = {}
-        for index, entry in story.served:
+        for index, entry in history.served:
             for packet in entry.packets.tolist():
                 size = int.from_bytes(bytes(entry.payload[packet + 14 : packet + 18]), "little")
                 end = int.from_bytes(bytes(entry.payload[packet + 18 : packet + 22]), "little")
                 assert reader.locate(entry.file_id, end - size) == (index, packet)
                 starts.setdefault(entry.file_id, []).append(end - size)
-        for file_id, end in story.ends.items():
+        for file_id, end in history.ends.items():
             index, offset = reader.locate(file_id, end)
             assert offset == 0
             following = reader.next_file(file_id)
-            assert index == (story.log.last_index + 1 if following is None else following.start_index)
+            assert index == (history.log.last_index + 1 if following is None else following.start_index)
             with pytest.raises(PositionPastEndError):
                 reader.locate(file_id, end + 1)
             for position in {4 + 1, end - 1, starts[file_id][-1] + 3}:
@@ -99,10 +99,10 @@ def test_every_event_is_found_by_file_and_position(plan: list[tuple[str, int]], 
 @examples(5)
 @given(plans, st.data())
 def test_cursor_from_position_returns_all_later_events(plan: list[tuple[str, int]], data: st.DataObject) -> None:
-    with generated_log(plan, 4096) as (directory, story):
+    with generated_log(plan, 4096) as (directory, history):
         reader = LogReader(directory)
-        number = data.draw(st.integers(0, len(story.served) - 1))
-        index, entry = story.served[number]
+        number = data.draw(st.integers(0, len(history.served) - 1))
+        index, entry = history.served[number]
         packet = data.draw(st.sampled_from(entry.packets.tolist()))
         cursor = reader.cursor(index, packet)
         got = bytearray()
@@ -113,7 +113,7 @@ def test_cursor_from_position_returns_all_later_events(plan: list[tuple[str, int
                 assert (block.payload_start, block.starts_file) == (packet, packet == 0 and bool(entry.flags & 4))
             first = False
             got += block.data
-        expected = b"".join(bytes(e.payload) for _, e in story.served[number:])
+        expected = b"".join(bytes(e.payload) for _, e in history.served[number:])
         assert bytes(got) == expected[packet:]
 
 
@@ -121,22 +121,22 @@ def test_cursor_from_position_returns_all_later_events(plan: list[tuple[str, int
 @examples(5)
 @given(plans, st.sampled_from([4096, 20_000]))
 def test_files_and_their_executed_sets(plan: list[tuple[str, int]], segment_bytes: int) -> None:
-    with generated_log(plan, segment_bytes) as (directory, story):
+    with generated_log(plan, segment_bytes) as (directory, history):
         reader = LogReader(directory)
         files = list(reader.files())
-        assert [info.id for info in files] == list(range(1, story.source.file_id + 1))
-        assert {info.id: info.end_pos for info in files} == story.ends
+        assert [info.id for info in files] == list(range(1, history.source.file_id + 1))
+        assert {info.id: info.end_pos for info in files} == history.ends
         for info in files:
             assert reader.file(info.id) == info
             assert reader.file_by_name(info.name) == info
-            assert str(reader.executed_at_file_start(info.id)) == executed(story.executed_at[info.id])
-        for count in range(story.source.number + 1):
+            assert str(reader.executed_at_file_start(info.id)) == executed(history.executed_at[info.id])
+        for count in range(history.source.number + 1):
             have = GtidSet.parse(executed(count))
             found = reader.newest_file_where(partial(within, have))
             assert found is not None
-            assert found.id == max(n for n, before in story.executed_at.items() if before <= count)
+            assert found.id == max(n for n, before in history.executed_at.items() if before <= count)
         assert reader.newest_file_where(lambda _: False) is None
-        assert str(reader.state().executed) == executed(story.source.number)
+        assert str(reader.state().executed) == executed(history.source.number)
 
 
 def test_large_event_chunks_never_split_a_header(tmp_path: Path) -> None:
@@ -367,10 +367,10 @@ def test_idle_reader_closes_purged_segments(tmp_path: Path) -> None:
     assert reader.state().executed
     log.on_drop = reader.close_purged
     write(log, *(source.transaction((200, 300)) for _ in range(40)), source.end_of_file(), source.file())
-    assert held_although_removed(tmp_path) == []
+    assert open_deleted_files(tmp_path) == []
     write(log, log.purge_entry(2))
     assert not log_path(tmp_path, 1).exists()
-    assert held_although_removed(tmp_path) == []
+    assert open_deleted_files(tmp_path) == []
     log.close()
 
 
@@ -384,11 +384,11 @@ def test_idle_reader_closes_segments_after_log_reset(tmp_path: Path) -> None:
     state.index += 100
     state.first_index, state.oldest_file = state.index + 1, state.file_id + 1
     log.reset(state)
-    assert held_although_removed(tmp_path) == []
+    assert open_deleted_files(tmp_path) == []
     log.close()
 
 
-def held_although_removed(directory: Path) -> list[str]:
+def open_deleted_files(directory: Path) -> list[str]:
     """Return the log's deleted files that this process still has open."""
     links = [str(one.readlink()) for one in Path("/proc/self/fd").iterdir() if one.is_symlink()]
     return [link for link in links if link.startswith(str(directory)) and link.endswith("(deleted)")]

@@ -143,11 +143,11 @@ def test_open_rejects_corrupt_entry_proven_durable_by_later_entry(tmp_path: Path
     (tmp_path / "mark").unlink()
     path = log_path(tmp_path, 1)
     good = path.read_bytes()
-    for index, witness in ((3, 6), (6, 7)):
+    for index, later_index in ((3, 6), (6, 7)):
         bad = bytearray(good)
         bad[ends[index] - 5] ^= 1
         path.write_bytes(bad)
-        with pytest.raises(CorruptLogError, match=f"entry {witness}, which is intact") as caught:
+        with pytest.raises(CorruptLogError, match=f"entry {later_index}, which is intact") as caught:
             Log.open(tmp_path)
         assert caught.value.offset == ends[index - 1]
     bad = bytearray(good)
@@ -176,7 +176,7 @@ def test_open_rejects_missing_segment(tmp_path: Path) -> None:
     assert source.number == 60
 
 
-def every_index(directory: Path) -> dict[str, bytes]:
+def index_files(directory: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in directory.glob("*.idx")}
 
 
@@ -189,7 +189,7 @@ def test_index_is_rebuilt_from_log(tmp_path: Path, damage: str) -> None:
     write(log, *(source.transaction() for _ in range(10)))
     data, executed_before = read_all(tmp_path), str(log.state.executed)
     log.close()
-    before = every_index(tmp_path)
+    before = index_files(tmp_path)
     for first in list_segments(tmp_path):
         path = index_path(tmp_path, first)
         size = path.stat().st_size
@@ -200,7 +200,7 @@ def test_index_is_rebuilt_from_log(tmp_path: Path, damage: str) -> None:
         else:
             os.truncate(path, {"short": 0, "odd": size - 1, "behind": size - 64}[damage])
     log = Log.open(tmp_path)
-    assert every_index(tmp_path) == before
+    assert index_files(tmp_path) == before
     assert read_all(tmp_path) == data
     assert str(log.state.executed) == executed_before
     log.close()
@@ -257,16 +257,16 @@ def test_truncated_catalogue_is_rebuilt_on_read(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=3)
     for _ in range(20):
         write(log, source.file(), source.transaction(), source.transaction())
-    path, purger = tmp_path / "files.cat", PurgePlanner(log)
-    reader = LogReader(tmp_path, on_corruption=purger.on_corruption)
+    path, planner = tmp_path / "files.cat", PurgePlanner(log)
+    reader = LogReader(tmp_path, on_corruption=planner.on_corruption)
     files, whole = list(reader.files()), path.read_bytes()
     uses: tuple[Callable[[], object], ...] = (
         lambda: list(reader.files()) == files,
         lambda: reader.file(20) == files[19],
         lambda: reader.file_by_name(files[19].name) == files[19],
-        lambda: purger.segments()[-1].file_start,
-        lambda: purger.to_file(files[19].name),
-        lambda: purger.before(2e9),
+        lambda: planner.segments()[-1].file_start,
+        lambda: planner.to_file(files[19].name),
+        lambda: planner.before(2e9),
     )
     for use in uses:
         os.truncate(path, len(whole) // 2 + 100)
@@ -393,18 +393,18 @@ def test_segment_roll_waits_for_concurrent_failing_sync(
     synced = path.stat().st_size
     append(log, [source.transaction(), source.transaction()], 1)
     inode = path.stat().st_ino
-    begun, beside = threading.Event(), threading.Event()
+    first_sync, second_sync = threading.Event(), threading.Event()
     failed = list[bool]()
     written = list[int]()
     sync, write_vector = os.fdatasync, os.pwritev
 
     def fdatasync(fd: int) -> None:
         if os.fstat(fd).st_ino == inode and not failed:
-            if begun.is_set():
-                beside.set()
+            if first_sync.is_set():
+                second_sync.set()
                 return
-            begun.set()
-            beside.wait(1)  # times out: no second fsync may start
+            first_sync.set()
+            second_sync.wait(1)  # times out: no second fsync may start
             failed.append(True)
             no_space() if full else io_error()
         sync(fd)
@@ -419,7 +419,7 @@ def test_segment_roll_waits_for_concurrent_failing_sync(
     expected = LogFullError if full else LogFailedError
     with ThreadPoolExecutor(1) as pool:
         syncing = pool.submit(log.sync)
-        assert begun.wait(60)
+        assert first_sync.wait(60)
         entries = [source.transaction(), source.transaction()]
         if full:
             assert append(log, entries, 1) == 8  # entry 7 starts a new segment
@@ -641,30 +641,30 @@ def _writer(directory: Path, pipe: Connection) -> None:
 def test_repeated_sigkill_loses_no_durable_entry(tmp_path: Path) -> None:
     """Repeated kills leave only whole transactions, each exactly once and in order."""
     context = multiprocessing.get_context("spawn")
-    told = (0, 0)
+    progress = (0, 0)
     for round_number in range(6):
-        here, there = context.Pipe()
-        process = context.Process(target=_writer, args=(tmp_path, there))
+        parent, child = context.Pipe()
+        process = context.Process(target=_writer, args=(tmp_path, child))
         process.start()
-        there.close()
+        child.close()
         for _ in range(20 + 13 * round_number):
-            assert here.poll(60)
-            told = here.recv()
+            assert parent.poll(60)
+            progress = parent.recv()
         assert process.pid is not None
         os.kill(process.pid, signal.SIGKILL)
         process.join()
-        while here.poll():
+        while parent.poll():
             try:
-                told = here.recv()
+                progress = parent.recv()
             except EOFError:
                 break
-        here.close()
+        parent.close()
         log = Log.open(tmp_path)
-        assert log.last_index >= told[0]
+        assert log.last_index >= progress[0]
         log.commit(log.last_index)
         number = int(str(log.state.executed).rsplit("-", 1)[1])
         assert str(log.state.executed) == executed(number)
-        assert number >= told[1]
+        assert number >= progress[1]
         position, file_id = 4, 1
         for index in range(1, log.last_index + 1):
             entry = log.read(index)

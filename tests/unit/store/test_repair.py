@@ -24,15 +24,15 @@ from kingbus_node.store.verify import verify
 SEGMENT = 64 << 10
 
 
-class Other:
+class LocalPeer:
     """A `RepairSource`: a log in the same process."""
 
     def __init__(self, log: Log) -> None:
         self.log = log
-        self.asked: list[int] = []
+        self.requested: list[int] = []
 
     def entries(self, first: int, last: int) -> bytes:
-        self.asked.append(first)
+        self.requested.append(first)
         return self.log.entry_bytes(first, last, 1)
 
     def state(self, index: int) -> dict[str, Json]:
@@ -40,7 +40,7 @@ class Other:
 
 
 @pytest.fixture
-def logs(tmp_path: Path) -> Iterator[tuple[Log, Other]]:
+def logs(tmp_path: Path) -> Iterator[tuple[Log, LocalPeer]]:
     """Yield two logs with the same entries: small ones, large ones, and a cancelled transaction in fragments."""
     log, source = new_log(tmp_path / "ours", segment_bytes=SEGMENT, transactions=100)
     write(log, *(source.transaction([20_000]) for _ in range(6)))
@@ -52,12 +52,12 @@ def logs(tmp_path: Path) -> Iterator[tuple[Log, Other]]:
     log.close()
     shutil.copytree(tmp_path / "ours", tmp_path / "theirs")
     ours, theirs = (Log.open(tmp_path / name, segment_bytes=SEGMENT) for name in ("ours", "theirs"))
-    yield ours, Other(theirs)
+    yield ours, LocalPeer(theirs)
     ours.close()
     theirs.close()
 
 
-def change(path: Path, at: int, size: int = 1) -> None:
+def flip_bits(path: Path, at: int, size: int = 1) -> None:
     with path.open("r+b") as file:
         file.seek(at)
         old = file.read(size)
@@ -65,15 +65,15 @@ def change(path: Path, at: int, size: int = 1) -> None:
         file.write(bytes(byte ^ 0x40 for byte in old))
 
 
-def cut(path: Path, size: int) -> None:
+def truncate(path: Path, size: int) -> None:
     with path.open("r+b") as file:
         file.truncate(size)
 
 
 def entry_at(log: Log, index: int) -> tuple[Path, int, int]:
     """Return an entry's file, offset and size."""
-    file, places = log.locate_entries(index, index, 1)
-    return file.path, places[0].offset, places[0].size
+    file, locations = log.locate_entries(index, index, 1)
+    return file.path, locations[0].offset, locations[0].size
 
 
 def read_all(reader: LogReader) -> bytes:
@@ -84,21 +84,23 @@ def read_all(reader: LogReader) -> bytes:
     return bytes(found)
 
 
-DAMAGES: dict[str, Callable[[Log, int], object]] = {
-    "a byte of a body": lambda log, first: change(entry_at(log, first + 1)[0], entry_at(log, first + 1)[1] + 100),
-    "a header": lambda log, first: change(entry_at(log, first + 1)[0], entry_at(log, first + 1)[1] + 9),
-    "two entries in a row": lambda log, first: change(entry_at(log, first)[0], entry_at(log, first + 1)[1] - 10, 200),
-    "the file's head": lambda log, first: change(log_path(log.directory, first), 70),
-    "a file that was cut": lambda log, first: cut(
+CORRUPTIONS: dict[str, Callable[[Log, int], object]] = {
+    "a byte of a body": lambda log, first: flip_bits(entry_at(log, first + 1)[0], entry_at(log, first + 1)[1] + 100),
+    "a header": lambda log, first: flip_bits(entry_at(log, first + 1)[0], entry_at(log, first + 1)[1] + 9),
+    "two entries in a row": lambda log, first: flip_bits(
+        entry_at(log, first)[0], entry_at(log, first + 1)[1] - 10, 200
+    ),
+    "the file's head": lambda log, first: flip_bits(log_path(log.directory, first), 70),
+    "a file that was cut": lambda log, first: truncate(
         log_path(log.directory, first), log_path(log.directory, first).stat().st_size * 2 // 3
     ),
-    "an empty file": lambda log, first: cut(log_path(log.directory, first), 0),
+    "an empty file": lambda log, first: truncate(log_path(log.directory, first), 0),
 }
 
 
 @pytest.mark.parametrize("which", ["oldest", "second", "newest"])
-@pytest.mark.parametrize("kind", DAMAGES)
-def test_corruption_is_detected_and_repaired_in_place(logs: tuple[Log, Other], kind: str, which: str) -> None:
+@pytest.mark.parametrize("kind", CORRUPTIONS)
+def test_corruption_is_detected_and_repaired_in_place(logs: tuple[Log, LocalPeer], kind: str, which: str) -> None:
     log, other = logs
     reader = LogReader(log.directory)
     whole = read_all(reader)
@@ -107,7 +109,7 @@ def test_corruption_is_detected_and_repaired_in_place(logs: tuple[Log, Other], k
     path = log_path(log.directory, first)
     good, modified = path.read_bytes(), path.stat().st_mtime_ns
     assert find_corruption(log, first) is None
-    DAMAGES[kind](log, first)
+    CORRUPTIONS[kind](log, first)
     os.utime(path, ns=(modified, modified))
     found = find_corruption(log, first)
     assert found is not None
@@ -128,20 +130,20 @@ def test_corruption_is_detected_and_repaired_in_place(logs: tuple[Log, Other], k
     assert verify(log.directory).damages == []
 
 
-def test_repair_fetches_only_corrupt_entries(logs: tuple[Log, Other]) -> None:
+def test_repair_fetches_only_corrupt_entries(logs: tuple[Log, LocalPeer]) -> None:
     log, other = logs
     for index in (5, 50):
         path, offset, _ = entry_at(log, index)
-        change(path, offset + HEADER_SIZE)
+        flip_bits(path, offset + HEADER_SIZE)
     repair_segment(log, 1, other)
-    assert other.asked == [5, 50]
+    assert other.requested == [5, 50]
 
 
-def test_repair_fails_if_peer_entry_is_also_corrupt(logs: tuple[Log, Other]) -> None:
+def test_repair_fails_if_peer_entry_is_also_corrupt(logs: tuple[Log, LocalPeer]) -> None:
     log, other = logs
     for one in (log, other.log):
         path, offset, _ = entry_at(one, 5)
-        change(path, offset + HEADER_SIZE)
+        flip_bits(path, offset + HEADER_SIZE)
     with pytest.raises(CopyError, match="no intact entry 5 either"):
         repair_segment(log, 1, other)
     assert find_corruption(log, 1) is not None
@@ -149,40 +151,40 @@ def test_repair_fails_if_peer_entry_is_also_corrupt(logs: tuple[Log, Other]) -> 
         repair_segment(log, 2, other)
 
 
-def test_log_opens_with_truncated_segments_and_repairs_them(logs: tuple[Log, Other]) -> None:
+def test_log_opens_with_truncated_segments_and_repairs_them(logs: tuple[Log, LocalPeer]) -> None:
     log, other = logs
     firsts = [segment.first_index for segment in log.segment_files()]
     reader = LogReader(log.directory)
     whole = read_all(reader)
     log.close()
-    cut(log_path(log.directory, firsts[0]), 5000)
-    cut(log_path(log.directory, firsts[1]), 0)
-    again = Log.open(log.directory, segment_bytes=SEGMENT)
-    assert sorted(again.corrupt_segments) == firsts[:2]
-    assert str(again.state.executed) == str(other.log.state.executed)
+    truncate(log_path(log.directory, firsts[0]), 5000)
+    truncate(log_path(log.directory, firsts[1]), 0)
+    reopened = Log.open(log.directory, segment_bytes=SEGMENT)
+    assert sorted(reopened.corrupt_segments) == firsts[:2]
+    assert str(reopened.state.executed) == str(other.log.state.executed)
     with pytest.raises(CorruptLogError):
         read_all(LogReader(log.directory))
-    for first in again.corrupt_segments:
-        repair_segment(again, first, other)
+    for first in reopened.corrupt_segments:
+        repair_segment(reopened, first, other)
     assert read_all(LogReader(log.directory)) == whole
-    again.close()
+    reopened.close()
 
 
-def test_reader_resumes_after_on_corruption_repairs_segment(logs: tuple[Log, Other]) -> None:
+def test_reader_resumes_after_on_corruption_repairs_segment(logs: tuple[Log, LocalPeer]) -> None:
     log, other = logs
     whole = read_all(LogReader(log.directory))
-    told: list[int | None] = []
+    reported: list[int | None] = []
 
-    def heal(damage: CorruptLogError) -> bool:
-        told.append(damage.segment)
-        repair_segment(log, damage.segment or 0, other)
+    def repair(error: CorruptLogError) -> bool:
+        reported.append(error.segment)
+        repair_segment(log, error.segment or 0, other)
         return True
 
     for segment in log.segment_files():
         path, offset, size = entry_at(log, segment.first_index + 2)
-        change(path, offset + size - 1)
-    assert read_all(LogReader(log.directory, on_corruption=heal)) == whole
-    assert len(told) == len(set(told)) > 3, "each once, but for those that hold only what was cancelled"
+        flip_bits(path, offset + size - 1)
+    assert read_all(LogReader(log.directory, on_corruption=repair)) == whole
+    assert len(reported) == len(set(reported)) > 3, "each once, but for those that hold only what was cancelled"
 
 
 def read_to_end(cursor: Cursor) -> None:
@@ -190,14 +192,14 @@ def read_to_end(cursor: Cursor) -> None:
         pass
 
 
-def test_each_cursor_verifies_checksums_again(logs: tuple[Log, Other]) -> None:
+def test_each_cursor_verifies_checksums_again(logs: tuple[Log, LocalPeer]) -> None:
     """A client such as mysqlbinlog verifies nothing, and a replica that does verify stops permanently."""
     log, _ = logs
     reader = LogReader(log.directory)
 
     read_to_end(reader.cursor(3))
     path, offset, _ = entry_at(log, 50)
-    change(path, offset + 150)
+    flip_bits(path, offset + 150)
     with pytest.raises(CorruptLogError):
         read_to_end(reader.cursor(3))
 
@@ -209,7 +211,7 @@ def test_corruption_during_large_entry_read_is_detected(tmp_path: Path) -> None:
     path, offset, _ = entry_at(log, log.last_index)
     cursor = LogReader(tmp_path).cursor(log.last_index)
     assert cursor.read(1 << 16) is not None
-    change(path, offset + 700_000)
+    flip_bits(path, offset + 700_000)
     for _ in range(6):
         assert cursor.read(1 << 16) is not None, "what lies before it is handed out"
     with pytest.raises(CorruptLogError):
@@ -217,7 +219,7 @@ def test_corruption_during_large_entry_read_is_detected(tmp_path: Path) -> None:
     log.close()
 
 
-def test_eio_on_read_is_reported_as_corruption(logs: tuple[Log, Other], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_eio_on_read_is_reported_as_corruption(logs: tuple[Log, LocalPeer], monkeypatch: pytest.MonkeyPatch) -> None:
     log, _ = logs
     path, bad, _ = entry_at(log, 9)
     read, scatter = os.pread, os.preadv

@@ -14,7 +14,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 
 
-def state_behind(directory: Path) -> LogState:
+def later_state(directory: Path) -> LogState:
     """Return the state of a longer log of the same source, just before its third file."""
     log, source = new_log(directory, transactions=20)
     for _ in range(2):
@@ -36,7 +36,7 @@ def test_cursor_never_returns_uncommitted_entries_after_reset(tmp_path: Path) ->
     assert block.last_index == 5
     append(log, [source.transaction() for _ in range(5)], 1)  # entries 6 to 10, from a deposed leader
     log.sync()
-    state = state_behind(tmp_path / "there")
+    state = later_state(tmp_path / "there")
     log.reset(state)
     assert reader.visible_index == state.index
     with pytest.raises(PurgedError):
@@ -47,7 +47,7 @@ def test_cursor_never_returns_uncommitted_entries_after_reset(tmp_path: Path) ->
 def test_reset_log_has_no_current_file_until_next_file_starts(tmp_path: Path) -> None:
     log = Log.open(tmp_path / "here")
     reader = LogReader(tmp_path / "here")
-    state = state_behind(tmp_path / "there")
+    state = later_state(tmp_path / "there")
     log.reset(state)
     assert str(reader.state().executed) == str(reader.purged()) == executed(40)
     assert reader.current_file() is None

@@ -18,10 +18,10 @@ class Disk:
         self.now = 100.0
         self.free = 10_000
         monkeypatch.setattr(os, "statvfs", lambda _: SimpleNamespace(f_bavail=self.free, f_frsize=1))
-        self.refused = 0.0
-        self.space = DiskSpace(Path("/d"), 1000, grace=3.0, clock=lambda: self.now, disk_full_at=lambda: self.refused)
+        self.full_at = 0.0
+        self.space = DiskSpace(Path("/d"), 1000, grace=3.0, clock=lambda: self.now, disk_full_at=lambda: self.full_at)
 
-    def full(self, free: int, after: float = 1.0) -> bool:
+    def is_low(self, free: int, after: float = 1.0) -> bool:
         self.now += after
         self.free = free
         return self.space.low
@@ -33,31 +33,31 @@ def disk(monkeypatch: pytest.MonkeyPatch) -> Disk:
 
 
 def test_low_space_has_grace_period_and_hysteresis(disk: Disk) -> None:
-    answers = [disk.full(free) for free in (1000, 999, 999, 999, 999, 1000, 1249, 1250, 999)]
+    answers = [disk.is_low(free) for free in (1000, 999, 999, 999, 999, 1000, 1249, 1250, 999)]
     assert answers == [False, False, False, False, True, True, True, False, False]
 
 
 def test_space_freed_within_grace_period_is_not_low(disk: Disk) -> None:
-    answers = [disk.full(free) for free in (999, 999, 1000, 999, 999, 999, 1001)]
+    answers = [disk.is_low(free) for free in (999, 999, 1000, 999, 999, 999, 1001)]
     assert answers == [False] * 7
 
 
 def test_below_half_of_minimum_is_low_immediately(disk: Disk) -> None:
-    assert [disk.full(free) for free in (500, 499, 999, 1250)] == [False, True, True, False]
+    assert [disk.is_low(free) for free in (500, 499, 999, 1250)] == [False, True, True, False]
 
 
 def test_recent_enospc_overrides_reported_free_space(disk: Disk) -> None:
     """statvfs does not show a quota."""
-    disk.refused = disk.now
-    assert disk.full(10_000, after=0.5)
-    assert not disk.full(10_000, after=1.0)
+    disk.full_at = disk.now
+    assert disk.is_low(10_000, after=0.5)
+    assert not disk.is_low(10_000, after=1.0)
 
 
 def test_exhausted_threshold_is_a_few_mib_despite_large_minimum(disk: Disk) -> None:
     disk.space.min_free_bytes = 1 << 30
-    assert disk.full(30 << 20)
+    assert disk.is_low(30 << 20)
     assert not disk.space.exhausted
-    assert disk.full(7 << 20)
+    assert disk.is_low(7 << 20)
     assert disk.space.exhausted
 
 

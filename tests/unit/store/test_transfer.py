@@ -52,17 +52,17 @@ def peer(directory: Path, *, purge: int = 0) -> tuple[Log, Source]:
 
 def copy(origin: Log, directory: Path, block: int = 1000) -> StagedLog:
     """Copy all offered segments in blocks, as over a network."""
-    intake = SegmentReceiver(directory, offers(origin))
-    while (wanted := intake.next()) is not None:
+    receiver = SegmentReceiver(directory, offers(origin))
+    while (wanted := receiver.next()) is not None:
         offer, offset = wanted
         reader = SegmentReader(origin.directory, offer.first_index)
         assert reader.size == offer.size
         while data := reader.read(offset, block):
-            intake.write(offer, offset, data)
+            receiver.write(offer, offset, data)
             offset += len(data)
-        intake.finish(offer)
-    assert intake.done_bytes == intake.total_bytes
-    return intake.complete(4096)
+        receiver.finish(offer)
+    assert receiver.done_bytes == receiver.total_bytes
+    return receiver.complete(4096)
 
 
 def same_segments(one: Log, other: Log) -> None:
@@ -127,19 +127,19 @@ def test_interrupted_copy_resumes(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
     first, second = wanted[:2]
-    intake = SegmentReceiver(tmp_path, wanted)
+    receiver = SegmentReceiver(tmp_path, wanted)
     data = SegmentReader(origin.directory, first.first_index).read(0, first.size)
-    intake.write(first, 0, data)
-    intake.finish(first)
+    receiver.write(first, 0, data)
+    receiver.finish(first)
     part = SegmentReader(origin.directory, second.first_index).read(0, 700)
-    intake.write(second, 0, part)
-    intake = SegmentReceiver(tmp_path, wanted)
-    assert intake.next() == (second, 700)
-    assert intake.done_bytes == first.size + 700
+    receiver.write(second, 0, part)
+    receiver = SegmentReceiver(tmp_path, wanted)
+    assert receiver.next() == (second, 700)
+    assert receiver.done_bytes == first.size + 700
     # Files that are no longer offered are discarded.
-    intake = SegmentReceiver(tmp_path, wanted[1:])
-    assert intake.next() == (second, 700)
-    assert intake.done_bytes == 700
+    receiver = SegmentReceiver(tmp_path, wanted[1:])
+    assert receiver.next() == (second, 700)
+    assert receiver.done_bytes == 700
     origin.close()
 
 
@@ -147,29 +147,29 @@ def test_interrupted_copy_resumes(tmp_path: Path) -> None:
 def test_corrupt_copy_is_detected_and_fetched_again(tmp_path: Path, at: int) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
-    intake = SegmentReceiver(tmp_path, wanted)
+    receiver = SegmentReceiver(tmp_path, wanted)
     good = SegmentReader(origin.directory, wanted[0].first_index).read(0, wanted[0].size)
     bad = bytearray(good)
     bad[at] ^= 1
-    intake.write(wanted[0], 0, bytes(bad))
+    receiver.write(wanted[0], 0, bytes(bad))
     with pytest.raises(CopyError, match="failed verification"):
-        intake.finish(wanted[0])
-    assert intake.next() == (wanted[0], 0)
-    intake.write(wanted[0], 0, good[:-10])
+        receiver.finish(wanted[0])
+    assert receiver.next() == (wanted[0], 0)
+    receiver.write(wanted[0], 0, good[:-10])
     with pytest.raises(CopyError, match="failed verification"):
-        intake.finish(wanted[0])
+        receiver.finish(wanted[0])
     with pytest.raises(CopyError, match="more than"):
-        intake.write(wanted[0], 10, good)
+        receiver.write(wanted[0], 10, good)
     origin.close()
 
 
 def test_discontinuous_segments_are_rejected(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
     wanted = offers(origin)
-    intake = SegmentReceiver(tmp_path, wanted)
+    receiver = SegmentReceiver(tmp_path, wanted)
     for offer in wanted:
-        intake.write(offer, 0, SegmentReader(origin.directory, offer.first_index).read(0, offer.size))
-        intake.finish(offer)
+        receiver.write(offer, 0, SegmentReader(origin.directory, offer.first_index).read(0, offer.size))
+        receiver.finish(offer)
     state = origin.state_at(wanted[1].first_index - 1)
     state.metadata["another"] = "past"
     path = log_path(tmp_path / "incoming", wanted[1].first_index)
@@ -177,7 +177,7 @@ def test_discontinuous_segments_are_rejected(tmp_path: Path) -> None:
     old = Segments(origin.directory, lambda: 0).open(wanted[1].first_index).header().data_start
     path.write_bytes(header + path.read_bytes()[old:])
     with pytest.raises(CopyError, match="does not continue the segment before it"):
-        intake.complete(4096)
+        receiver.complete(4096)
     assert not (tmp_path / "incoming").exists()
     with pytest.raises(CopyError, match="have a gap at entry"):
         SegmentReceiver(tmp_path, [wanted[0], wanted[2]])
@@ -230,7 +230,7 @@ def test_offer_age_is_serialized_only_on_request() -> None:
 
 def test_install_is_atomic_under_kill_at_any_system_call(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     origin, _ = peer(tmp_path / "origin", purge=3)
-    adopted: LogState | None = None
+    installed: LogState | None = None
     kept = finished = 0
     number = 0
     while not finished:
@@ -238,16 +238,16 @@ def test_install_is_atomic_under_kill_at_any_system_call(tmp_path: Path, monkeyp
         log, source = new_log(directory, segment_bytes=4096, transactions=30)
         before = log.state.copy()
         staged = copy(origin, directory)
-        adopted = staged.state
-        adopt = partial(log.install, staged.first_indexes, staged.state)
-        finished += finishes_before_kill(adopt, number, monkeypatch, also=("replace",))
+        installed = staged.state
+        install = partial(log.install, staged.first_indexes, staged.state)
+        finished += finishes_before_kill(install, number, monkeypatch, also=("replace",))
         abandon(log)
         log = Log.open(directory, segment_bytes=4096)
         log.commit(log.last_index)
-        assert log.state in (before, adopted)
+        assert log.state in (before, installed)
         kept += log.state == before
         assert not (directory / "adopt").exists()
-        if log.state == adopted:
+        if log.state == installed:
             same_segments(origin, log)
             assert not (directory / "incoming").exists()
         log.close()

@@ -22,7 +22,7 @@ from kingbus_node.store.segment import Located, list_segments, log_path, read_he
 from kingbus_node.store.verify import Report, verify
 
 
-def filled(directory: Path, *, transactions: int = 200) -> Source:
+def fill_log(directory: Path, *, transactions: int = 200) -> Source:
     """Write a log of several segments, and close it."""
     log, source = new_log(directory, segment_bytes=64 * 1024, transactions=transactions)
     for _ in range(20):
@@ -36,7 +36,7 @@ def files(directory: Path) -> list[Path]:
 
 
 def test_intact_log_has_no_corruption_or_gaps(tmp_path: Path) -> None:
-    filled(tmp_path)
+    fill_log(tmp_path)
     progress: list[tuple[int, int]] = []
     report = verify(tmp_path, lambda checked, total: progress.append((checked, total)))
     assert report.damages == []
@@ -56,7 +56,7 @@ def test_cancelled_fragments_are_not_corruption(tmp_path: Path) -> None:
 @pytest.fixture(scope="module")
 def whole(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("whole")
-    filled(directory)
+    fill_log(directory)
     return directory
 
 
@@ -86,9 +86,9 @@ def test_verify_names_corrupt_entry_and_continues(whole: Path) -> None:
         found = verify(whole)
     finally:
         path.write_bytes(content)
-    (damage,) = found.damages
-    assert damage.entry == list_segments(whole)[2] - 1
-    assert "checksum" in damage.problem
+    (corruption,) = found.damages
+    assert corruption.entry == list_segments(whole)[2] - 1
+    assert "checksum" in corruption.problem
     assert found.transactions == 220
 
 
@@ -110,12 +110,12 @@ def test_eio_on_read_is_reported_as_corruption(whole: Path, monkeypatch: pytest.
 
     monkeypatch.setattr(os, "pread", pread)
     found = verify(whole)
-    (damage,) = found.damages
-    assert damage.file == path.name
-    assert "Input/output error" in damage.problem
+    (corruption,) = found.damages
+    assert corruption.file == path.name
+    assert "Input/output error" in corruption.problem
     assert found.segments == len(files(whole))
     if sector == "a body's":
-        assert (damage.entry, damage.offset, found.transactions) == (entry.header.index, entry.offset, 220)
+        assert (corruption.entry, corruption.offset, found.transactions) == (entry.header.index, entry.offset, 220)
 
 
 def test_other_os_errors_propagate(whole: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,8 +136,8 @@ def test_duplicate_and_missing_gtids_are_reported(tmp_path: Path) -> None:
     log.close()
     found = verify(tmp_path)
     assert found.gaps == f"{UUID}:4-7"
-    (damage,) = found.damages
-    assert damage.problem == f"duplicate GTIDs: {UUID}:2"
+    (corruption,) = found.damages
+    assert corruption.problem == f"duplicate GTIDs: {UUID}:2"
 
 
 def test_verify_of_open_log_covers_only_committed_entries(tmp_path: Path) -> None:

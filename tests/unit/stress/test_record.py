@@ -9,10 +9,10 @@ ROWS = (Row(1, 7, 0, "a"), Row(1, 7, 1, "b"))
 BAD = ("lost", "repeated", "differing")
 
 
-def judged(told: Outcome, *there: Row) -> dict[str, int]:
+def error_counts(outcome: Outcome, *rows: Row) -> dict[str, int]:
     """Return the nonzero error counts by name."""
-    verdict = compare([Transaction(ROWS, told, 0.0, 1.0)], there)
-    return {name: getattr(verdict, name) for name in BAD if getattr(verdict, name)}
+    counts = compare([Transaction(ROWS, outcome, 0.0, 1.0)], rows)
+    return {name: getattr(counts, name) for name in BAD if getattr(counts, name)}
 
 
 @pytest.mark.parametrize(
@@ -33,10 +33,10 @@ def judged(told: Outcome, *there: Row) -> dict[str, int]:
     ],
 )
 def test_client_outcome_determines_expected_rows(told: Outcome, there: tuple[Row, ...], wrong: dict[str, int]) -> None:
-    assert judged(told, *there) == wrong
+    assert error_counts(told, *there) == wrong
 
 
 def test_every_outcome_is_counted() -> None:
-    record = [Transaction((Row(1, number, 0, ""),), told, 0.0, 1.0) for number, told in enumerate(Outcome)]
-    verdict = compare(record, [Row(1, 0, 0, "")])
-    assert verdict == Counts(written=2, acknowledged=1, unknown=1, refused=1)
+    record = [Transaction((Row(1, number, 0, ""),), outcome, 0.0, 1.0) for number, outcome in enumerate(Outcome)]
+    counts = compare(record, [Row(1, 0, 0, "")])
+    assert counts == Counts(written=2, acknowledged=1, unknown=1, refused=1)

@@ -9,7 +9,7 @@ import sys
 import pytest
 
 # Another process sends the signal at a random point of a tight wait loop.
-TOLD_AT_ANY_MOMENT = """
+SIGNAL_AT_RANDOM_TIME = """
 import os, random, signal, time
 from kingbus_node.util.signals import told_to_end
 
@@ -26,7 +26,7 @@ for _ in range(600):
 print("each time")
 """
 
-TOLD_TWICE = """
+SIGNAL_TWICE = """
 import os, signal, sys
 from kingbus_node.util.signals import told_to_end
 
@@ -45,11 +45,11 @@ def run(script: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_signal_at_any_time_ends_the_wait() -> None:
-    done = run(TOLD_AT_ANY_MOMENT)
+    done = run(SIGNAL_AT_RANDOM_TIME)
     assert (done.returncode, done.stdout, done.stderr) == (0, "each time\n", "")
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_second_signal_ends_the_process(number: signal.Signals) -> None:
-    done = run(TOLD_TWICE, str(int(number)))
+    done = run(SIGNAL_TWICE, str(int(number)))
     assert (done.returncode, done.stdout) == (128 + number, "")

@@ -60,8 +60,8 @@ def account(*plugins: Plugin, stored: bool = False) -> Account:
     )
 
 
-def login(who: Account, *, secure: bool = False, greeting: Plugin = Plugin.CACHING_SHA2) -> Login:
-    return Login(who, scramble=SCRAMBLE, greeting_plugin=greeting, secure=secure, public_key=b"PEM", decrypt=decrypt)
+def login(user: Account, *, secure: bool = False, greeting: Plugin = Plugin.CACHING_SHA2) -> Login:
+    return Login(user, scramble=SCRAMBLE, greeting_plugin=greeting, secure=secure, public_key=b"PEM", decrypt=decrypt)
 
 
 def sha2(password: bytes = PASSWORD) -> bytes:
@@ -124,77 +124,79 @@ def test_cached_password_uses_fast_authentication() -> None:
 
 
 def test_a_wrong_password_leads_to_full_authentication_and_is_denied() -> None:
-    talk = login(account(), secure=True)
-    assert talk.begin("caching_sha2_password", sha2(b"wrong")) == FULL
-    assert talk.proceed(b"wrong\0").outcome is Outcome.DENIED
-    assert talk.using_password
+    exchange = login(account(), secure=True)
+    assert exchange.begin("caching_sha2_password", sha2(b"wrong")) == FULL
+    assert exchange.proceed(b"wrong\0").outcome is Outcome.DENIED
+    assert exchange.using_password
 
 
 def test_a_stored_hash_needs_full_authentication_once() -> None:
-    who = account(Plugin.CACHING_SHA2, stored=True)
-    talk = login(who, secure=True)
-    assert talk.begin("caching_sha2_password", sha2()) == FULL
-    assert talk.proceed(PASSWORD + b"\0").outcome is Outcome.ACCEPTED
-    assert login(who).begin("caching_sha2_password", sha2()) == FAST
+    user = account(Plugin.CACHING_SHA2, stored=True)
+    exchange = login(user, secure=True)
+    assert exchange.begin("caching_sha2_password", sha2()) == FULL
+    assert exchange.proceed(PASSWORD + b"\0").outcome is Outcome.ACCEPTED
+    assert login(user).begin("caching_sha2_password", sha2()) == FAST
 
 
 def test_full_authentication_without_tls_uses_rsa() -> None:
-    talk = login(account(Plugin.CACHING_SHA2, stored=True))
-    assert talk.begin("caching_sha2_password", sha2()) == FULL
-    assert talk.proceed(b"\x02") == Step(Outcome.CONTINUE, (b"\x01PEM",))
-    assert talk.proceed(encrypted(PASSWORD)).outcome is Outcome.ACCEPTED
+    exchange = login(account(Plugin.CACHING_SHA2, stored=True))
+    assert exchange.begin("caching_sha2_password", sha2()) == FULL
+    assert exchange.proceed(b"\x02") == Step(Outcome.CONTINUE, (b"\x01PEM",))
+    assert exchange.proceed(encrypted(PASSWORD)).outcome is Outcome.ACCEPTED
 
 
 def test_client_with_the_public_key_need_not_request_it() -> None:
-    talk = login(account(Plugin.CACHING_SHA2, stored=True))
-    talk.begin("caching_sha2_password", sha2())
-    assert talk.proceed(encrypted(PASSWORD)).outcome is Outcome.ACCEPTED
+    exchange = login(account(Plugin.CACHING_SHA2, stored=True))
+    exchange.begin("caching_sha2_password", sha2())
+    assert exchange.proceed(encrypted(PASSWORD)).outcome is Outcome.ACCEPTED
 
 
 def test_a_long_password_is_masked_with_the_repeated_scramble() -> None:
     password = bytes(range(33, 33 + 90))
-    who = Account("repl", (Plugin.CACHING_SHA2,), sha2=sha2_digest(password))
-    talk = login(who)
-    talk.begin("caching_sha2_password", sha2(b"wrong"))
-    assert talk.proceed(encrypted(password)).outcome is Outcome.ACCEPTED
+    user = Account("repl", (Plugin.CACHING_SHA2,), sha2=sha2_digest(password))
+    exchange = login(user)
+    exchange.begin("caching_sha2_password", sha2(b"wrong"))
+    assert exchange.proceed(encrypted(password)).outcome is Outcome.ACCEPTED
 
 
 def test_public_key_is_sent_only_once() -> None:
-    talk = login(account(Plugin.CACHING_SHA2, stored=True))
-    talk.begin("caching_sha2_password", sha2())
-    talk.proceed(b"\x02")
-    assert talk.proceed(b"\x02").outcome is Outcome.DENIED
+    exchange = login(account(Plugin.CACHING_SHA2, stored=True))
+    exchange.begin("caching_sha2_password", sha2())
+    exchange.proceed(b"\x02")
+    assert exchange.proceed(b"\x02").outcome is Outcome.DENIED
 
 
 def test_a_password_in_the_clear_without_tls_is_refused() -> None:
     """A MariaDB replica does this when the cache is cold (captured). MySQL also answers with error 1045."""
-    talk = login(account(Plugin.CACHING_SHA2, stored=True))
-    talk.begin("caching_sha2_password", sha2())
-    assert talk.proceed(PASSWORD + b"\0").outcome is Outcome.DENIED
+    exchange = login(account(Plugin.CACHING_SHA2, stored=True))
+    exchange.begin("caching_sha2_password", sha2())
+    assert exchange.proceed(PASSWORD + b"\0").outcome is Outcome.DENIED
 
 
 def test_mariadb_replica_gets_auth_switch_to_native_password() -> None:
     """It answers a MySQL greeting with mysql_native_password and no authentication data (captured)."""
-    talk = login(account())
-    assert talk.begin("mysql_native_password", b"") == Step(Outcome.CONTINUE, (auth_switch(Plugin.NATIVE, SCRAMBLE),))
-    assert talk.proceed(native_response(PASSWORD, SCRAMBLE)).outcome is Outcome.ACCEPTED
+    exchange = login(account())
+    assert exchange.begin("mysql_native_password", b"") == Step(
+        Outcome.CONTINUE, (auth_switch(Plugin.NATIVE, SCRAMBLE),)
+    )
+    assert exchange.proceed(native_response(PASSWORD, SCRAMBLE)).outcome is Outcome.ACCEPTED
 
 
 def test_mariadb_replica_is_switched_to_sha2_for_sha2_only_account() -> None:
-    talk = login(account(Plugin.CACHING_SHA2))
-    assert talk.begin("mysql_native_password", b"").packets == (auth_switch(Plugin.CACHING_SHA2, SCRAMBLE),)
-    assert talk.proceed(sha2()) == FAST
+    exchange = login(account(Plugin.CACHING_SHA2))
+    assert exchange.begin("mysql_native_password", b"").packets == (auth_switch(Plugin.CACHING_SHA2, SCRAMBLE),)
+    assert exchange.proceed(sha2()) == FAST
 
 
 def test_mysql_client_gets_auth_switch_after_mariadb_greeting() -> None:
-    talk = login(account(), greeting=Plugin.NATIVE)
-    assert talk.begin("caching_sha2_password", b"").packets == (auth_switch(Plugin.CACHING_SHA2, SCRAMBLE),)
-    assert talk.proceed(sha2()) == FAST
+    exchange = login(account(), greeting=Plugin.NATIVE)
+    assert exchange.begin("caching_sha2_password", b"").packets == (auth_switch(Plugin.CACHING_SHA2, SCRAMBLE),)
+    assert exchange.proceed(sha2()) == FAST
 
 
 def test_auth_data_for_other_than_the_greeting_plugin_is_ignored() -> None:
-    talk = login(account())
-    step = talk.begin("mysql_native_password", native_response(PASSWORD, SCRAMBLE))
+    exchange = login(account())
+    step = exchange.begin("mysql_native_password", native_response(PASSWORD, SCRAMBLE))
     assert step.outcome is Outcome.CONTINUE
 
 
@@ -218,9 +220,9 @@ def test_empty_password_is_accepted_only_for_passwordless_account(data: bytes) -
 
 
 def test_password_is_denied_for_passwordless_account() -> None:
-    talk = login(Account("e", tuple(Plugin), empty=True), secure=True)
-    assert talk.begin("caching_sha2_password", sha2()) == FULL
-    assert talk.proceed(PASSWORD + b"\0").outcome is Outcome.DENIED
+    exchange = login(Account("e", tuple(Plugin), empty=True), secure=True)
+    assert exchange.begin("caching_sha2_password", sha2()) == FULL
+    assert exchange.proceed(PASSWORD + b"\0").outcome is Outcome.DENIED
 
 
 @pytest.mark.parametrize("plugins", [(), (Plugin.CACHING_SHA2,), (Plugin.NATIVE,)])
@@ -245,9 +247,9 @@ def test_decoy_account_has_same_hash_rounds_and_denies_the_password() -> None:
     decoy = account(stored=True).decoy()
     assert decoy.sha2_stored is not None
     assert decoy.sha2_stored.rounds == Sha2Stored.parse(STORED).rounds
-    for talk, answer in ((login(decoy, secure=True), PASSWORD + b"\0"), (login(decoy), encrypted(PASSWORD))):
-        assert talk.begin("caching_sha2_password", sha2()) == FULL
-        assert talk.proceed(answer).outcome is Outcome.DENIED
+    for exchange, answer in ((login(decoy, secure=True), PASSWORD + b"\0"), (login(decoy), encrypted(PASSWORD))):
+        assert exchange.begin("caching_sha2_password", sha2()) == FULL
+        assert exchange.proceed(answer).outcome is Outcome.DENIED
 
 
 @given(
@@ -259,10 +261,10 @@ def test_decoy_account_has_same_hash_rounds_and_denies_the_password() -> None:
 def test_arbitrary_answers_end_in_denial(
     answers: list[bytes], secure: bool, stored: bool, plugin: Plugin | None
 ) -> None:
-    talk = login(account(stored=stored), secure=secure)
-    step = talk.begin(plugin, answers[0])
+    exchange = login(account(stored=stored), secure=secure)
+    step = exchange.begin(plugin, answers[0])
     for answer in answers[1:]:
         if step.outcome is not Outcome.CONTINUE:
             break
-        step = talk.proceed(answer)
+        step = exchange.proceed(answer)
     assert step.outcome is not Outcome.ACCEPTED

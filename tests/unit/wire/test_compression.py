@@ -21,7 +21,7 @@ else:
 both = pytest.mark.parametrize("algorithm", list(Algorithm))
 
 
-def all_of(compression: Compression, data: bytes) -> bytes:
+def inflate_all(compression: Compression, data: bytes) -> bytes:
     """Return the decompressed content of all packets in `data`, as a connection would read it."""
     out = bytearray()
     piece = compression.inflate(data)
@@ -31,7 +31,7 @@ def all_of(compression: Compression, data: bytes) -> bytes:
     return bytes(out)
 
 
-def piece_of(body: bytes, size: int) -> bytes:
+def compressed_packet(body: bytes, size: int) -> bytes:
     return len(body).to_bytes(3, "little") + b"\0" + size.to_bytes(3, "little") + body
 
 
@@ -45,7 +45,7 @@ def test_compression_round_trip(buffers: list[bytes], cut: int, algorithm: Algor
     ours, theirs = Compression(algorithm, level), Compression(algorithm)
     ours.sequence = 1
     wire = b"".join(ours.deflate(buffers))
-    found = b"".join(all_of(theirs, wire[at : at + cut]) for at in range(0, len(wire), cut))
+    found = b"".join(inflate_all(theirs, wire[at : at + cut]) for at in range(0, len(wire), cut))
     assert found == b"".join(buffers)
     assert theirs.sequence == (ours.sequence if wire else 0)
 
@@ -105,12 +105,12 @@ def test_empty_packet_does_not_hide_the_next_one() -> None:
 )
 def test_zlib_packet_with_wrong_length_or_body_is_refused(body: bytes, size: int) -> None:
     with pytest.raises(MalformedError):
-        Compression().inflate(piece_of(body, size))
+        Compression().inflate(compressed_packet(body, size))
 
 
 def _with_a_long_window() -> bytes:
-    machine = zstd.ZstdCompressor(options={zstd.CompressionParameter.window_log: 27})
-    return machine.compress(bytes(1000)) + machine.flush()
+    compressor = zstd.ZstdCompressor(options={zstd.CompressionParameter.window_log: 27})
+    return compressor.compress(bytes(1000)) + compressor.flush()
 
 
 @pytest.mark.parametrize(
@@ -129,13 +129,13 @@ def _with_a_long_window() -> bytes:
 )
 def test_zstd_packet_with_wrong_length_or_body_is_refused(body: bytes, size: int) -> None:
     with pytest.raises(MalformedError):
-        Compression(Algorithm.ZSTD).inflate(piece_of(body, size))
+        Compression(Algorithm.ZSTD).inflate(compressed_packet(body, size))
 
 
 @pytest.mark.parametrize("level", [1, 22])
 def test_maximum_size_zstd_packet_is_read(level: int) -> None:
     data = bytes(0xFFFFFF)
-    assert Compression(Algorithm.ZSTD).inflate(piece_of(zstd.compress(data, level), len(data))) == data
+    assert Compression(Algorithm.ZSTD).inflate(compressed_packet(zstd.compress(data, level), len(data))) == data
 
 
 _MANY_BOMBS = """\
