@@ -37,7 +37,7 @@ CASES = [(release, what) for release in MYSQL_RELEASES for what in MYSQL] + [
 ]
 
 
-_MADE = re.compile(r"Rotate to|Gtid list|Heartbeat|^# at 0|Start: binlog|^#\d{6} .*server id \d+  end_log_pos 0 ")
+_GENERATED = re.compile(r"Rotate to|Gtid list|Heartbeat|^# at 0|Start: binlog|^#\d{6} .*server id \d+  end_log_pos 0 ")
 """Matches lines about the events that a server generates during a dump."""
 
 
@@ -89,13 +89,7 @@ def printed(chain: Chain, port: int, what: str, half: str) -> list[str]:
     )
     if done.returncode != 0:
         return [re.sub(r"\d+", "N", done.stderr.strip())]
-    return [
-        re.sub(r"server id \d+ ", "", line)
-        for line in done.stdout.splitlines()
-        if not re.search(
-            r"Rotate to|Gtid list|Heartbeat|^# at 0|Start: binlog|^#\d{6} .*server id \d+  end_log_pos 0 ", line
-        )
-    ]
+    return [re.sub(r"server id \d+ ", "", line) for line in done.stdout.splitlines() if not _GENERATED.search(line)]
 
 
 def printed_by_both(chain: Chain, what: str, half: str) -> tuple[list[str], list[str]]:

@@ -452,9 +452,9 @@ def test_delayed_requests_of_paused_operator_conflict(namespace: Namespace, monk
             apply = api.apply
 
             async def record(
-                manifest: Json, *, manager: str = MANAGER, subresource: str | None = None, dry: bool = False
+                manifest: Json, *, manager: str = MANAGER, subresource: str | None = None, dry_run: bool = False
             ) -> Json:
-                command = partial(apply, manifest, manager=manager, subresource=subresource, dry_run=dry)
+                command = partial(apply, manifest, manager=manager, subresource=subresource, dry_run=dry_run)
                 sent.append((manifest, command))
                 return await command()
 

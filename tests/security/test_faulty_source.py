@@ -21,7 +21,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source import connection
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
@@ -94,9 +93,8 @@ def test_malformed_streams_are_detected_and_not_stored(pool: Pool, flavor: Flavo
         assert_files_equal(chain)
 
 
-def test_trickled_greeting_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_trickled_greeting_times_out() -> None:
     """The timeout covers the whole greeting, however often a byte arrives."""
-    monkeypatch.setattr(connection, "CONNECT_TIMEOUT", 0.5)
     settings = SourceSettings.model_validate({"endpoints": ["127.0.0.1:1"], "user": "repl"})
     with socket.create_server(("127.0.0.1", 0)) as listener:
 
@@ -110,5 +108,5 @@ def test_trickled_greeting_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
         thread = threading.Thread(target=trickle)
         thread.start()
         with pytest.raises(Disconnected, match="timed out"):
-            SourceConnection.open(Address("127.0.0.1", listener.getsockname()[1]), settings, Wakeup())
+            SourceConnection.open(Address("127.0.0.1", listener.getsockname()[1]), settings, Wakeup(), timeout=0.5)
         thread.join()

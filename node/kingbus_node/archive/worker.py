@@ -103,10 +103,10 @@ class ArchiveWorker:
     def run(self) -> int:
         for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then closes the control socket
             signal.signal(number, signal.SIG_IGN)
-        threading.Thread(target=self._times.sample_forever, name="moments", daemon=True).start()
-        threading.Thread(target=self._upload_loop, name="write", daemon=True).start()
-        threading.Thread(target=self._report_loop, name="tell", daemon=True).start()
-        threading.Thread(target=self._check_loop, name="survey", daemon=True).start()
+        threading.Thread(target=self._times.sample_forever, name="commit-times", daemon=True).start()
+        threading.Thread(target=self._upload_loop, name="upload", daemon=True).start()
+        threading.Thread(target=self._report_loop, name="report", daemon=True).start()
+        threading.Thread(target=self._check_loop, name="find-earliest", daemon=True).start()
         try:
             while True:
                 received = self._control.receive()
@@ -129,7 +129,7 @@ class ArchiveWorker:
                     self._upload_state = _UploadState()
                     self._changed.notify_all()
             case "ask":
-                threading.Thread(target=self._respond, args=(message,), name="answer", daemon=True).start()
+                threading.Thread(target=self._respond, args=(message,), name="request", daemon=True).start()
             case other:
                 raise AssertionError(f"the archive process received the unknown operation {other!r}")
 

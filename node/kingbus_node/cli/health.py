@@ -15,7 +15,7 @@ _CLAUSE_END: Final = re.compile(r"(?<=[:;.?]) |(?<=\),) ")
 
 
 class Health:
-    """The ``health`` of a status response, from a node of any release.
+    """The ``verdict`` of a status response, from a node of any release.
 
     :ivar state: healthy, degraded or down
     :ivar text: all problems in one string, for JSON and YAML

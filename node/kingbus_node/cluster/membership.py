@@ -83,7 +83,10 @@ class Membership:
         return hello.name if name in ("", address) else name
 
     def remove(self, name: str, deadline: float) -> None:
-        """Remove the member with this name or address, and wait for the commit. A leader then transfers leadership."""
+        """Remove the member with this name or address, and wait for the commit. A leader then transfers leadership.
+
+        Raises ChangeRefusedError for an unknown member, the last voter, or a removal that would lose the quorum.
+        """
         self._terms.fresh_leader_term().change_members(lambda members: members.without(self._require(name)), deadline)
 
     def transfer(self, name: str | None, deadline: float) -> str:

@@ -92,7 +92,7 @@ class Repairer:
         self._suspects = {first: _Suspect() for first in log.corrupt_segments}
         self._changed = threading.Condition()
         self._closing = False
-        self._thread = threading.Thread(target=self._run, name="mend-log", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="repair", daemon=True)
 
     def start(self) -> None:
         """Start with the corruption that was found when the log was opened."""
@@ -197,7 +197,7 @@ class Repairer:
                 logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
 
         try:
-            threading.Thread(target=notify, name="doubt", daemon=True).start()
+            threading.Thread(target=notify, name="report-suspect", daemon=True).start()
         except RuntimeError as error:  # thread limit; the peer will detect the corruption by itself
             logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
 

@@ -63,7 +63,7 @@ class _Poller:
         self._closing = Wakeup()
         self._closed = False
         self._interrupter = Interrupter()
-        self._thread = threading.Thread(target=self._run, name=f"watch-{endpoint}", daemon=True)
+        self._thread = threading.Thread(target=self._run, name=f"poll-{endpoint}", daemon=True)
         self._thread.start()
 
     def close(self) -> None:

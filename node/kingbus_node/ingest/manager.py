@@ -129,7 +129,7 @@ class IngestManager:
         self._reader_term: LeaderTerm | None = None  # the leader term that `_reader` belongs to
         self._reader: SourceReader | None = None
         self._probe: tuple[LeaderTerm, SourceProbe] | None = None  # the probe connection of the running reader
-        self._thread = threading.Thread(target=self._run, name="leader-work", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="ingest", daemon=True)
 
     def start(self) -> None:
         self._thread.start()

@@ -103,7 +103,7 @@ class SourceProbe:
         return None
 
     def unlogged_gtids_index(self, seconds: float) -> Json:
-        """Return the unlogged GTID changes, for the metadata key ``unlogged_gtids_index``; None if they are unknown.
+        """Return the unlogged GTID changes, for the metadata key ``untold``; None if they are unknown.
 
         MySQL: the executed GTIDs that are in no binlog, as text. MariaDB: a list for each domain that the log has and
         the source lacks. It holds the domain's last GTID; the position from which a replica that omits the domain is
@@ -217,7 +217,7 @@ def _purged(connection: SourceConnection) -> GtidSet:
 
 
 def _missing_domains(state: LogState, connection: SourceConnection) -> Json:
-    """Return ``unlogged_gtids_index`` with newly missing domains added. None is removed: a replica that may omit a
+    """Return ``untold`` with newly missing domains added. None is removed: a replica that may omit a
     domain once may also omit it after a source switch. `unlogged_after_switch` is the exception.
     """
     known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)

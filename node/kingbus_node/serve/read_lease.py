@@ -84,7 +84,7 @@ class ReadLease:
         self._caught_up_at = -math.inf
         self._serving = False
         self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="fence", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="read-lease", daemon=True)
 
     def start(self) -> None:
         self.renew()

@@ -50,7 +50,7 @@ class ReplicaHistory:
         self._peer_exports = peer_exports
         self._saved = b""
         self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="remembered-replicas", daemon=True)
+        self._thread = threading.Thread(target=self._run, name="replica-history", daemon=True)
 
     def start(self) -> None:
         try:

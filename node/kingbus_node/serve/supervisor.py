@@ -661,7 +661,7 @@ def _wait_killed(process: subprocess.Popen[bytes]) -> int | None:
         return process.wait(_REAP_SECONDS)
     except subprocess.TimeoutExpired:
         with contextlib.suppress(RuntimeError):  # thread limit: it stays a zombie until this process exits
-            threading.Thread(target=process.wait, name="burial", daemon=True).start()
+            threading.Thread(target=process.wait, name="reap-worker", daemon=True).start()
         return None
 
 

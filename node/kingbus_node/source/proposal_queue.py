@@ -118,7 +118,7 @@ class ProposalQueue:
             self._changed.notify_all()
 
     def _start_thread(self) -> bool:
-        thread = threading.Thread(target=self._run, name="source-outbox", daemon=True)
+        thread = threading.Thread(target=self._run, name="proposal-queue", daemon=True)
         try:
             thread.start()
         except RuntimeError:  # at the thread limit, the caller proposes the batch itself

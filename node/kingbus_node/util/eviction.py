@@ -10,6 +10,6 @@ _T = TypeVar("_T")
 
 
 def choose_eviction(connections: Mapping[_T, str]) -> _T:
-    """Return the oldest connection of the address that has the most, given their addresses, oldest first."""
+    """Return the oldest connection of the busiest address. `connections` is not empty, and has the oldest first."""
     ((busiest, _),) = Counter(connections.values()).most_common(1)
     return next(connection for connection, address in connections.items() if address == busiest)

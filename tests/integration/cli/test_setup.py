@@ -84,7 +84,7 @@ def test_ipv6_only_host_listens_on_ipv6(monkeypatch: pytest.MonkeyPatch, tmp_pat
 
 def test_setup_can_be_rerun_after_write_failure(tmp_path: Path) -> None:
     """A file in the place of a directory stands in for failures such as a full disk."""
-    with pytest.raises(OSError, match="a"):
+    with pytest.raises((FileExistsError, NotADirectoryError)):
         write(tmp_path, ["127.0.0.1", "127.0.0.2"], replace(COMMON, files={"a": b"", "a/b": b""}))
     write(tmp_path, ["127.0.0.1", "127.0.0.2"], COMMON)
     assert known_hosts(tmp_path) == ["127.0.0.1", "127.0.0.2"]

@@ -94,9 +94,10 @@ def test_garbage_bytes_close_only_that_connection(lab: Lab, caplog: pytest.LogCa
             # The warning is logged after the close, and only for the first few connections per minute.
             poll_until(lambda reason=reason: logged_close(caplog, reason), f"{reason!r} in the log")  # type: ignore[misc]
         for _ in range(60):
-            with connect_raw(node) as connection, contextlib.suppress(OSError):  # it may be closed already
-                connection.sendall(rng.randbytes(rng.randint(0, 2000)))
-                connection.shutdown(socket.SHUT_WR)
+            with connect_raw(node) as connection:
+                with contextlib.suppress(OSError):  # it may be closed already
+                    connection.sendall(rng.randbytes(rng.randint(0, 2000)))
+                    connection.shutdown(socket.SHUT_WR)
                 assert wait_closed(connection)
     lab.write("after")
     assert node.cluster.failure is None

@@ -218,17 +218,17 @@ class FakeCommands:
         self._record("start")
 
     def switch_source(
-        self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, begin_anew: bool = False
+        self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, reset_log: bool = False
     ) -> SourceDetails:
-        self._record("switch", dict(changes), force, accept_purged, begin_anew)
+        self._record("switch", dict(changes), force, accept_purged, reset_log)
         return SOURCE
 
     def primary(self) -> Primary:
         self._record("primary")
         return PRIMARY
 
-    def promote(self, to: str | None, *, lossy: bool, rehearse: bool) -> PromotionResult:
-        self._record("promote", to, lossy, rehearse)
+    def promote(self, to: str | None, *, lossy: bool, dry_run: bool) -> PromotionResult:
+        self._record("promote", to, lossy, dry_run)
         return PROMOTED
 
     def rejoin(self, server: str) -> None:

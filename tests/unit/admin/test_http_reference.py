@@ -44,7 +44,8 @@ HANDLED_BY = {"any": "the receiving node", "leader": "the leader", "all": "all n
 
 def table(routes: list[Route]) -> str:
     return "\n".join(
-        f"| `{route.method} {route.path}` | {route.summary} | {HANDLED_BY[route.handled_by]} | {'yes' if route.secured else 'no'} |"
+        f"| `{route.method} {route.path}` | {route.summary} | {HANDLED_BY[route.handled_by]} | {'yes' if route.secured else 'no'} "
+        "|"
         for route in routes
     )
 

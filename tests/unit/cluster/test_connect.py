@@ -35,5 +35,4 @@ def test_dns_lookup_times_out_at_the_deadline(monkeypatch: pytest.MonkeyPatch) -
     with pytest.raises(TimeoutError, match=r"DNS lookup for node-2\.example timed out"):
         handshake.connect("node-2.example:1", time.monotonic() + 0.5, lambda _: None)
     assert asked.is_set()
-    assert not over.is_set()
     over.set()

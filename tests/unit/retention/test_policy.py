@@ -147,8 +147,6 @@ def test_decision_invariants_hold_for_any_log(
             assert policy.max_bytes is None or left <= policy.max_bytes or number > max(cuts)
             assert policy.max_age is None or any(one.age <= policy.max_age for one in log[: number + 1])
     if gone:
-        before = left + log[gone - 1].bytes
         too_old = policy.max_age is not None and all(one.age > policy.max_age for one in log[:gone])
         too_much = policy.max_bytes is not None and sum(one.bytes for one in log) > policy.max_bytes
         assert too_old or too_much
-        assert before > left

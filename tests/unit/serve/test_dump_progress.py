@@ -184,7 +184,7 @@ def streaming(directory: Path) -> Iterator[tuple[bytes, Registry, socket.socket,
     deadline = time.monotonic() + SECONDS
     while len(received) < 1 << 20:
         received += client.recv(1 << 16)
-        check_deadline(True, "the event", deadline)
+        check_deadline(False, "the event", deadline)
     try:
         yield event, registry, client, received
     finally:

@@ -60,7 +60,7 @@ def test_small_batches_are_proposed_inline_and_large_in_thread() -> None:
         assert consensus.threads == [me]
         queue.put(batch(INLINE, None, Entry(Kind.STATE)))
         queue.drain()
-        assert consensus.threads == [me, "source-outbox"]
+        assert consensus.threads == [me, "proposal-queue"]
     assert [entry.kind for entry in consensus.entries] == [Kind.DATA, Kind.STATE, Kind.DATA]
 
 
@@ -157,7 +157,7 @@ def test_queue_emptied_by_failure_rejects_next_batch() -> None:
     class Emptied(deque[Batch]):
         def __bool__(self) -> bool:
             """Make the queue's thread fail exactly while the caller checks the queue."""
-            if threading.current_thread().name != "source-outbox" and len(self):
+            if threading.current_thread().name != "proposal-queue" and len(self):
                 consensus.refusal = NoSpaceError("full")
                 consensus.open.set()
                 wait_until(lambda: not len(self), TIMEOUT, "the outbox to be empty")

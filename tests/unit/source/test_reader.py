@@ -7,6 +7,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import cast
@@ -25,9 +26,9 @@ from kingbus_node.raft.errors import (
     NoSpaceError,
     NotLeaderError,
 )
-from kingbus_node.source import connection
 from kingbus_node.source import reader as reader_module
 from kingbus_node.source.checks import ReplicaIdentity
+from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Refused
 from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
@@ -393,7 +394,7 @@ def test_restarted_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) 
 
 
 def test_stop_does_not_wait_for_unresponsive_source(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "CONNECT_TIMEOUT", 300.0)
+    monkeypatch.setattr(SourceConnection, "open", staticmethod(partial(SourceConnection.open, timeout=300.0)))
     setup.source.mute = True
     reader = setup.started()
     eventually(lambda: len(setup.source._connections) > 0, "a connection")

@@ -502,7 +502,7 @@ def test_reused_mysql_gtids_are_refused_through_replica(connected: bool) -> None
     assert error.missing == f"{origin.server_uuid}:2"
     assert harness.log.files() == before
     harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": ""}}))])
-    vars(relay).pop("facts", None)
+    vars(relay).pop("info", None)
     write(b"another three", origin)
     write(b"new", relay)
     assert isinstance(harness.session(relay), Disconnected), "somebody has said that they are the same"

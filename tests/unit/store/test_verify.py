@@ -37,8 +37,7 @@ def files(directory: Path) -> list[Path]:
 
 def test_intact_log_has_no_corruption_or_gaps(tmp_path: Path) -> None:
     fill_log(tmp_path)
-    progress: list[tuple[int, int]] = []
-    report = verify(tmp_path, lambda checked, total: progress.append((checked, total)))
+    report = verify(tmp_path)
     assert report.damages == []
     assert report.gaps == ""
     assert report.segments == len(files(tmp_path)) > 3

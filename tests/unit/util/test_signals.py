@@ -11,31 +11,31 @@ import pytest
 # Another process sends the signal at a random point of a tight wait loop.
 SIGNAL_AT_RANDOM_TIME = """
 import os, random, signal, time
-from kingbus_node.util.signals import told_to_end
+from kingbus_node.util.signals import catch_shutdown_signals
 
 for _ in range(600):
-    with told_to_end() as ending:
+    with catch_shutdown_signals() as stop:
         if (sender := os.fork()) == 0:
             time.sleep(random.uniform(0.001, 0.003))
             os.kill(os.getppid(), signal.SIGTERM)
             os._exit(0)
-        while not ending.wait(0.000001):
+        while not stop.wait(0.000001):
             pass
         os.waitpid(sender, 0)
-        assert ending.wait(60), "told once, told for good"
+        assert stop.wait(60), "a signal stays recorded"
 print("each time")
 """
 
 SIGNAL_TWICE = """
 import os, signal, sys
-from kingbus_node.util.signals import told_to_end
+from kingbus_node.util.signals import catch_shutdown_signals
 
-with told_to_end() as ending:
-    assert not ending.wait(0)
+with catch_shutdown_signals() as stop:
+    assert not stop.wait(0)
     os.kill(os.getpid(), signal.SIGTERM)
-    assert ending.wait(60)
+    assert stop.wait(60)
     os.kill(os.getpid(), int(sys.argv[1]))
-    ending.wait(60)
+    stop.wait(60)
 print("still here")
 """
 

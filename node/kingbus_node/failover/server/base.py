@@ -500,7 +500,7 @@ class ManagedServer(ABC):
 
     # Differences between MySQL and MariaDB
 
-    _short_timeout: ClassVar[str] = ""
+    _short_timeout: ClassVar[str] = ""  # SQL that precedes a statement which must not wait long for a lock
     _show_channels: ClassVar[str]
     _max_readers: ClassVar[int]
     """The most binlog dump threads that this cluster can have on a server, including those of former leaders."""

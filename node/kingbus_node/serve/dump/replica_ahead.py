@@ -28,7 +28,7 @@ class SourceQueries(Protocol):
         """Return the log index at which the log has everything that the source has now."""
 
     def unlogged_gtids_index(self, seconds: float) -> int | None:
-        """Return the log index at which the source's unlogged GTIDs (metadata key ``unlogged_gtids_index``) are
+        """Return the log index at which the source's unlogged GTIDs (metadata key ``untold``) are
         recorded.
         """
 
