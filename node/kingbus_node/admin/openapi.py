@@ -33,7 +33,7 @@ class Route:
     body: type | None = None  # the type of the request body
     query: Mapping[str, str] | None = None  # the description of each query parameter; all are optional
     media: str = JSON  # of the response
-    handled_by: HandledBy = "any"  # the node that handles it: the one that receives it, the leader, or all together
+    by: HandledBy = "any"  # the node that handles it: the one that receives it, the leader, or all together
 
     @property
     def response_schema(self) -> Mapping[str, object] | None:
@@ -115,8 +115,8 @@ def _operation(route: Route, *, secured: bool) -> dict[str, object]:
         "operationId": "_".join(words).replace(".", "_"),
         "responses": {str(route.success): _response(route), "default": {"description": "Error", "content": problem}},
     }
-    if _HANDLED_BY[route.handled_by]:
-        operation["description"] = _HANDLED_BY[route.handled_by]
+    if _HANDLED_BY[route.by]:
+        operation["description"] = _HANDLED_BY[route.by]
     parameters: list[dict[str, object]] = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
         for name in re.findall(r"\{(\w+)\}", route.path)

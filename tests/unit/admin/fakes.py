@@ -195,9 +195,9 @@ class FakeCommands:
             raise self.refusal
         self.calls.append(call)
 
-    def bootstrap(self, cluster_id: str | None, disk: str | None, voters: int) -> NewCluster:
-        self._record("found", cluster_id, disk, voters)
-        return NewCluster(cluster_id or "a-new-one", int(disk or "7"))
+    def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> NewCluster:
+        self._record("found", cluster_id, incarnation, voters)
+        return NewCluster(cluster_id or "a-new-one", int(incarnation or "7"))
 
     def bootstrap_from_log(self) -> NewCluster:
         self._record("found again")

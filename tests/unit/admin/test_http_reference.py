@@ -39,12 +39,12 @@ reference is available as OpenAPI at `/openapi.json`.
 | request | purpose | handled by | token |
 |---|---|---|---|
 """
-HANDLED_BY = {"any": "the receiving node", "leader": "the leader", "all": "all nodes together"}
+HANDLER = {"any": "the receiving node", "leader": "the leader", "all": "all nodes together"}
 
 
 def table(routes: list[Route]) -> str:
     return "\n".join(
-        f"| `{route.method} {route.path}` | {route.summary} | {HANDLED_BY[route.handled_by]} | {'yes' if route.secured else 'no'} "
+        f"| `{route.method} {route.path}` | {route.summary} | {HANDLER[route.by]} | {'yes' if route.secured else 'no'} "
         "|"
         for route in routes
     )
@@ -93,7 +93,7 @@ def page(routes: list[Route]) -> str:
     for route in routes:
         if not route.secured:
             continue
-        lines = [f"## `{route.method} {route.path}`", f"{route.summary}. Handled by {HANDLED_BY[route.handled_by]}."]
+        lines = [f"## `{route.method} {route.path}`", f"{route.summary}. Handled by {HANDLER[route.by]}."]
         if route.query:
             lines.append("Query: " + "; ".join(f"`{name}`: {meaning}" for name, meaning in route.query.items()) + ".")
         for schema in (route.body_schema, route.response_schema):
