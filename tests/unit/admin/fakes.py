@@ -227,8 +227,8 @@ class FakeCommands:
         self._record("primary")
         return PRIMARY
 
-    def promote(self, to: str | None, *, lossy: bool, dry_run: bool) -> PromotionResult:
-        self._record("promote", to, lossy, dry_run)
+    def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> PromotionResult:
+        self._record("promote", to, accept_loss, dry_run)
         return PROMOTED
 
     def rejoin(self, server: str) -> None:

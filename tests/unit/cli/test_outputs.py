@@ -131,7 +131,7 @@ def test_narrow_terminal_breaks_no_word(name: str, columns: str, url: str) -> No
 
 
 def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, monkeypatch):
-    finished = replace(orders.promote(None, lossy=False, rehearse=False), already_done=True)
+    finished = replace(orders.promote(None, accept_loss=False, dry_run=False), already_done=True)
     monkeypatch.setattr(FakeCommands, "promote", lambda *_, **__: finished)
     code, out, err = run(url, "source", "promote")
     assert (code, "db3:3306, previously db1:3306" in out) == (0, True)
