@@ -89,7 +89,7 @@ class FatalError(Exception):
 
 
 class StaleDataError(FatalError):
-    """A data directory that was restored from an old copy. The node can continue with an empty log."""
+    """The data directory is an old copy, such as a backup. The node can restart with an empty log and catch up."""
 
 
 def run(path: Path) -> int:
@@ -335,7 +335,7 @@ class Node:
         cluster.suspend("the node is being stopped")
 
     def _start_kube_services(self) -> None:
-        """Point the leader Service at this pod, and the source Service at the source, while leading in Kubernetes."""
+        """In Kubernetes, start the threads that update the leader and source Services while this node leads."""
         service = LeaderService.in_pod()
         if service is not None:
             self._cleanup.callback(service.close)
@@ -351,7 +351,7 @@ class Node:
         return server if is_primary(self._config, self._log.state.metadata, str(server)) else None
 
     def _query_route(self) -> Route:
-        """Return where pass-through sessions connect. A node without quorum contact may have missed a promotion."""
+        """Return where pass-through sessions connect. Raises UnavailableError if a promotion may have been missed."""
         if (reason := self._lease.unready_reason()) is not None:
             raise UnavailableError(reason)
         return current_route(self._config, self._log.state.metadata, writable=self._primary() is not None)
@@ -407,7 +407,9 @@ class Node:
         return ArchiveClient(log, config.archive, min_free, config.log.level, config.log.format)
 
     def _archived_index(self) -> int | None:
-        """Return how far the log is archived. If archive.url may be missing by mistake, return 0: retention waits."""
+        """Return the last archived log index, None if unknown, or `NO_ARCHIVE`. If binlogs are only in an archive but
+        archive.url is not set, return 0, which pauses retention.
+        """
         if self._archive is not None:
             return self._archive.state.stored
         state = self._log.state

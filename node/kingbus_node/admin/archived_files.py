@@ -19,7 +19,9 @@ _READ_PERIOD: Final = 60.0  # seconds after a request; limited, because each fil
 
 
 class FileStarts:
-    """Looks up file starts on one thread, so that a slow store delays no caller for long. Thread-safe."""
+    """A thread-safe cache of the time and GTID state at which each archived binlog file starts. It is filled in the
+    background, so that a slow object store delays no caller for long.
+    """
 
     def __init__(self, read: Callable[[int], FileStart | None]) -> None:
         """`read` returns the start of the file that begins with an entry, or raises StoreError."""
@@ -31,7 +33,9 @@ class FileStarts:
         self._reading = False
 
     def get(self, indexes: Sequence[int], timeout: float) -> dict[int, FileStart]:
-        """Read the starts at `indexes` in order, return those known within `timeout` seconds, and forget all others."""
+        """Return the starts of the files that begin at the log `indexes`, as far as they are read within `timeout`
+        seconds. Files are read in the given order; any others are dropped from the cache.
+        """
         with self._changed:
             self._starts = {index: self._starts[index] for index in indexes if index in self._starts}
             self._pending = [index for index in reversed(indexes) if index not in self._starts]

@@ -67,7 +67,9 @@ class _Summary(NamedTuple):
 
 
 class BinlogIndex:
-    """A thread-safe listing of binlog files. Closed files are cached, so the next listing continues a slow one."""
+    """Lists binlog files with their times and GTIDs. Thread-safe. A listing that runs out of time omits some of these
+    details; those of closed files are cached, so the next listing gets further.
+    """
 
     def __init__(self, reader: LogReader, archived: FileStarts | None = None) -> None:
         self._reader = reader
@@ -114,7 +116,7 @@ class BinlogIndex:
     def _from_archive(
         self, state: LogState, files: Sequence[tuple[FileInfo, _Summary | None]], deadline: float
     ) -> dict[int, _Summary]:
-        """Look up those of `files` (newest first) that are unknown and have left the disk, until a monotonic time."""
+        """Return the summaries that `files` (newest first) lack and that only the archive has, by start index."""
         if self._archived is None:
             return {}
         local = self._reader.first_local_index
@@ -143,7 +145,7 @@ class BinlogIndex:
 
 
 def _precedes_gap(state: LogState, file: FileInfo) -> bool:
-    """Return whether the next source had purged transactions, which count as executed but are in no file."""
+    """Return whether a switch after `file` skipped GTIDs that the new source had purged, which are in no file."""
     return state.flavor is not None and file.id + 1 in accepted_purged(state.flavor, state.metadata)
 
 
@@ -256,7 +258,7 @@ def _find_time(reader: LogReader, when: int) -> BinlogPosition:
 
 
 def _last_started(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
-    """Bisect the archive-only `files`, at a download per probe, for the last whose header is before `when`."""
+    """Return the index in `files` of the last archive-only file that starts before `when`, or 0, by bisection."""
     low, high = 0, sum(file.start_index < reader.first_local_index for file in files)
     while low < high:
         middle = (low + high) // 2
@@ -288,7 +290,7 @@ def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:
 
 
 def _transaction(reader: LogReader, index: int, wanted: Callable[[BinlogPosition], bool]) -> BinlogPosition | None:
-    """Return the first `wanted` transaction in an entry. For a fragment, check the transaction that it belongs to."""
+    """Return the first `wanted` transaction in entry `index`, or in the entry that starts it if it spans several."""
     while True:
         (record,) = next(reader.records(index, index))
         if record["kind"] == Kind.DATA and record["flags"] & Flag.FIRST:

@@ -95,7 +95,7 @@ class CommandHandlers:
         return web.json_response({"leader": await self._run(request, lambda: self._commands.transfer(to))})
 
     async def source(self, _request: web.Request) -> web.Response:
-        """Return the source's details. Avoids the command threads, which may all be blocked for a long time."""
+        """Return the source's settings and status. Avoids the command threads, which may all be blocked for long."""
         return json_response(SourceDetails, await asyncio.to_thread(self._commands.source))
 
     async def set_source(self, request: web.Request) -> web.Response:
@@ -168,8 +168,8 @@ class CommandHandlers:
         return web.Response(status=HTTPStatus.NO_CONTENT)
 
     async def _run(self, request: web.Request, work: Callable[[], _T]) -> _T:
-        """Run a slow command, retrying while there is no leader, as just after a start or during an election. It must
-        start soon and while its client is connected, or not at all: a late start could undo a newer command.
+        """Run a command in a thread, retrying while there is no leader. The command is rejected unless it starts within
+        `_START_TIMEOUT` and while its client is connected: a late start could undo a newer command.
         """
         deadline = time.monotonic() + _START_TIMEOUT
         leaderless: LeaderlessError | None = None

@@ -87,7 +87,7 @@ class AdminCommands:
         self._forward = LeaderForwarder(cluster, "order", _COMMAND_TIMEOUT, commands, self._token_proof)
 
     def _token_proof(self) -> str:
-        """Return proof that this node knows the admin token, but not the token: the link may be unencrypted."""
+        """Return an HMAC that proves this node knows the admin token without revealing it on an unencrypted link."""
         if self._token is None:
             return ""
         try:
@@ -121,9 +121,7 @@ class AdminCommands:
         return self._forward_query(self._primary)
 
     def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> PromotionResult:
-        """Promote `to`, or else the first promotable candidate. `accept_loss` accepts the possible loss of
-        transactions.
-        """
+        """Promote `to`, or else the first promotable candidate. With `accept_loss`, even if commits may be lost."""
         return self._forward(self._promote, to, accept_loss, dry_run)
 
     def rejoin(self, server: str) -> None:
@@ -146,7 +144,7 @@ class AdminCommands:
         return self._forward(self._purge, to, before, dry_run)
 
     def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
-        """Delete the local copies of the archived files that `purge` selects, and return the leader's bytes freed."""
+        """Delete the local copies of the archived files that `purge` selects. Return the bytes freed on the leader."""
         try:
             return self._forward(self._free_disk, to, before, dry_run)
         except CommandRejected as error:
@@ -159,7 +157,7 @@ class AdminCommands:
             ) from error
 
     def purge_for_client(self, to: str | None, before: float | None) -> PurgeOutcome | None:
-        """Purge for a SQL client that is allowed to. It needs no admin token."""
+        """Run PURGE BINARY LOGS for a SQL client that is already authorized, so no admin token is needed."""
         deadline = time.monotonic() + _ELECTION_WAIT
         while True:
             try:
@@ -222,7 +220,7 @@ class AdminCommands:
         self._await_source(leader_term)
 
     def _await_source(self, leader_term: LeaderTerm) -> None:
-        """Wait a few seconds for the reader to connect or fail, so that its status reflects the new settings."""
+        """Wait a few seconds for the source reader to connect or fail, so that its status reflects new settings."""
         deadline = time.monotonic() + _CONNECT_WAIT
         applied = self._ingest.await_applied(leader_term, _CONNECT_WAIT)
         while applied and time.monotonic() < deadline:
@@ -232,7 +230,7 @@ class AdminCommands:
             time.sleep(_POLL_INTERVAL)
 
     def _change_settings(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> LeaderTerm:
-        """Commit and apply the settings that `make` derives from the metadata, if changed. Return the leader term."""
+        """Commit and apply the source settings that `make` derives from the log's metadata. Return the leader term."""
 
         def changes(metadata: Mapping[str, Json]) -> dict[str, Json]:
             wanted = make(metadata)

@@ -48,7 +48,7 @@ class _Client:
 
 
 class ConnectionLimiter:
-    """An acceptor that enforces the connection limit. It runs in the server's event loop."""
+    """Accepts the admin API's connections, and evicts one at the limit. It runs in the server's event loop."""
 
     def __init__(self) -> None:
         self._clients: dict[_Client, None] = {}  # the oldest first
@@ -131,7 +131,7 @@ class ConnectionLimiter:
             self._clients.pop(client, None)
 
     def _evict_if_full(self, host: str) -> bool:
-        """Evict a connection if one from `host` would exceed the limit. Return False to reject the new one instead."""
+        """Make room for a connection from `host`, evicting another if needed. Return False to reject the new one."""
         if len(self._clients) < MAX_CONNECTIONS:
             return True
         for client in [client for client in self._clients if client.is_closed]:

@@ -16,7 +16,7 @@ from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.store.entry import Json
 
 WITH_FINDINGS: Final = "findings"
-"""The RPC request for `to_rpc`'s long form. Older nodes send None, and accept only the short form."""
+"""The health RPC's request for a response that includes the findings. Older nodes send None, and cannot parse them."""
 
 _HEALTHY: Final = Health("healthy", "all is well", "all is well")
 _MAX_SOURCE_LAG: Final = 60.0  # seconds, as in the alert KingbusSourceLagHigh
@@ -47,7 +47,7 @@ def assess(status: Status) -> Health:
 
 
 def combine(reports: Iterable[object], extra: Sequence[Finding] = ()) -> Health:
-    """Combine the nodes' verdicts, given as JSON, with `extra` findings. The cluster is down if all nodes are."""
+    """Combine the nodes' `Health` reports, given as JSON, with `extra` findings. The cluster is down if all are."""
     known = [item for item in reports if isinstance(item, dict)]
     down = all(item.get("state") == "down" for item in known)
     findings = [finding for item in known for finding in findings_of(item)]
@@ -55,7 +55,7 @@ def combine(reports: Iterable[object], extra: Sequence[Finding] = ()) -> Health:
 
 
 def to_rpc(health: Health, request: object) -> list[Json]:
-    """Encode the leader's verdict for a node that cannot reach its admin API."""
+    """Encode the leader's health as an RPC response, for a node that cannot reach the leader's admin API."""
     if request != WITH_FINDINGS:
         return [health.state, health.text]
     findings: list[Json] = [
@@ -66,7 +66,7 @@ def to_rpc(health: Health, request: object) -> list[Json]:
 
 
 def from_rpc(response: object) -> Health | None:
-    """Decode either form of `to_rpc`. Return None for anything else."""
+    """Decode the health that `to_rpc` encoded, with or without findings. Return None if the response is invalid."""
     match response:
         case ["healthy" | "degraded" | "down" as state, str(text), *findings]:
             return combine([{"state": state, "text": text, "findings": findings[0] if findings else []}])
@@ -75,7 +75,7 @@ def from_rpc(response: object) -> Health | None:
 
 
 def _health(state: HealthState, findings: Sequence[Finding]) -> Health:
-    """Return a verdict of `state`, or a healthy one if there are no findings."""
+    """Return a `Health` with `state` and the merged findings, or a healthy one if there are no findings."""
     merged = merge(findings)
     return Health(state, "; ".join(map(str, merged)), summarize(merged), merged) if merged else _HEALTHY
 
@@ -146,7 +146,7 @@ def _source_findings(status: Status) -> Iterator[Finding]:
 
 
 def _source_advice(status: Status) -> str:
-    """Suggest another source, unless the error already names a command or a page of the manual."""
+    """Return advice to fail over or switch the source, or "" if that would not help or the error has its own advice."""
     if status.source.state == "refused" and not status.source.missing:
         return ""  # the server responds: its login or settings need fixing, and another server would not help
     if any(hint in str(status.source.error) for hint in ("kingbus ", "docs/")):
@@ -177,7 +177,7 @@ def _duration(seconds: float) -> str:
 
 
 def _member_findings(members: Iterable[Member]) -> Iterator[Finding]:
-    """Yield the unreachable members, and how many more failures the quorum survives."""
+    """Yield findings for a cluster of two voters, and for unreachable members with how many more may fail."""
     known = list(members)
     down = [member.name for member in known if not member.connected]
     voters = [member for member in known if member.role != "learner"]

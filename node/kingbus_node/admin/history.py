@@ -47,7 +47,7 @@ class History:
 
 
 def merge_samples(responses: Iterable[object]) -> list[dict[str, object]]:
-    """Combine the nodes' responses into the cluster's last hour. Drop future samples from a clock that was ahead."""
+    """Merge the nodes' samples into the cluster's last hour. Drop future samples from a clock that was ahead."""
     found = [sample for body in responses if isinstance(body, list) for sample in body if isinstance(sample, dict)]
     now = time.time()
     return sorted((sample for sample in found if now - _PERIOD < _time(sample) < now + SAMPLE_INTERVAL), key=_time)

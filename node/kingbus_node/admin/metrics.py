@@ -30,7 +30,7 @@ disable_created_metrics()  # type: ignore[no-untyped-call]  # omit the ``_create
 
 
 class Metrics:
-    """The registry of one node. The histograms exist from the start; ``attach`` adds the metrics read at a scrape."""
+    """One node's Prometheus metrics. The histograms exist from the start; ``attach`` adds those read at a scrape."""
 
     def __init__(self, version: str) -> None:
         self._registry = registry = CollectorRegistry(auto_describe=False)
@@ -60,7 +60,7 @@ class Metrics:
 
 
 class _Latencies(Collector):
-    """The histograms that every commit feeds. Unlike those of `prometheus_client` they take no locks."""
+    """The commit, fsync and semi-sync latency histograms. Unlike those of `prometheus_client` they take no locks."""
 
     def __init__(self) -> None:
         self.commit, self.fsync, self.ack = LatencyHistogram(), LatencyHistogram(), LatencyHistogram()

@@ -23,7 +23,7 @@ from kingbus_node.admin.views import Binlog, Health, Member
 
 logger = logging.getLogger(__name__)
 
-HOP: Final = "Kingbus-Forwarded-By"  # the header with the name of the node that asks for a client
+HOP: Final = "Kingbus-Forwarded-By"  # marks a request that a node makes for a client; holds the node's name
 
 _TIMEOUT: Final = 1.5  # per peer, so that a hung node does not block the others' responses
 _LEADER_FIELDS: Final = ("source", "members", "protected", "archive", "losing")
@@ -49,7 +49,9 @@ class Peers:
     async def ask_all(
         self, request: web.Request, members: Sequence[Member], path: str, method: str = "GET"
     ) -> tuple[Mapping[str, tuple[int, object]], Sequence[str]]:
-        """Ask all other nodes with the credentials of `request`. Return each status and body, and who was silent."""
+        """Call `path` on all other nodes, with the credentials of `request`. Return the HTTP status and body by node
+        name, and the names of the nodes that did not respond.
+        """
         others = [member for member in members if member.name != self._node]
         responses = await asyncio.gather(*(self._request(request, member, method, path) for member in others))
         by_name = {m.name: response for m, response in zip(others, responses, strict=True) if response is not None}
@@ -131,14 +133,14 @@ def _describe(replica: Mapping[str, object]) -> str:
 
 
 def _is_refused(replica: Mapping[str, object]) -> bool:
-    """Return whether a replica was refused within the last day. It stays stopped until it is fixed or forgotten."""
+    """Return whether a replica's binlog request was refused within the last day, which stops its replication."""
     seen = replica.get("last_seen")
     return bool(replica.get("error")) and isinstance(seen, int) and time.time() - seen < _RECENT
 
 
 def _deduplicate(replicas: Sequence[object]) -> list[object]:
-    """Return all connected replicas, then each disconnected one's latest record, newest first. If that has no position,
-    an earlier record supplies it, unless the replica was refused: then it asked for a different one.
+    """Return one list of all nodes' replicas: the connected ones, then each disconnected one's latest record, newest
+    first. A record without a position takes it from an earlier one, unless the replica was refused.
     """
     known = [replica for replica in replicas if isinstance(replica, dict)]
     connected = [replica for replica in known if replica.get("connected", True)]
@@ -154,7 +156,9 @@ def _deduplicate(replicas: Sequence[object]) -> list[object]:
 
 
 def stranded_replicas(status: Mapping[str, object], purged: Sequence[Binlog]) -> list[object]:
-    """Return the disconnected replicas that need one of the `purged` files. By GTID, the final ROTATE is not needed."""
+    """Return the disconnected replicas that still need one of the `purged` files. A replica that connects by GTID does
+    not need a file of which it lacks only the final ROTATE event.
+    """
     if not purged:
         return []
     last, names = purged[-1], {file.name for file in purged}

@@ -68,7 +68,7 @@ class QueryHandlers:
         return await asyncio.get_running_loop().run_in_executor(self._probe_threads, check)
 
     async def metrics(self, _request: web.Request) -> web.Response:
-        """Serve the metrics. Scrapes need no token, so waiting ones share one collection that starts after them."""
+        """Serve the metrics. Anyone may scrape, so requests that wait together share one collection, to limit load."""
         requested = time.monotonic()
         async with self._scrape_lock:
             started, text = self._last_scrape
@@ -110,8 +110,8 @@ class QueryHandlers:
         return await self.merged_status(request, local_only=_is_local(request), disconnected=disconnected)
 
     async def merged_status(self, request: web.Request, *, local_only: bool, disconnected: bool) -> dict[str, object]:
-        """Return the status as JSON. ``local_only`` skips the other nodes; ``disconnected`` adds disconnected
-        replicas.
+        """Return the cluster's status as JSON, merged from all nodes unless ``local_only``. With ``disconnected`` it
+        also lists disconnected replicas.
         """
         status = await asyncio.to_thread(self._node.status)
         status = replace(status, verdict=assess(status))
@@ -173,7 +173,7 @@ class QueryHandlers:
         return response
 
     async def is_primary(self, request: web.Request) -> web.Response:
-        """Answer a load balancer's frequent health check from local state, without contacting the leader."""
+        """Tell a load balancer whether a server is the one to write to. Uses local state, without asking the leader."""
         server = request.match_info["server"]
         if await self._probe(lambda: self._node.is_primary(server)):
             return web.json_response({"primary": True})

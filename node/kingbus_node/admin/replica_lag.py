@@ -17,7 +17,7 @@ _LOOKAHEAD: Final = 64  # entries searched for the next one with events
 
 
 class ReplicaPositions:
-    """Look-ups for one status request. Replicas at the same log index share them, and none waits for the archive."""
+    """Finds replicas' binlog positions and lag for one status request. Caches by log index; never reads the archive."""
 
     def __init__(self, reader: LogReader) -> None:
         self._reader = reader
@@ -25,7 +25,7 @@ class ReplicaPositions:
         self._next_timestamps: dict[int, int | None] = {}
 
     def refresh(self, report: ReplicaReport) -> ReplicaReport:
-        """Move a report, which is up to a second old, to its `current_index`."""
+        """Return a replica's report, which is up to a second old, with its position advanced to `current_index`."""
         index = report.current_index
         if report.last_seen or not report.file or index <= report.index:
             return report
@@ -38,7 +38,9 @@ class ReplicaPositions:
         return replace(report, index=index, file=file, position=position, timestamp=timestamp)
 
     def lag_seconds(self, report: ReplicaReport, now: float) -> float | None:
-        """Return the age of the next event to send; of the last one sent if disconnected or the next is not on disk."""
+        """Return a replica's lag: the age of the next event to send. If the replica is disconnected or that event is
+        not on disk, return the age of the last one sent.
+        """
         if not report.last_seen and report.file:
             if report.index not in self._next_timestamps:
                 self._next_timestamps[report.index] = self._next_timestamp(report.index)

@@ -27,7 +27,7 @@ _MAX_NAME = 512  # of a binlog, including its directory
 
 
 class ServeBackend:
-    """The callbacks of `Supervisor`, and the leader's side of their RPCs. Thread-safe."""
+    """Passes the serve processes' requests (purge, source query, source status) to the leader. Thread-safe."""
 
     def __init__(
         self, config: Config, log: Log, cluster: Cluster, ingest: IngestManager, commands: AdminCommands

@@ -75,7 +75,7 @@ def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
 
 
 def admin_url(config: Config, listening: Address) -> str | None:
-    """Return the admin API's URL for other nodes; None if it listens on loopback and they are on other machines."""
+    """Return the admin API's URL for other nodes, or None if it listens on loopback and they are on other machines."""
     if config.admin.advertise is not None:
         return config.admin.advertise
     host, known = listening.host, config.raft.advertise or config.raft.listen
@@ -103,7 +103,9 @@ def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> 
 
 
 def _errant_gtids(sent: str, executed: ExecutedSet | None) -> str | None:
-    """Return the errant GTIDs for `Replica.only_there`. A long GTID set is truncated in the report, and gives None."""
+    """Return the GTIDs in `sent` that come from a source but are not in the log, for `Replica.only_there`. Return None
+    if there are none, or if `sent` was truncated because of its length.
+    """
     if not isinstance(executed, GtidSet) or not sent:
         return None
     try:
@@ -204,7 +206,7 @@ _LOCAL_KEYS: Final = ("file", "position", "executed")
 
 
 def leader_fields(local: Mapping[str, str | int | None]) -> dict[str, str | int | None]:
-    """Return the part of `replica_status` that the leader sends to followers. The rest is local, and may be long."""
+    """Return the fields of `replica_status` that the leader sends to followers, which know the others themselves."""
     return {key: value for key, value in local.items() if key not in _LOCAL_KEYS}
 
 

@@ -16,7 +16,7 @@ from kingbus_node.admin.views import Node
 
 
 class VerifyHandler:
-    """The handler that streams the subprocess's output. It allows one verification at a time."""
+    """The handler that verifies the log in a subprocess and streams its output. One verification runs at a time."""
 
     def __init__(self, node: Node) -> None:
         self._node = node

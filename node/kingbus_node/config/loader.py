@@ -1,4 +1,4 @@
-"""Reads the configuration from YAML and the environment, and words its errors."""
+"""Reads the configuration from YAML and the environment, and turns validation errors into readable messages."""
 
 from __future__ import annotations
 
@@ -149,7 +149,7 @@ def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings
 def _apply_environment(
     document: Mapping[object, object], environment: Mapping[str, str], where: str
 ) -> tuple[dict[str, object], dict[tuple[str, ...], str]]:
-    """Return the document with the overrides, and the name of the variable behind each overridden key."""
+    """Return the document with the environment's overrides applied, and the variable behind each overridden key."""
     result: dict[str, object] = {str(key): value for key, value in document.items()}
     names: dict[tuple[str, ...], str] = {}
     for name in sorted(environment):
@@ -170,7 +170,7 @@ def _apply_environment(
 
 
 def _environment_value(text: str) -> object:
-    """Parse a YAML list or mapping. Any other value stays a string, for the field's validator to convert."""
+    """Parse a variable's value if it is a YAML list or mapping. Others stay strings, for the field's validator."""
     text = text.strip()
     if text[:1] in ("[", "{") and not (":" in text and is_ip_address(text[1:-1])):
         try:
@@ -205,7 +205,7 @@ def _problem(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str
 
 
 def _may_show(location: tuple[int | str, ...], value: object) -> bool:
-    """Return False for a key that is named like a secret, and for an address with ``user:password@``."""
+    """Return whether an error may quote the value: not for a key named like a secret, or with ``user:password@``."""
     named = any(word in str(part).lower() for part in location for word in ("password", "token", "secret"))
     return not named and re.search(r":.*@", str(value), re.DOTALL) is None
 

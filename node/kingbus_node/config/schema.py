@@ -100,7 +100,7 @@ class RaftSettings(_Section):
     @field_validator("advertise", mode="before")
     @classmethod
     def _default_advertise_port(cls, value: object, info: ValidationInfo) -> Address | None:
-        """Default the port to that of ``listen``."""
+        """Parse ``advertise``, whose port defaults to that of ``listen``."""
         listen = info.data.get("listen")
         return (
             None if value is None else require_port(parse_address(value, RAFT_PORT if listen is None else listen.port))
@@ -376,7 +376,7 @@ def _conflicts(config: Config) -> Iterator[str]:
 
 
 def _insecure_raft_problems(raft: RaftSettings) -> Iterator[str]:
-    """Reject an unauthenticated Raft port: any peer can become the leader, and so obtain the source's password."""
+    """Yield errors in Raft's TLS settings. Without TLS, any client can become leader and get the source's password."""
     if raft.insecure and raft.tls.cert is not None:
         yield "raft.insecure is true, but raft.tls is set: expected one of them"
     exposed = [

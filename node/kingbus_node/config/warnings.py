@@ -56,7 +56,7 @@ def _archive_without_url(values: Mapping[str, str]) -> Iterator[str]:
 
 
 def _ignored_variables(environment: Iterable[str], settings: Iterable[str]) -> Iterator[str]:
-    """Name the variables that lack the double underscores. Their values are never shown."""
+    """Yield a warning for each variable that resembles a setting but lacks the double underscores. Shows no values."""
     spellings = {name.upper().replace(".", "_"): name for name in settings}
     for variable in sorted(environment):
         rest = variable.removeprefix(_PREFIX)

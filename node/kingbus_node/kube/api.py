@@ -31,7 +31,7 @@ class ApiError(Exception):
 
     @property
     def conflict(self) -> bool:
-        """Return whether the object changed concurrently or a `test` of the patch failed."""
+        """Whether the Kubernetes object changed concurrently, or a `test` operation of the patch failed."""
         return self.status in (409, 422)
 
 
@@ -62,7 +62,7 @@ class ServiceApi:
         return cls(server, namespace, account / "token", account / "ca.crt", kind)
 
     def get(self, name: str) -> Json:
-        """Read the object. Raises ApiError."""
+        """Return the Service or EndpointSlice called `name`. Raises ApiError."""
         return self._call("GET", name, None)
 
     def patch(self, name: str, operations: Sequence[Json], manager: str) -> Json:

@@ -1,4 +1,4 @@
-"""The cluster id that the operator assigned to this pod, for ``raft.expected_cluster``."""
+"""Reads the cluster id that the operator assigned to this pod. The module `raft.expected_cluster` enforces it."""
 
 from __future__ import annotations
 
@@ -7,6 +7,6 @@ from collections.abc import Mapping
 
 
 def expected_cluster(environ: Mapping[str, str] = os.environ) -> str | None:
-    """Return the id, "" if the pod was created before bootstrap, or None if no operator manages this node."""
+    """Return this pod's cluster id: "" if the pod was created before bootstrap, None if no operator manages it."""
     cluster_id = environ.get("KINGBUS_CLUSTER_ID", "")
     return cluster_id if cluster_id or environ.get("KINGBUS_LEADER_SERVICE") else None

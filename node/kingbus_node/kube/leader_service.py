@@ -35,7 +35,7 @@ _MAX_BACKOFF = 1.0
 
 
 class Services(Protocol):
-    """The required part of the Kubernetes API; see ``ServiceApi``."""
+    """The Kubernetes API calls that read and patch a Service or EndpointSlice; ``ServiceApi`` implements them."""
 
     def get(self, name: str) -> Json: ...
 
@@ -119,7 +119,7 @@ class LeaderService:
 
 
 def select_pod(services: Services, service: str, pod: str, term: int) -> bool:
-    """Point the Service at `pod`, the leader of `term`. Return False if it has a later term. Raises ApiError."""
+    """Point the Service at `pod`, the leader of `term`. Return False if a later leader has set it. Raises ApiError."""
     found = services.get(service)
     metadata, spec = found.get("metadata"), found.get("spec")
     if not isinstance(metadata, dict) or not isinstance(spec, dict):
@@ -149,7 +149,7 @@ def term_patch(metadata: Json, term: int) -> list[Json]:
 
 
 def term_of(annotations: Mapping[str, object]) -> int:
-    """Return the term in the annotations, or -1 if it is missing or not a number."""
+    """Return the Raft term of the leader that last patched an object, from its annotations; -1 if there is none."""
     try:
         return int(str(annotations.get(TERM_ANNOTATION)))
     except ValueError:

@@ -30,7 +30,7 @@ _RESYNC_POLLS: Final = 20  # after this many polls, the EndpointSlice is reread 
 
 
 class SourceService:
-    """A background thread that tracks the source while this node leads. `primary` returns the writable server."""
+    """A thread that points the source Service at the writable server, given by `primary`, while this node leads."""
 
     def __init__(self, slices: Services, name: str, primary: Callable[[], Address | None]) -> None:
         self._slices = slices
@@ -101,7 +101,7 @@ class SourceService:
 
 
 def resolve(server: Address | None) -> tuple[str, ...] | None:
-    """Return the server's IP addresses: none if its name does not exist, None if DNS gave no answer."""
+    """Return the server's IP addresses: an empty tuple if its name does not exist, None if DNS gave no answer."""
     if server is None:
         return ()
     try:
@@ -114,8 +114,8 @@ def resolve(server: Address | None) -> tuple[str, ...] | None:
 def update_slice(
     slices: Services, name: str, server: Address | None, addresses: Sequence[str] | None, term: int
 ) -> bool:
-    """Point the EndpointSlice at `server`. Return False if it is current or has a later `term`. Raises ApiError. With
-    `addresses` None it keeps only an address of this server: it must not lead to a former source.
+    """Point the EndpointSlice at `server`, unless a later term has set it, and return whether it changed. If
+    `addresses` is None (DNS is down), keep the current address only if it belongs to `server`. Raises ApiError.
     """
     live = slices.get(name)
     metadata = live.get("metadata")

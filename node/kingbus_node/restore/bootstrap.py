@@ -79,8 +79,8 @@ class Bootstrap:
         shutil.rmtree(self._staging, ignore_errors=True)
 
     def start(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
-        """Return the result, or after `wait` seconds the progress (``fetching``): then call again. Raises
-        CommandRejected.
+        """Start the bootstrap, or join the running one, and return its result. If that takes over `wait` seconds,
+        return the progress with ``fetching`` set; the caller then calls again. Raises CommandRejected.
         """
         if self._config.raft.listen is None:
             raise CommandRejected(HTTPStatus.CONFLICT, _NO_RAFT_LISTEN)
@@ -156,8 +156,8 @@ class Bootstrap:
         return BootstrapResult(created.cluster_id, str(created.incarnation), warnings=warnings)
 
     def _check_idle(self, catalog: ArchiveCatalog, before: ObjectMetadata | None) -> ObjectMetadata:
-        """Return the newest object. Raises CommandRejected if the archive has grown since `before`, or earlier (rule
-        3).
+        """Return the newest object. Raises CommandRejected if it is not `before`, or if this node has ever seen the
+        archive grow: its cluster may be running.
         """
         name, newest = catalog.parts[-1].name, catalog.newest()
         if newest is None:
@@ -172,7 +172,9 @@ class Bootstrap:
         return newest
 
     def _claim(self, catalog: ArchiveCatalog, end: LogState) -> None:
-        """Claim the archive (rule 4). The same incarnation may claim it again, after a crash or a lost response."""
+        """Create the claim object, so that only one node bootstraps from this archive. Raises CommandRejected if
+        another node has it. The same data directory may claim it again, after a crash or a lost response.
+        """
         position = 0 if end.file is None else end.file.end_pos
         bucket, name = catalog.bucket, f"{catalog.parts[0].name}/claim-{end.file_id}-{position}"
         owner = f"disk {self._cluster.incarnation} ".encode()
@@ -194,14 +196,14 @@ def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, byte
 
 
 def _file_start(newest: ObjectMetadata, entries: bytes) -> int:
-    """Return an entry of the object in which the last binlog file starts. Continuing a file needs all of it."""
+    """Return a log index in the object where the last binlog file starts. The download must begin with that object."""
     file = LogState.from_json(newest.snapshot).file
     begins = any(h.kind == Kind.DATA and h.flags & Flag.FILE_START for h in headers_in(entries))
     return newest.first if begins or file is None else file.start_index
 
 
 def _fill(log: Log, catalog: ArchiveCatalog, last: int, report: Callable[[int], None]) -> LogState:
-    """Append the complete transactions up to entry `last` and return the state after them. `report` gets progress."""
+    """Download complete transactions up to entry `last` into `log`, and return its state. `report` gets progress."""
     while log.last_index < last:
         report(log.last_index)
         obj, entries = _download(catalog, log.last_index + 1)
@@ -237,8 +239,8 @@ def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveC
 
 
 def _end_time(catalog: ArchiveCatalog, end: LogState) -> float:
-    """Return the time (Unix seconds) up to which the source was archived. This is the last event's time, because the
-    cluster may have been lagging or disconnected, but never later than the last entry's arrival.
+    """Return the Unix time up to which the source's commits are archived. It is the last event's time, because the
+    cluster may have lagged or been disconnected, but never later than that entry reached the cluster.
     """
     obj = catalog.lookup(end.index)
     times = [] if obj is None else [at for index, at in obj.times if index <= end.index]

@@ -116,7 +116,9 @@ _GIVEN_UP: Final = """
 
 
 def statements(restore: Restore, host: str, port: int, user: str, password: str) -> str:
-    """Return the script for the command-line client. Call this before `restore` starts serving. Raises StoreError."""
+    """Return the SQL script that replays the restore on a server, up to the target. Call this before `restore` starts
+    serving. Raises StoreError.
+    """
     state = restore.state
     end, source = state.executed, state.metadata.get(KEY_SOURCE)
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()

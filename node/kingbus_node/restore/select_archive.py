@@ -24,7 +24,7 @@ class _Archive(NamedTuple):
     end: LogState
 
     def supersedes(self, other: _Archive) -> bool:
-        """Return whether this archive continues `other` and has all its transactions; `other` may have grown since."""
+        """Return whether this archive continues `other` and has all its transactions, even those added later."""
         if other.parts[-1] not in self.parts[:-1]:
             return False
         if other.newest.last < self.parts[self.parts.index(other.parts[-1]) + 1].first:
@@ -36,8 +36,8 @@ class _Archive(NamedTuple):
 
 
 def open_archive(settings: ArchiveSettings, name: str | None = None, *, latest: bool = False) -> ArchiveCatalog:
-    """Open the archive called `name`, or else the only one at ``archive.url`` that is not superseded. With `latest`, a
-    named archive must not be superseded either. Raises RestoreError, BucketError.
+    """Open the archive called `name`, or else the only one at ``archive.url`` that no later archive supersedes. With
+    `latest`, a named archive must not be superseded either. Raises RestoreError or BucketError.
     """
     if settings.url is None:
         raise RestoreError("archive.url is not set in this configuration")

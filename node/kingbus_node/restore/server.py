@@ -49,8 +49,8 @@ class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
     def __init__(self, catalog: ArchiveCatalog, directory: Path, cache: int, target: RestoreTarget) -> None:
-        """Cache up to `cache` bytes in `directory`, which is emptied first. Raises RestoreError, StoreError or
-        OSError.
+        """Find `target` in the archive, and build the log that ends there in `directory`, which is emptied first.
+        `cache` limits the bytes of downloaded objects. Raises RestoreError, StoreError or OSError.
         """
         self._catalog = catalog
         self._directory = directory
@@ -84,7 +84,9 @@ class Restore:
         return self._supervisor
 
     def describe_end(self) -> str:
-        """Return when the last entry arrived, preceded by its source time if it lagged. Raises StoreError."""
+        """Return the time at which the restored log ends, as text: when its last entry reached the cluster, and also
+        when the source wrote it if that was much earlier. Raises StoreError.
+        """
         obj = self._catalog.lookup(self.last)
         arrived, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
         return (
@@ -123,7 +125,7 @@ class Restore:
                     yield last, without(last, files[first]) or newest
 
     def domains(self) -> Iterator[tuple[int, MariadbState]]:
-        """Yield each of several MariaDB domains with the GTID state at its start. Raises StoreError."""
+        """Yield each MariaDB domain, if there are several, with the GTID state at its first use. Raises StoreError."""
 
         def has(domain: int, executed: ExecutedSet) -> bool:
             return isinstance(executed, MariadbState) and executed.newest(domain) is not None
@@ -155,8 +157,8 @@ class Restore:
         return last
 
     def _fetch(self, index: int, seconds: float) -> None:
-        """Fetch an entry from the archive. A missing or corrupt object counts as purged, with everything before it, so
-        that a replica that needs it is refused instead of waiting forever, while other replicas are served.
+        """Fetch an entry from the archive. If its object is missing or corrupt, purge the log up to there: a replica
+        that needs the entry is then refused instead of waiting forever, and other replicas are still served.
         """
         try:
             self._cache.fetch(index, seconds)
@@ -213,7 +215,7 @@ class Restore:
         return state
 
     def _choose_start(self, log: Log) -> None:
-        """Start serving at the oldest source file of this history whose start can be read."""
+        """Make `log` start at the oldest binlog file since the last log reset whose beginning is readable."""
         log.set_remote(self._cache)
         state = log.state
         first = history_of(state) or 1
@@ -245,7 +247,9 @@ class Restore:
 def start_serving(
     restore: Restore, serve: ServeSettings, address: Address, directory: Path, *, one_time_user: bool
 ) -> str:
-    """Start serving, with the node's users and certificate if they are readable here. Return the SQL for the server."""
+    """Start serving `restore`, and return the SQL script that replays it on a server. Use the node's users and
+    certificate if they are readable here.
+    """
     users, password = serve.users_file, "…"
     user = None if one_time_user else replication_user(users)
     if user is None:
@@ -277,19 +281,17 @@ def start_serving(
 
 
 def _is_lost(error: RetryLaterError) -> bool:
-    """Return whether one object is missing or corrupt, while the store itself works."""
+    """Return whether a fetch failed because one archive object is missing or corrupt, while the store itself works."""
     return isinstance(error.__cause__, ObjectError | CorruptLogError)
 
 
 def _is_unreadable(error: RetryLaterError) -> bool:
-    """Return whether one object is missing, corrupt or in cold storage, while the store itself works."""
+    """Return whether a fetch failed because one archive object is missing, corrupt or in cold storage."""
     return _is_lost(error) or isinstance(error.__cause__, ColdObjectError)
 
 
 def _undo_purges(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
-    """Return an archive object with its purges undone, so that `Restore._choose_start` can choose the start of the
-    log.
-    """
+    """Return an archive object with its purge entries turned into no-ops, so that older binlogs can be restored."""
     kept, at = bytearray(), 0
     for header in headers_in(entries):
         if header.kind == Kind.PURGE:

@@ -60,7 +60,7 @@ class RestoreTarget:
 
 
 class StopPosition(NamedTuple):
-    """The stop position. `entry_index` is the first entry that is not served whole; `rest` is its served part."""
+    """Where the restored log ends. `entry_index` is the first entry not served whole; `rest` is its served part."""
 
     entry_index: int
     rest: Entry | None
@@ -80,10 +80,10 @@ class _Transaction(NamedTuple):
 
 
 class TargetResolver:
-    """The resolver of restore targets. Not thread-safe. Raises BucketError, ObjectError and RestoreError."""
+    """Finds a restore target in the archive. Not thread-safe. Raises BucketError, ObjectError and RestoreError."""
 
     def __init__(self, catalog: ArchiveCatalog, flavor: Flavor, last: int, history: int = 0) -> None:
-        """`last` is the archive's last entry, and `history` is `history_of` the state there."""
+        """`last` is the archive's last log index; `history` the binlog file id of the last log reset, or 0 if none."""
         self._history = history
         self._untimed = (0, 0, 0)  # a range of entries without arrival times, and the next recorded time
         self._catalog = catalog
@@ -106,7 +106,7 @@ class TargetResolver:
             ) from None
 
     def _search(self, target: RestoreTarget, first: int, last: int) -> StopPosition | None:
-        """Search the entries `first` to `last`. At a cold object, search after it and then before it."""
+        """Find the target in entries `first` to `last`. At an object in cold storage, search after it, then before."""
         self._first, self._last, self._earliest, self._untimed = first, last, _NEVER, (0, 0, 0)
         try:
             if target.timestamp is not None:
@@ -173,9 +173,9 @@ class TargetResolver:
         return None if reset is None else StopPosition(reset.entry.index, None)
 
     def _lower_bound(self, timestamp: int) -> ObjectMetadata | None:
-        """Return the last object before which everything was committed by `timestamp`. Arrival times give only a lower
-        bound, because the cluster may have been behind its source. From there, commit times ascend only until the next
-        source, which may start with old transactions of its own.
+        """Return the object at which the scan for `timestamp` starts: the last before which everything was committed by
+        then. Arrival times give only a lower bound, because the cluster may have lagged. From there, commit times
+        ascend only until the next source, which may start with old transactions of its own.
         """
         latest = timestamp - _MAX_SKEW * (self._flavor is Flavor.MYSQL)
         changes = _NEVER  # the first entry of the object in which the source changes
@@ -246,7 +246,9 @@ class TargetResolver:
         return self._cut(txn, txn.following) if txn.following else StopPosition(txn.last + 1, None)
 
     def _candidates(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
-        """Yield, for each history between resets, its first object and the last whose initial state lacks the GTID."""
+        """Yield the objects that may hold a GTID, which can recur after a log reset: each object with a reset, and
+        between resets the last object whose initial state `lacks` the GTID.
+        """
         history, high = self._history, self._last
 
         def is_older(obj: ObjectMetadata) -> bool:
@@ -321,8 +323,8 @@ class TargetResolver:
             yield _Transaction(entry, row, following, last.index, checksum, gtid, *timestamp)
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
-        """Return a transaction's commit time, and why it is uncertain. `logged` is MySQL's commit timestamp. MariaDB
-        logs the statement's start or ``SET TIMESTAMP``, so its arrival time is used, or else the next recorded one.
+        """Return a transaction's commit time, and why it is uncertain ("" if it is not). `logged` is MySQL's commit
+        timestamp. MariaDB logs none, so the time of arrival at the cluster is used, or else the next recorded one.
         """
         arrived = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
         if logged:

@@ -20,7 +20,7 @@ _TIMEOUT: Final = 5.0
 
 
 class RequiredIndexes:
-    """A callable that returns the oldest entries that each node's replicas need. `own` returns those of this node."""
+    """A callable that returns the oldest log indexes that replicas on any node need. `own` returns this node's."""
 
     def __init__(self, cluster: Cluster, own: Callable[[], Iterable[int]]) -> None:
         self._cluster = cluster
@@ -28,7 +28,7 @@ class RequiredIndexes:
         rpc.register(cluster, STREAM, lambda _: min(self._own(), default=None))
 
     def __call__(self) -> list[int]:
-        """Ask the other nodes, waiting a few seconds at most for each."""
+        """Return the log indexes that replicas need, waiting a few seconds at most for each other node's response."""
         found = list(self._own())
         for member in self._cluster.members():
             if member.address != self._cluster.address and member.reachable:

@@ -64,7 +64,7 @@ NO_ARCHIVE: Final = -1  # the value of the `archived` callback when no archive i
 
 
 class RetentionController:
-    """The retention controller. Start it with the node, and stop it before Raft is closed. Thread-safe."""
+    """A thread that purges expired binlogs; also runs purge commands. Thread-safe. Stop it before Raft is closed."""
 
     def __init__(
         self,
@@ -213,7 +213,7 @@ class RetentionController:
         return decision
 
     def purge_lost(self, name: str) -> None:
-        """Purge the files before `name`, which are lost, even if readers need them. Raises like `purge`."""
+        """Purge the files before `name`, which the archive has lost, even if readers need them. Raises like `purge`."""
         leader_term = self._catch_up()
         plan = PurgePlanner(self._log).to_file(name)
         with self._lock:
@@ -227,7 +227,7 @@ class RetentionController:
         }
 
     def _observed_ages(self, segments: Sequence[SegmentUse]) -> list[SegmentUse]:
-        """Limit each segment's age to the time for which this leader has seen it unchanged. No wall clock is used."""
+        """Return the segments with each age capped at how long this leader has seen it unchanged, by monotonic time."""
         now = time.monotonic()
         return [replace(seg, age=min(seg.age, now - self._seen[seg.first_index, seg.bytes])) for seg in segments]
 
@@ -274,7 +274,7 @@ class RetentionController:
             return freed
 
     def _catch_up(self) -> LeaderTerm:
-        """Wait until this leader has caught up. A new one may not yet know a file name that another node has shown."""
+        """Wait until this leader has applied all commits, so that it knows every file name that another node showed."""
         leader_term = self._cluster.leader_term()
         leader_term.barrier(time.monotonic() + _TIMEOUT)
         return leader_term

@@ -38,9 +38,7 @@ class ReaderAtRisk:
 def resumable_readers(
     disconnected: Iterable[ReplicaReport], connected: Iterable[ReplicaReport], first: int, now: float
 ) -> list[DisconnectedReader]:
-    """Return the readers in `disconnected` that could resume from a log that starts at `first`. `now` is in Unix
-    seconds.
-    """
+    """Return the readers in `disconnected` that could resume from a log starting at `first`. `now` is Unix time."""
     online = {r.user for r in connected if not r.registered and not r.once}
     latest = {
         (r.user, r.identity if r.registered else ""): r

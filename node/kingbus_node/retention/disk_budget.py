@@ -17,7 +17,7 @@ _TIMEOUT: Final = 2.0
 
 
 class ClusterCapacity:
-    """A callable that returns that size in bytes, or None if too few voters respond. Each gets a few seconds."""
+    """A callable that returns how many bytes of log fit on a majority of the voters' disks; None if too few respond."""
 
     def __init__(self, cluster: Cluster, log: Log, min_free_bytes: int) -> None:
         self._cluster = cluster

@@ -21,7 +21,7 @@ _RPC_TIMEOUT = 3.0
 
 
 class KnownReplicas:
-    """This node's view of that history. The caller starts and stops `file`."""
+    """The disconnected replicas that this node knows of, from all nodes. The caller starts and stops `file`."""
 
     def __init__(self, path: Path, log: Log, cluster: Cluster, supervisor: Supervisor) -> None:
         self._log = log

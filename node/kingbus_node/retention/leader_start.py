@@ -17,7 +17,9 @@ _POLL_INTERVAL = 10.0
 
 
 class LeaderStart:
-    """A callable that returns that index, or 0. It asks while the disk is full, and regularly with an archive."""
+    """A callable that returns the first log index on the leader's disk, or 0 if it did not ask or got no response. It
+    asks only while this node's disk is full, and periodically if there is an archive.
+    """
 
     def __init__(self, cluster: Cluster, log: Log, *, has_archive: bool) -> None:
         self._cluster = cluster

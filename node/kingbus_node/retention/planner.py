@@ -38,7 +38,7 @@ class PurgeBlocked:
 
 
 class PurgePlanner:
-    """The planner of purges. Not thread-safe."""
+    """Works out which binlog files a purge removes, and builds its log entry. Not thread-safe."""
 
     def __init__(self, log: Log) -> None:
         self._log = log
@@ -47,9 +47,7 @@ class PurgePlanner:
         ] = {}  # per committed, finished segment: file start, last event time
 
     def on_corruption(self, error: CorruptLogError) -> bool:
-        """Repair corruption, as a `CorruptionHandler` callback. A corrupt catalogue of binlog files is rebuilt at
-        once.
-        """
+        """Repair a corrupt segment, or rebuild a corrupt catalogue of binlog files. This is a `CorruptionHandler`."""
         if error.segment is not None:
             return self._log.on_corruption(error)
         self._log.rebuild_catalogue()
@@ -57,7 +55,7 @@ class PurgePlanner:
 
     @retry_after_repair
     def segments(self, now: float | None = None) -> list[SegmentUse]:
-        """Describe the segments for the policy. `now` is in Unix seconds, and defaults to the current time."""
+        """Return each segment's size and age, oldest first. `now` is in Unix seconds; by default the current time."""
         now = time.time() if now is None else now
         settled = self._log.commit_index  # the catalogue has every file up to this index
         state, files = self._log.state, self._log.segment_files()
@@ -134,7 +132,7 @@ class PurgePlanner:
         return self._up_to(state, newest, replicas)
 
     def _newest_event(self, first: int, last: int) -> int:
-        """Return the latest timestamp of these entries. Over a day ahead is ``SET TIMESTAMP``, not skew: ignore it."""
+        """Return the newest event time in entries `first` to `last`, ignoring any over a day ahead (SET TIMESTAMP)."""
         latest, found = int(time.time()) + _DAY, 0
         while first <= last:
             stamps = self._log.records_from(first, last)["timestamp"]
@@ -156,7 +154,7 @@ class PurgePlanner:
         return PurgeBlocked(catalogue.get(state.oldest_file), wanted - state.oldest_file, readers) if held else None
 
     def _catalogue(self, state: LogState) -> tuple[CatalogueReader, int]:
-        """Return the catalogue and its newest file id. On a full disk the state may already know a later file."""
+        """Return the catalogue of binlog files and its newest file id, which on a full disk may lag behind `state`."""
         settled = state.index <= self._log.commit_index
         catalogue = CatalogueReader(self._log.directory)
         return catalogue, state.file_id if settled else min(state.file_id, catalogue.last_id)
