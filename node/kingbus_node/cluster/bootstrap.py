@@ -83,7 +83,7 @@ class Bootstrapper:
             )
 
     def check_new(self, cluster_id: str | None, incarnation: int | None) -> None:
-        """Raise ChangeRefusedError if that cluster could not be bootstrapped here now. See `bootstrap`."""
+        """Raise ChangeRefusedError unless `cluster_id` could be bootstrapped on this node now. See `bootstrap`."""
         self._check_incarnation(incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
         with self._loop.lock:

@@ -50,7 +50,10 @@ CLOSE_SECONDS = 5.0
 
 
 class Cluster:
-    """This node's part in its cluster, and the log's only writer. Thread-safe; listeners may use only what says so."""
+    """This node's interface to its Raft cluster, and the log's only writer.
+
+    Thread-safe. A term or commit listener may use only the methods and properties that say so.
+    """
 
     def __init__(
         self,
@@ -84,7 +87,7 @@ class Cluster:
         self._options = options
         self._on_commit = on_commit
         self.bootstrap_advice: Callable[[], str] = lambda: ""
-        """Returns a text that replaces the suggestion to run `kingbus init`, or an empty string."""
+        """Returns advice for a new node's status to show instead of suggesting `kingbus init`; empty for none."""
         update_sole_address(journal, self._address, name, listens=listening is not None)
         settings = Settings(options.election_timeout)
         settings.append_bytes, settings.window_bytes = options.append_bytes, options.window_bytes
@@ -167,7 +170,7 @@ class Cluster:
 
     @property
     def waiting_for(self) -> str | None:
-        """A status message with advice, while this node lacks quorum contact or the cluster waits for voters."""
+        """What this node is waiting for (a quorum, or more voters), as a status message with advice; else None."""
         if not self.has_quorum_contact:
             return self._advice_if_new() or self._table.waiting_for()
         if not self.expected_voters:
@@ -198,9 +201,8 @@ class Cluster:
     def add_term_listener(self, listener: TermListener) -> None:
         """Call `listener` now and on every change: with a leader term when it is ready, and with None when it ends.
 
-        A term is ready once all earlier commits are applied here and the awaited voters have joined. Nothing more is
-        committed until the listener has heard of its end. All listeners run in Raft's thread, and must not block or
-        raise.
+        A term is ready once all earlier commits are applied here and the expected voters have joined. Nothing more is
+        committed until the listener is told of its end. Listeners run in Raft's thread, and must not block or raise.
         """
         self._terms.add_term_listener(listener)
 
@@ -281,9 +283,7 @@ class Cluster:
 
     @property
     def contact(self) -> float:
-        """A lower bound on the `time.monotonic` of the last quorum contact: see ``Raft.quorum_contact``. For listeners
-        too.
-        """
+        """A lower bound on the `time.monotonic` of the last ``Raft.quorum_contact``. Listeners may read it."""
         return self._contact
 
     @property
@@ -340,7 +340,7 @@ class Cluster:
         return self._journal.lacks_space(0 if progress is None else progress.total_bytes - progress.done_bytes)
 
     def repair(self, first_index: int) -> str:
-        """See `Repairer.repair_segment`."""
+        """Repair the segment that starts at `first_index` from another member, and return that member's name."""
         return self.repairer.repair_segment(first_index)
 
     # Streams outside Raft: see `Transport`

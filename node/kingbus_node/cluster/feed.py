@@ -19,8 +19,8 @@ from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import InvalidEntryError
 
 BUSY_SECONDS: Final = 0.002
-"""While each entry follows a commit within this time, the entry tells the followers of that commit. A separate message
-would wake every follower twice per commit. This is also the longest that it delays the replicas of a follower.
+"""If entries follow commits within this many seconds, the next entry carries the commit index to the followers. A
+separate message would wake each follower twice per commit. It is also the longest added delay for their replicas.
 """
 
 
@@ -47,7 +47,7 @@ class Feed(Protocol):
 
 
 class FeedSlot:
-    """The loop's slot for one feed. `attach` and `detach` are thread-safe; the rest is for the loop's thread."""
+    """Holds and drives the Raft loop's one `Feed`. Only `attach` and `detach` may be called from other threads."""
 
     def __init__(self, poll: select.epoll) -> None:
         self._poll = poll
@@ -94,7 +94,7 @@ class FeedSlot:
                 self._acknowledge()
 
     def pull(self) -> bool:
-        """Report new commits, then append what the feed has if the log is idle. Returns whether the feed was read."""
+        """Report new commits to the feed, then read it if the whole log is committed. Return whether it was read."""
         if self.next_entry_due and time.monotonic() >= self.next_entry_due:
             self.next_entry_due = 0.0
         if self._attached is None:
@@ -116,7 +116,7 @@ class FeedSlot:
             return idle
 
     def _acknowledge(self) -> tuple[Feed, LeaderTerm] | None:
-        """Report new commits, and return what is attached afterwards."""
+        """Report new commits to the feed. Return the feed and its leader term, or None if none is attached any more."""
         if self._attached is None:
             return None
         feed, leader_term = self._attached

@@ -58,8 +58,9 @@ class LeaderForwarder:
         commands: Mapping[str, Callable[..., object]],
         proof: Callable[[], str] = lambda: "",
     ) -> None:
-        """Register `commands` by their RPC names on the stream `stream`, with a timeout of `timeout`. `proof`
-        returns proof of this node's admin token; a leader that has a token rejects any other proof.
+        """Register `commands`, keyed by RPC name, for streams of the kind `stream`. `timeout` is seconds per command.
+
+        `proof` returns proof of this node's admin token; a leader that has a token rejects any other proof.
         """
         self._cluster = cluster
         self._stream = stream
@@ -73,9 +74,7 @@ class LeaderForwarder:
         rpc.register(cluster, stream, self._handle)
 
     def __call__(self, command: Callable[P, T], *arguments: P.args, **options: P.kwargs) -> T:
-        """Run `command` on the leader. Raises LeaderlessError, or CommandRejected if it is rejected or the leader is
-        lost.
-        """
+        """Run `command` on the leader, and return its result. Raises LeaderlessError or another CommandRejected."""
         name = self._names.get(command)
         if name is None:
             raise LookupError(f"the command {command!r} is not registered for forwarding")
@@ -153,7 +152,7 @@ class LeaderForwarder:
 
 
 class _LeaderChanged:
-    """A check for a change of leader, which ends the wait for a leader that hangs."""
+    """A callable that returns True once another node has been leader for a while, to stop waiting for a hung one."""
 
     def __init__(self, cluster: Cluster, leader: str) -> None:
         self._cluster, self._leader = cluster, leader
@@ -170,7 +169,7 @@ class _LeaderChanged:
 
 @contextlib.contextmanager
 def leadership_errors() -> Iterator[None]:
-    """Translate the loss of leadership into LeaderlessError, or into Declined if the outcome is unknown."""
+    """Translate the loss of leadership into LeaderlessError, or into CommandRejected if the outcome is unknown."""
     try:
         yield
     except OutcomeUnknownError as error:

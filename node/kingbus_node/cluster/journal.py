@@ -85,7 +85,7 @@ class Journal:
         self.corrupt_tail = 0
         """The index of a corrupt uncommitted entry, which prevents this node from replicating its log; 0 if none."""
         self.on_corruption: Callable[[int], None] = lambda _entry: None
-        """Is called with the index of an unreadable entry. It must not block."""
+        """A callback that receives the index of an unreadable entry. It must not block."""
         log.sync()
         self._commit_floor = log.commit_index
         self._identity = load_identity(log.directory, holds_log=log.last_index > 0)
@@ -133,7 +133,7 @@ class Journal:
 
     @property
     def corrupt_tail_reason(self) -> str | None:
-        """The status message for ``corrupt_tail``, or None. Once that entry is committed, other nodes have it."""
+        """The status message for ``corrupt_tail``; None if there is none, or it is committed and so can be repaired."""
         if self._log.commit_index >= self.corrupt_tail:
             return None
         return f"uncommitted entry {self.corrupt_tail} of its log is corrupt"
@@ -163,7 +163,7 @@ class Journal:
             return None
 
     def last_at_most(self, index: int, term: int) -> int:
-        """Use a binary search, since terms never decrease along the log."""
+        """Return the last index up to `index` whose term is at most `term`, by binary search: terms never decrease."""
         low, high = self.first_index - 1, min(index, self.last_index)
         if high >= self._last_term_start:
             if self._log.last_term <= term:
@@ -217,8 +217,7 @@ class Journal:
     def append(self, entries: Sequence[Entry]) -> None:
         """Append `entries`, all or none. Raises LogFullError; after LogFailedError the node must stop.
 
-        A corrupt or misplaced entry raises CorruptEntryError if it is from a peer, and InvalidEntryError if it is
-        local.
+        A corrupt or misplaced entry raises CorruptEntryError if it is from a peer, and otherwise InvalidEntryError.
         """
         before, term = self.last_index, self._log.last_term
         try:
@@ -236,7 +235,7 @@ class Journal:
                 self._last_term_start, term = index, entry.term
 
     def truncate_from(self, index: int) -> None:
-        """Raises StoreError, and removes nothing, if an entry is committed. After LogFailedError the node must stop."""
+        """Remove the entries from `index` on, or raise StoreError if one is committed. LogFailedError is fatal."""
         self.clear_read_cache()
         if index <= self.corrupt_tail:
             self.corrupt_tail = 0
@@ -266,7 +265,7 @@ class Journal:
         return Snapshot(index, state.term, configuration, json.dumps(state.to_json(), sort_keys=True).encode())
 
     def reset(self, snapshot: Snapshot) -> None:
-        """Raises ProtocolError, changing nothing, for an unusable snapshot. After LogFailedError the node must stop."""
+        """Replace the log with `snapshot`, or raise ProtocolError if that is unusable. LogFailedError is fatal."""
         try:
             state = LogState.from_json(json.loads(snapshot.state))
         except (ValueError, KeyError, TypeError, IndexError) as error:

@@ -77,7 +77,10 @@ class _Proposed:
 
 
 class LeaderTerm:
-    """One leader term. Thread-safe, but not for listeners. Once it has ended, its methods raise ConsensusError."""
+    """The handle for proposing entries during one term as leader. Once it has ended, its methods raise ConsensusError.
+
+    Thread-safe, but term and commit listeners must not call it.
+    """
 
     def __init__(self, terms: LeaderTermTracker, leadership: Leadership, term: int) -> None:
         self.term = term
@@ -172,7 +175,7 @@ class LeaderTerm:
             self._check_free_space()
 
     def _check_free_space(self) -> None:
-        """The caller holds the core's lock."""
+        """Raise NoSpaceError if this disk, or too many others, are nearly full. The caller holds the core's lock."""
         if self._driver.raft.storage.low_on_space:
             raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
         if self._leadership.quorum_lacks_space():
@@ -210,8 +213,7 @@ class LeaderTerm:
         return index if raft.leadership is self._leadership and not self.ended else None
 
     def is_committed(self, index: int) -> bool:
-        """Return whether this term's entry `index` is committed and readable. Raises OutcomeUnknownError if it may be
-        lost.
+        """Return whether this term's entry `index` is committed and readable; OutcomeUnknownError if it may be lost.
 
         After the term has ended, the core's commit index proves nothing: the next leader may have committed a different
         entry at that index. Simulation: ``commit-by-index``, seed 7.
@@ -260,7 +262,7 @@ class LeaderTerm:
     # Membership
 
     def change_members(self, make: Callable[[Configuration], Configuration], deadline: float) -> None:
-        """Commit what `make` derives from the committed configuration. Raises ChangeRefusedError or DeadlineError."""
+        """Commit the result of `make(current configuration)`. Raises ChangeRefusedError or DeadlineError."""
         index, retry_until = 0, min(deadline, time.monotonic() + QUORUM_RETRY_SECONDS)
         while not index:
             version, refusal = self._terms.version, None
@@ -330,7 +332,7 @@ class LeaderTermTracker:
         self._commit_listeners: list[CommitListener] = []
         self._term_listeners: list[TermListener] = []
         self._notifications: deque[LeaderTerm | None] = deque()
-        self._last_queued: LeaderTerm | None = None  # the last value appended to _to_tell
+        self._last_queued: LeaderTerm | None = None  # the last value appended to _notifications
         self._notified: LeaderTerm | None = None
 
     # Updates from the core
@@ -404,7 +406,7 @@ class LeaderTermTracker:
     # Queries and waiting
 
     def fresh_leader_term(self) -> LeaderTerm:
-        """Like `leader_term`, but consult the core first. The caller does not hold the core's lock."""
+        """Refresh from the core, and return the current leader term. The caller must not hold the core's lock."""
         with self.driver.lock:
             self.refresh()
         return self.leader_term()
@@ -436,7 +438,7 @@ class LeaderTermTracker:
             return self.changed.wait_for(condition, max(0.0, deadline - time.monotonic()))
 
     def wait_for_change(self, version: int, seconds: float) -> bool:
-        """Wait until the state differs from `version`, or proposals are no longer accepted."""
+        """Wait until the state is newer than `version`, or proposals are no longer accepted. False on a timeout."""
         with self.changed:
             return self.changed.wait_for(
                 lambda: self.version != version or self.failure is not None or self.closing or self.current is None,

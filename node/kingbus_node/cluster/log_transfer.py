@@ -82,8 +82,9 @@ class Throttle:
 
 
 class SegmentServer:
-    """The sending side of a copy or repair. `rate` limits each copy. `on_suspect` gets suspect entries; it must not
-    block.
+    """Serves this node's segments to peers that copy or repair their log, at up to `rate` bytes per second each.
+
+    `on_suspect` receives the index of an entry that a peer reports as corrupt. It must not block.
     """
 
     def __init__(self, log: Log, rate: int, on_suspect: Callable[[int], None] = lambda _entry: None) -> None:
@@ -178,7 +179,10 @@ def _read(
 
 
 class Copier:
-    """The receiving side of a copy. Except for ``progress``, it is for the loop's thread, which `wake` wakes."""
+    """Copies the leader's segments to this node. Only the loop's thread, which `wake` wakes, may call its methods.
+
+    ``progress`` may be read from any thread.
+    """
 
     def __init__(
         self,
@@ -280,7 +284,7 @@ class Copier:
         return self._thread is not None and not self._thread.is_alive()
 
     def result(self) -> tuple[StagedLog | None, tuple[str, Install] | None]:
-        """Return the staged log and the held-back message, and reset for the next copy."""
+        """Return the copied log and the held-back (peer, snapshot), either may be None, and reset for the next copy."""
         found = self._staged, self._held_snapshot
         self._has_leftovers = (self._log.directory / INCOMING).exists()
         self._staged = self._held_snapshot = self._thread = self._progress = None

@@ -61,7 +61,7 @@ _COMMIT_SLICE: Final = 512
 _INLINE_BYTES: Final = 128 << 10
 """More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
 _REVIEW_SECONDS: Final = 0.01
-"""While short syncs follow one another, the observer is updated and the mark is written this often.
+"""While short syncs follow one another, the seconds between updates of the observer and calls of `Log.flush_mark`.
 
 A new term and new commits reach the observer at once.
 """
@@ -585,7 +585,7 @@ class Loop:
     # Syncing and committing
 
     def _claim_sync(self, now: float) -> bool:
-        """Register a sync with the core if one is due, and return whether it is. The caller holds ``lock``."""
+        """Register a sync with the core if one is due. Return whether it was due. The caller holds ``lock``."""
         if not self.raft.unsynced:
             return False
         self.raft.sync_started()
@@ -691,7 +691,7 @@ class Loop:
             raft.suspend(reason, now)
 
     def _record_names(self, now: float) -> None:
-        """On the leader, record the name and priority that each member reports in the configuration.
+        """On the leader, write the name and priority from each member's greeting into the configuration.
 
         A witness stays one unless its own settings give it a priority. A cluster that has only ever had one member
         records nothing, so that the member can still change its address.

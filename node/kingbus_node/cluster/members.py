@@ -56,7 +56,7 @@ class MemberStatus:
 
 
 class MemberTable:
-    """The member table, derived from the configuration and the peers' greetings."""
+    """Looks up the members' names, addresses and status, in the Raft configuration and the peers' greetings."""
 
     def __init__(self, loop: Loop, terms: LeaderTermTracker) -> None:
         self._loop, self._raft, self._terms = loop, loop.raft, terms
@@ -140,7 +140,10 @@ class MemberTable:
         return None if address is None else self.name_of(address)
 
     def find(self, name: str) -> str | None:
-        """Return a member's address, or None. Raises ChangeRefusedError if ambiguous. The caller holds the lock."""
+        """Return the address of the member with this name or address, or None. The caller holds the loop's lock.
+
+        Raises ChangeRefusedError if several members have the name.
+        """
         members = self._raft.configuration.members
         if self._raft.configuration.get(name) is not None:
             return name

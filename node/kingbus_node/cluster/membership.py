@@ -18,9 +18,7 @@ PROBE_SECONDS = 5.0
 
 
 class Membership:
-    """The membership commands. They raise NotLeaderError, ChangeRefusedError, or DeadlineError if they may still
-    succeed.
-    """
+    """The membership commands. They raise NotLeaderError, ChangeRefusedError or DeadlineError (outcome unknown)."""
 
     def __init__(
         self, loop: Loop, terms: LeaderTermTracker, table: MemberTable, transport: Transport, *, listens: bool
@@ -83,7 +81,7 @@ class Membership:
         return hello.name if name in ("", address) else name
 
     def remove(self, name: str, deadline: float) -> None:
-        """Remove the member with this name or address, and wait for the commit. A leader then transfers leadership.
+        """Remove the member with this name or address, and wait for the commit. A removed leader then steps down.
 
         Raises ChangeRefusedError for an unknown member, the last voter, or a removal that would lose the quorum.
         """

@@ -30,10 +30,10 @@ class Metadata:
     def update(
         self, leader_term: LeaderTerm, make: Callable[[Mapping[str, Json]], dict[str, Json]], deadline: float
     ) -> int | None:
-        """Propose the new values that `make` derives from the latest metadata. Raises ConsensusError, or what `make`
-        does.
+        """Propose the new values that `make` derives from the latest metadata.
 
-        Returns the index of the uncommitted entry, or None if nothing changes. Nothing is proposed on an error.
+        Returns the index of the uncommitted entry, or None if nothing changes. Raises ConsensusError or the errors of
+        `make`, and then proposes nothing.
         """
         if not self._lock.acquire(timeout=max(0.0, deadline - time.monotonic())):
             raise DeadlineError("timed out waiting for another metadata change: check that the cluster has a quorum")

@@ -95,7 +95,7 @@ class Repairer:
         self._thread = threading.Thread(target=self._run, name="repair", daemon=True)
 
     def start(self) -> None:
-        """Start with the corruption that was found when the log was opened."""
+        """Start the thread, which first repairs the corruption that was found when the log was opened."""
         self._thread.start()
 
     def close(self) -> None:
@@ -113,7 +113,7 @@ class Repairer:
             return sum(suspect.corrupt for suspect in self._suspects.values())
 
     def report(self, entry: int, *, known: bool = False) -> None:
-        """Report the segment that holds `entry`, or `FILES`, as suspect, or as `known` corrupt. Does not block."""
+        """Queue the segment that holds `entry` (or `FILES`) for repair, without blocking. `known`: it is corrupt."""
         try:
             first = self._first_of(entry)
         except PurgedError:
@@ -180,9 +180,7 @@ class Repairer:
         return discarded
 
     def on_read_error(self, corruption: CorruptLogError) -> bool:
-        """Schedule a repair, as `Log.on_corruption`. Returns False: the reader that hit the corruption retries by
-        itself.
-        """
+        """Schedule a repair, as the `Log.on_corruption` callback. Returns False: the reader retries by itself."""
         self.report(corruption.segment or 0)
         return False
 
@@ -248,7 +246,10 @@ class Repairer:
         return ""
 
     def _check_tail(self, suspect: _Suspect) -> str:
-        """Verify the uncommitted tail. It cannot be repaired: peers may lack those entries, or have different ones."""
+        """Verify the uncommitted tail, and discard it if corrupt and safe. Return the remaining problem, if any.
+
+        It cannot be repaired: peers may lack those entries, or have different ones.
+        """
         index = find_corrupt_tail(self._log)
         if index is None:
             self._discard_tail(None)

@@ -45,7 +45,7 @@ def call(
     timeout: float,
     is_cancelled: Callable[[], bool] = lambda: False,
 ) -> object:
-    """Return the response of `member`. Raises RpcError on failure, after `timeout`, or once `is_cancelled` holds."""
+    """Send `request` to `member`, and return the response. Raises RpcError, also on `timeout` or `is_cancelled`."""
     line = _line(request)
     if len(line) > _MAX_REQUEST:
         raise UnsupportedRequestError(f"the request is too large: {len(line)} bytes")

@@ -17,7 +17,7 @@ SHORT_SYNC_SECONDS: Final = 0.01
 
 
 class Standby:
-    """The standby thread, and the turn that lets only one of the two threads run a round at a time.
+    """The thread that runs the Raft loop's rounds while the loop's own is in a slow sync. Only one runs at a time.
 
     :param run_round: runs one round without syncing, and returns False if the loop is ending
     :param wake: ends the wait in the current round

@@ -136,8 +136,8 @@ class Configuration:
     def encode(self) -> bytes:
         """Encode the configuration, little-endian.
 
-        Header: version u8, member count u16, awaited u16 (from version 2), retired count u16 and incarnations u64 (from
-        version 3). Each member: role u8, priority i16, incarnation u64, two lengths u16, address, name.
+        Header: version u8, member count u16, expected voters u16 (from version 2), retired count u16 and incarnations
+        u64 (from version 3). Each member: role u8, priority i16, incarnation u64, two lengths u16, address, name.
         """
         if self.retired == _NOT_RECORDED:
             out = [_HEAD.pack(2 if self.expected_voters else 1, len(self.members))]

@@ -162,7 +162,7 @@ class Raft:
 
     @property
     def has_unsynced_growth(self) -> bool:
-        """Whether an unsynced configuration adds several voters, and so must not be sent: see ``_check_change``."""
+        """Whether the newest configuration adds several voters and is unsynced: see ``Leadership._check_change``."""
         if self.configuration_index <= self.durable_index or len(self._configurations) < 2:
             return False
         return len(self.configuration.voters) > len(self._configurations[-2][1].voters) + 1
@@ -212,7 +212,7 @@ class Raft:
 
     @property
     def _is_sole_voter(self) -> bool:
-        """Whether this node is the sole voter, and not a follower that passes an old configuration in which it was.
+        """Whether this node is the only voter now, and not a follower replaying a time when it was.
 
         Simulation: ``stale-sole-voter``, case slow-copy.
         """
@@ -320,7 +320,7 @@ class Raft:
         return greeting is not None and bool(greeting.cluster) and self._has_right_incarnation(voter)
 
     def _adopt_cluster_id(self, peer: str) -> bool:
-        """Persist the leader's cluster id if this node has none, before any other state. Return whether it did."""
+        """Persist the leader's cluster id if this node has none, before any other state. Return whether it did so."""
         greeting = self._greetings.get(peer)
         if self.data_dir.identity.cluster or greeting is None or not greeting.cluster:
             return False
@@ -453,7 +453,10 @@ class Raft:
         self.suspended = reason
 
     def messages(self, now: float, *, announce: bool = True) -> list[tuple[str, Message]]:
-        """Return the messages to send, in order; the state that they reveal is durable. See ``Leadership.flush``."""
+        """Return and clear the queued (peer, message) pairs, to send in order. `announce`: see ``Leadership.flush``.
+
+        The term, vote and acknowledgements that they reveal are already durable.
+        """
         self._advance(now)
         if self.leadership is not None:
             self.leadership.flush(announce=announce)
@@ -684,7 +687,10 @@ class Raft:
         return self.now - self._leader_contact < self.settings.election_timeout
 
     def _up_to_date(self, last_index: int, last_term: int) -> bool:
-        """Compare a candidate's last entry with this node's (3.6.1). Simulation: ``vote-for-any-log``, seed 1."""
+        """Return whether a candidate's log is at least as up-to-date as this node's (3.6.1).
+
+        Simulation: ``vote-for-any-log``, seed 1.
+        """
         own = self.storage.last_index
         return (last_term, last_index) >= (self._term_at(own), own)
 
@@ -802,8 +808,7 @@ class Raft:
         self._election_deadline = self._random_deadline()
 
     def _record_quorum_contact(self, contact: int) -> None:
-        """Record the leader's last quorum contact, which a heartbeat gives in this node's clock: see
-        `Append.prev_term`.
+        """Record when the leader last had quorum contact. `contact` is from a heartbeat: see `Append.prev_term`.
 
         The heartbeat alone proves no quorum: a leader that is partitioned together with this node keeps sending until
         it steps down. Nor does its arrival time: it may have been delayed, or queued while this process was paused.

@@ -52,7 +52,7 @@ def is_successor(cluster: str) -> bool:
 
 
 def _service(address: str) -> str:
-    """Return the host name without the pod's name, such as ``orders-nodes.shop.svc``."""
+    """Return the Kubernetes Service's part of a pod's address, such as ``orders-nodes.shop.svc``."""
     return address.rpartition(":")[0].partition(".")[2]
 
 

@@ -59,7 +59,7 @@ class DurableProgress:
     acknowledged: int = 0
 
     def merge(self, other: DurableProgress) -> DurableProgress:
-        """Merge two reports about the same incarnation."""
+        """Return the furthest progress that this report and `other`, about the same incarnation, show together."""
         acknowledged = max((report.term, report.acknowledged) for report in (self, other))[1]
         term, committed = max(self.term, other.term), max(self.committed, other.committed)
         return replace(self, term=term, committed=committed, acknowledged=acknowledged)
@@ -67,7 +67,7 @@ class DurableProgress:
 
 @dataclass(frozen=True, slots=True)
 class PeerHistory:
-    """One node's knowledge of a peer's incarnations.
+    """What a node remembers about a peer. It is sent to that peer, which can then detect that it has lost state.
 
     :param incarnations: the durable progress of each incarnation of the peer that the node has seen
     :param retired: the retired incarnations of all members; a 0 has no meaning here
@@ -100,7 +100,7 @@ EMPTY_GREETING = Greeting()
 
 
 def successor_id(cluster: str) -> str:
-    """Return an id for a cluster bootstrapped from the log of `cluster`. An id given in a command has no dot."""
+    """Return a new id for a cluster bootstrapped from the log of `cluster`. Only such ids contain a dot."""
     return f"{cluster}.{secrets.token_hex(4)}" if cluster else str(uuid.uuid4())
 
 

@@ -24,7 +24,7 @@ logger = logging.getLogger(__name__)
 
 _REPLICATE = Mode.REPLICATE
 _PROMPT_BYTES = 64 << 10
-"""With no more than this in flight, entries arrive as promptly as a separate message, and so announce a commit."""
+"""With at most this many bytes in flight, the commit index sent with entries needs no separate notification."""
 
 
 class Core(Protocol):
@@ -189,9 +189,7 @@ class Leadership:
         return contact if contact > self._elected_at else self._raft.campaign_start
 
     def _majority_contact(self) -> float:
-        """Like `quorum_contact`, but no earlier than the election, so that a new leader gets a full election
-        timeout.
-        """
+        """Return the last quorum contact, or the election time if later: a new leader gets a full election timeout."""
         configuration = self._raft.configuration
         return configuration.majority([self._contact(v) for v in configuration.voters])
 
@@ -508,11 +506,10 @@ class Leadership:
     # Leadership transfer (3.10)
 
     def transfer(self, target: str | None) -> str:
-        """Stop accepting proposals, wait until `target` (None: the best voter) has the whole log, and send it
-        TimeoutNow.
+        """Start a leadership transfer to `target` (None: the best voter). Proposals are refused meanwhile.
 
-        Returns the target's address, or raises ChangeRefusedError if it is not eligible. The transfer is aborted after
-        an election timeout. This node then stays leader, unless it cannot write.
+        The target gets TimeoutNow once it has the whole log. Returns its address, or raises ChangeRefusedError if it is
+        not eligible. After an election timeout the transfer is aborted; this node stays leader, unless it cannot write.
         """
         raft = self._raft
         chosen = target or self._best_voter()
@@ -535,7 +532,7 @@ class Leadership:
         return chosen
 
     def _best_voter(self, *, at_once: bool = False) -> str | None:
-        """Return the eligible voter with the longest matching log, or None.
+        """Return the address of the best voter to transfer leadership to (longest matching log), or None.
 
         A witness is chosen only if no other voter has been sent all committed entries. Entries in flight count, because
         a transfer waits for them. With `at_once` it cannot wait, so only a voter with the whole log outranks a witness.

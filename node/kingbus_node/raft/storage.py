@@ -76,7 +76,7 @@ class Storage(Protocol):
 
     @property
     def low_on_space(self) -> bool:
-        """Whether the remaining space is reserved for short entries, such as a purge, and those the leader has."""
+        """Whether the disk is nearly full: the rest is kept for short entries (a purge) and those the leader has."""
 
     def term_at(self, index: int) -> int | None:
         """Return the term of an entry from ``first_index`` - 1 to ``last_index``, else None. Index 0 has term 0."""
@@ -99,14 +99,14 @@ class Storage(Protocol):
     def read(self, index: int, max_bytes: int) -> Sequence[Entry]:
         """Return entries from `index` on: at most `max_bytes`, but at least one entry.
 
-        Raises PurgedError after a concurrent purge, or CorruptLogError, which a later repair may end.
+        Raises PurgedError after a concurrent purge, or CorruptLogError until the segment is repaired.
         """
 
     def control_entry(self, kind: Kind, body: bytes, index: int, term: int) -> Entry:
         """Create a no-op or configuration entry."""
 
     def control_body(self, entry: Entry) -> bytes:
-        """Return the body of a ``control_entry`` entry. Raises ProtocolError if a peer's does not match its kind."""
+        """Return the body of a no-op or configuration entry. Raises ProtocolError if a peer sent an invalid one."""
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
         """Return the last configuration up to ``commit_floor`` and all later ones, in order, with their indexes."""

@@ -24,9 +24,9 @@ from kingbus_node.util.crc import crc32
 
 FRAME_SIZE: Final = 12
 MAX_HEAD: Final = 64 << 20
-"""The largest head is a snapshot's state: the GTID sets of many servers, and the cluster metadata."""
+"""The size limit of a frame's head. The largest is a snapshot's state: many GTID sets, and the cluster metadata."""
 MAX_TAIL: Final = 160 << 20
-"""One entry may have 64 MiB of events, a packet table and a meta field."""
+"""The size limit of a frame's tail. One entry may have 64 MiB of events, a packet table and a meta field."""
 
 _FRAME = struct.Struct("<III")
 _KEEPALIVE = struct.Struct("<BQ")
@@ -140,7 +140,7 @@ class FrameReader:
         return self._buffer[self._end : end if pending >= _LONG and end <= size else None]
 
     def _move(self, pending: int, buffer: memoryview) -> None:
-        """Move the `pending` pending bytes to the start of `buffer`, which becomes the buffer."""
+        """Move the `pending` undecoded bytes to the start of `buffer`, and receive into that from now on."""
         buffer[:pending] = self._buffer[self._start : self._end]
         self._buffer, self._start, self._end = buffer, 0, pending
 

@@ -107,7 +107,7 @@ def encode(greeting: Hello | Refusal) -> bytes:
 
 
 def _encode_history(history: PeerHistory) -> bytes:
-    """Encode `both_voters_index` u64, two counts u16, four u64 for each of `rows`, and a u64 for each of `retired`."""
+    """Encode `both_voters_index` u64, two counts u16, four u64 per `incarnations` item, and one u64 per `retired`."""
     head = _HISTORY.pack(history.both_voters_index, len(history.incarnations), len(history.retired))
     rows = [_PROGRESS.pack(d.incarnation, d.term, d.committed, d.acknowledged) for d in history.incarnations]
     return b"".join([head, *rows, struct.pack(f"<{len(history.retired)}Q", *history.retired)])

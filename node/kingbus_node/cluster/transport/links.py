@@ -35,7 +35,7 @@ class LinkError(RaftError):
 
 
 class Lane:
-    """One connection of a link, with a receive buffer of `buffer` bytes and a send queue of at most `limit`."""
+    """One of a link's two TCP connections, with a receive buffer of `buffer` bytes and a send queue up to `limit`."""
 
     def __init__(self, connection: socket.socket, *, buffer: int, limit: int) -> None:
         self.connection = connection
@@ -57,9 +57,9 @@ class Lane:
         self.received_bytes = 0
 
     def send_now(self, frame: list[Part]) -> list[Part]:
-        """Send a short frame at once if nothing is queued before it. Returns what is left to `queue`.
+        """Send a short frame at once if nothing is queued before it. Returns the unsent parts, to pass to `queue`.
 
-        Any error is left for `flush` to meet again. TLS must retry a write with the same bytes, and gets them there.
+        Errors are ignored here: `flush` retries with the same bytes, as TLS requires, and raises them.
         """
         data = frame[0]
         if self._queue or len(frame) > 1 or type(data) is not bytes:

@@ -135,7 +135,7 @@ class _Attempt:
 
 
 class Transport:
-    """The provider of links and streams to peers. Thread-safe.
+    """Dials and accepts connections to peers: links for Raft, and streams for everything else. Thread-safe.
 
     :param listener: a listening socket, which the transport then owns; None to accept no connections
     :param address: this node's advertised address
@@ -430,9 +430,7 @@ class Transport:
                 connection.close()
 
     def _evict_handshake(self) -> None:
-        """At the limit, drop one handshake, so that idle connections cannot lock members out. The caller holds the
-        lock.
-        """
+        """At the limit, drop a handshake, so idle connections cannot lock members out. Call with ``_changed`` held."""
         if len(self._handshakes) < MAX_HANDSHAKES:
             return
         oldest = choose_eviction(self._handshakes)
