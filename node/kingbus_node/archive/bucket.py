@@ -59,7 +59,7 @@ class ColdObjectError(BucketError):
 
     @property
     def first(self) -> int:
-        """The first entry that the object holds."""
+        """The index of the first log entry that the object holds."""
         return int(self.name.rpartition("/")[2])
 
 
@@ -84,7 +84,9 @@ class Bucket:
         return self._client.get()
 
     def create(self, name: str, data: bytes) -> bool:
-        """Create an object; False if it exists, even from this request, retried. Raises BucketError, OSError."""
+        """Create an object. Return False if it already exists, which may be due to an earlier try of this very request.
+        Raises BucketError, OSError.
+        """
         if self._directory is not None:
             return _create_file(self._directory / name, data)
         try:
@@ -96,7 +98,7 @@ class Bucket:
         return True
 
     def read(self, name: str, end: int) -> bytes:
-        """Read at most `end` bytes: an object's size is not trusted. Raises NoObjectError, BucketError."""
+        """Return an object's first `end` bytes at most: its size is not trusted. Raises NoObjectError, BucketError."""
         try:
             if self._directory is not None:
                 with (self._directory / name).open("rb") as file:
@@ -114,7 +116,7 @@ class Bucket:
             raise self._error("read from", error) from error
 
     def list_indexes(self, directory: str, after: int) -> list[int]:
-        """Return the first `PAGE` 20-digit names above `after` in a directory, ascending. Raises BucketError."""
+        """Return the first indexes of up to `PAGE` objects that start after `after`, ascending. Raises BucketError."""
         last = f"{after:020d}"
         try:
             if self._directory is not None:  # a file system lists files unsorted

@@ -36,11 +36,13 @@ _PART: Final = ".part"
 
 
 class ArchiveCache:
-    """The archive cache. It is this process's `RemoteSegments`, and fills the directory for the others. Thread-safe."""
+    """The local cache of archive objects. It implements `RemoteSegments` for the archive process, and the other
+    processes read the directory that it fills. Thread-safe.
+    """
 
     def __init__(self, directory: Path, catalog: ArchiveCatalog, limit: int, min_free: int = 0) -> None:
-        """`limit` and `min_free` are in bytes. Files from an earlier process are deleted: they may be of another
-        log.
+        """`limit` is the cache's size, and `min_free` the disk space to leave free, in bytes. Files from an earlier
+        process are deleted: they may belong to another log.
         """
         self.directory = directory
         self.catalog = catalog
@@ -71,7 +73,7 @@ class ArchiveCache:
         self._record_success(obj)
 
     def recheck(self, seconds: float = 25.0) -> None:
-        """Try the last failed read again if that is due, so that `last_error` ends even if the reader has left."""
+        """Retry the last failed read when that is due, so that `last_error` clears even if no reader asks again."""
         if self.last_error() and time.monotonic() >= self._recheck_at:
             try:
                 self._record_success(self._fetch(self._failed[0], seconds, read_ahead=False))
@@ -112,7 +114,7 @@ class ArchiveCache:
             self._remove(firsts[-1])
 
     def _find(self, index: int, seconds: float) -> ObjectMetadata:
-        """Look up an object. Lookups are serialized, because concurrent readers usually want the same one."""
+        """Return the object that holds entry `index`. Lookups take turns, as readers usually want the same one."""
         if not self._lookup_lock.acquire(timeout=seconds):
             raise TimeoutError
         try:

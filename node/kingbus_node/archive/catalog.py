@@ -105,7 +105,7 @@ class ArchiveCatalog:
             raise
 
     def following(self, obj: ObjectMetadata, count: int) -> list[int]:
-        """Return the first entries of up to `count` objects after this one, from cached listings only."""
+        """Return the first indexes of up to `count` objects after `obj`, for read-ahead. Uses cached listings only."""
         number = self._part_of(obj.first)
         known = self._listings[number].cached_from(obj.first)[1 : 1 + count]
         return [first for first in known if first < self._end_of(number)]
@@ -116,7 +116,7 @@ class ArchiveCatalog:
         return None if first is None else self.read(object_name(self.parts[-1].name, first))
 
     def first_from(self, index: int) -> int | None:
-        """Return the first entry of the first object that starts at or after `index`, in its part's valid range."""
+        """Return the first index of the next object that starts at or after `index`, within its part's valid range."""
         for number in range(max(0, self._part_of(index)), len(self.parts)):
             page = self._listings[number].list_after(max(index, self.parts[number].first) - 1)
             if page and page[0] < self._end_of(number):
@@ -124,7 +124,7 @@ class ArchiveCatalog:
         return None
 
     def oldest(self, index: int) -> int | None:
-        """Return the first stored entry from `index` on, bypassing the cache. None suggests a wrong location."""
+        """Return the lowest archived index from `index` on, bypassing the cache. None suggests a wrong location."""
         self.clear_cache()
         try:
             return index if self.lookup(index) is not None else self.first_from(index)
@@ -147,7 +147,7 @@ class ArchiveCatalog:
             index = found[0].start_index
 
     def sizes(self, newest: ObjectMetadata) -> Sizes:
-        """Return the totals from the oldest existing object to `newest`, using the objects' running totals."""
+        """Return the number and total size of the objects up to `newest`, from the running totals in their metadata."""
         origin = self._origin
         if origin is None:
             count = size = 0
@@ -210,8 +210,8 @@ class ArchiveCatalog:
 
 
 def unlisted_files(log: Path, state: LogState, before: Callable[[int, int], Iterable[FileInfo]]) -> list[FileInfo]:
-    """Return the binlog files that the catalogue in `log` lacks, oldest first: a copied log lists only those that start
-    in the copy. `before` lists the older ones, like `ArchiveCatalog.files_before`.
+    """Return the binlog files that the catalogue in the directory `log` lacks, oldest first. A log that was copied
+    lists only the files that start in the copy. `before` lists the older ones, like `ArchiveCatalog.files_before`.
     """
     known = CatalogueReader(log)
     if state.file is None or known.first_id <= state.oldest_file:

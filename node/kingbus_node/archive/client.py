@@ -1,4 +1,4 @@
-"""The core process's client of the archive process: it supervises it, sends it requests, and tracks its progress."""
+"""The core process's side of the archive process: supervises it, sends it requests, and tracks its progress."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class ArchiveClient:
             self._thread.join(2 * _EXIT_TIMEOUT)
 
     def set_parts(self, parts: Sequence[Part], *, writes: bool) -> None:
-        """Send the process the archive's current parts. `writes` is true on the node that should upload."""
+        """Send the archive's current parts to the archive process. `writes` is true on the node that should upload."""
         message: Message = {"op": "parts", "parts": [list(part) for part in parts], "writes": writes}
         if message != self._parts_message:
             self._parts_message = message
@@ -102,12 +102,12 @@ class ArchiveClient:
         self._request("forget", _TIMEOUT, index)
 
     def oldest(self, index: int) -> int | None:
-        """Call `ArchiveCatalog.oldest` in the archive process. Raises RetryLaterError."""
+        """Return the lowest archived index from `index` on (`ArchiveCatalog.oldest`). Raises RetryLaterError."""
         found = self._request("oldest", _TIMEOUT, index).get("oldest")
         return found if isinstance(found, int) else None
 
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
-        """Call `ArchiveCatalog.files_before` in the archive process. Raises RetryLaterError."""
+        """Yield the archived binlog files before entry `index`, down to the id `oldest`. Raises RetryLaterError."""
         while (
             isinstance(rows := self._request("files", 10 * _TIMEOUT, index, oldest=oldest).get("files"), list) and rows
         ):
@@ -117,8 +117,8 @@ class ArchiveClient:
                 yield file
 
     def file_start(self, index: int) -> FileStart | None:
-        """Return the start of the file that begins with an entry, or None if it is unreadable. Raises
-        RetryLaterError.
+        """Return the name, time and initial state of the binlog file that begins at entry `index`; None if its object
+        is unreadable. Raises RetryLaterError.
         """
         match self._request("start", _TIMEOUT, index).get("start"):
             case [str(name), int(started), dict(before)]:

@@ -47,7 +47,9 @@ _TIMEOUT: Final = 10.0
 
 
 def _conflict_message(url: str | None) -> str:
-    """Return the conflict message. Show it only once the conflict is recorded, or it would follow to a new URL."""
+    """Return the error for an archive that another cluster also writes to. Show it only once the conflict is in the
+    cluster metadata; otherwise it would still be shown after ``archive.url`` is changed.
+    """
     return (
         f"{url} holds binlogs that differ from this log: a cluster that was copied from this one also writes there. "
         "Archiving has stopped. Give this cluster another archive.url (docs/archive.md#a-copy-of-a-cluster)"
@@ -55,7 +57,9 @@ def _conflict_message(url: str | None) -> str:
 
 
 class ArchiveController:
-    """The archive's coordinator on a node. Call `start` and `stop` once, and stop it before the archive."""
+    """The controller that tells the archive process where and whether to upload, and handles gaps in the archive. Call
+    `start` and `stop` once, and stop it before the `ArchiveClient`.
+    """
 
     def __init__(
         self,
@@ -167,7 +171,7 @@ class ArchiveController:
             self._cluster.repairer.report(corrupt)
 
     def _update_recoverable(self) -> None:
-        """Update `recoverable`. An entry's arrival time is no guide: the cluster may have been hours behind."""
+        """Update `recoverable` from the source's time. Arrival times would mislead: the cluster may be hours behind."""
         now, source = time.time(), self._source()
         state, stored = self._log.state, self._archive.state.stored
         if source.state is SourceState.CONNECTED and source.lag_seconds is not None:
@@ -184,7 +188,7 @@ class ArchiveController:
             self.recoverable = max(self.recoverable or 0.0, min(written, self._source_time)) or None
 
     def _check_store(self) -> None:
-        """Run the tasks that may block on the object store."""
+        """List the archive-only binlog files, and check the archive for gaps. This may block on the object store."""
         state = self._log.state
         if KEY_ARCHIVE not in state.metadata:
             return
@@ -206,8 +210,8 @@ class ArchiveController:
                 rpc.call_leader(self._cluster, _MISSING_RPC, missed, _TIMEOUT)
 
     def _files_before(self, index: int, oldest: int) -> Iterable[FileInfo]:
-        """Return a batch of `ArchiveCatalog.files_before`. Ask the leader first: it is faster and needs no object
-        store.
+        """Return a batch of the binlog files before entry `index`, newest first, down to the id `oldest`. Ask the
+        leader before the archive: that is faster and needs no object store.
         """
         if not self._cluster.is_leader:
             with contextlib.suppress(rpc.RpcError):
@@ -217,7 +221,7 @@ class ArchiveController:
         return islice(self._archive.files_before(index, oldest), _MAX_FILES)
 
     def _handle_files(self, index: object) -> object:
-        """Handle a follower's `_files_before` request from this node's catalogue; None if it lacks the file."""
+        """Return the binlog files before entry `index` to a follower; None if no known file starts there."""
         with contextlib.suppress(StoreError):
             known = CatalogueReader(self._log.directory)
             file = known.starting_from(index, known.first_id, known.last_id) if isinstance(index, int) else None
@@ -234,7 +238,7 @@ class ArchiveController:
             )
 
     def _missing_entry(self) -> int | None:
-        """Return an entry that is missing from the archive, but needed here to list older files or for a reader."""
+        """Return an index that the archive lacks but this node needs, for a reader or to list older files."""
         state, known = self._log.state, CatalogueReader(self._log.directory)
         index = self._archive.state.missing or 0
         if state.oldest_file < known.first_id <= known.last_id:
@@ -246,7 +250,7 @@ class ArchiveController:
             self._missed = missed
 
     def _first_boundary(self) -> int:
-        """Return the first local entry at a transaction boundary. A part must not start inside a transaction."""
+        """Return the first local index at a transaction boundary. A part must not start inside a transaction."""
         index = self._log.retained_index
         state = self._log.state_at(index - 1)
         while state.open_index is not None and index <= self._log.commit_index:
@@ -280,7 +284,7 @@ class ArchiveController:
         self._purge(file.name)
 
     def _new_part(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
-        """Return the new value of `KEY_ARCHIVE` if a new part must start; otherwise an empty dict."""
+        """Return the metadata change that starts a new archive part, or an empty dict if none is needed."""
         known, cluster = metadata.get(KEY_ARCHIVE), self._cluster.cluster_id
         has_moved = isinstance(known, dict) and known.get("foreign") not in (None, self._archive.url)
         if isinstance(known, dict) and known.get("cluster") == cluster and not has_moved:

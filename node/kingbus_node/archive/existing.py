@@ -25,7 +25,7 @@ def archive_names(bucket: Bucket) -> list[str]:
 
 
 class ExistingArchives:
-    """Lists the bucket on its own thread, so that status never waits for the store. Thread-safe."""
+    """A watcher for archives of earlier clusters. It has its own thread, so status never waits for it. Thread-safe."""
 
     def __init__(self, settings: ArchiveSettings, is_empty: Callable[[], bool]) -> None:
         """`is_empty` returns whether the node still has no cluster."""

@@ -55,12 +55,12 @@ class ObjectError(StoreError):
 
     @property
     def with_advice(self) -> str:
-        """The message with advice, for an archive's newest object, which blocks everything while it is unreadable."""
+        """The message with advice on what to do. Used for the newest object: archiving stops while it is unreadable."""
         return f"{self}. If it is corrupt, move it out of the bucket"
 
 
 class KeysError(ObjectError):
-    """The keys are missing or do not fit. The object itself may be intact."""
+    """The encryption keys are missing, or are not those of the object. The object itself may be intact."""
 
     @property
     def with_advice(self) -> str:
@@ -85,7 +85,7 @@ class ObjectMetadata:
     length: int = 0  # its own size in the store, once it is uploaded
 
     def up_to(self, last: int) -> ObjectMetadata:
-        """Cut off after entry `last`, for a log that diverged there. A transaction open there counts as cancelled."""
+        """Return a copy that ends at entry `last`, as where a log diverged. A transaction open there is cancelled."""
         times = [(index, at) for index, at in self.times if index <= last]
         return replace(self, last=last, times=times, cancelled=True)
 

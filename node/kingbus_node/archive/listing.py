@@ -31,14 +31,14 @@ class ObjectListing:
         return page
 
     def cached_from(self, index: int) -> Sequence[int]:
-        """Return the last object that starts at or before entry `index` and some later ones, from cached pages only."""
+        """Return the first indexes of the object at or before entry `index` and of some later ones, from the cache."""
         for page in self._pages:
             if page[0] <= index <= page[-1]:
                 return page[bisect_right(page, index) - 1 :]
         return ()
 
     def up_to(self, index: int) -> int | None:
-        """Ask the store for the last object that starts at or before entry `index`."""
+        """Return the first index of the last object that starts at or before entry `index`, by asking the store."""
         found, high = 0, index  # no object starts between `high` and `index`
         start = max((page[-1] - 1 for page in self._pages if page[-1] <= index), default=0)
         while found < high:

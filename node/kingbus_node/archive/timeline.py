@@ -23,7 +23,9 @@ class FileStart(NamedTuple):
 
 
 def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
-    """Return the first file start from entry `index` on in its object; None if unreadable. Raises BucketError."""
+    """Return the first start of a binlog file at or after entry `index`, in the object that holds that entry. Return
+    None if there is none or the object is unreadable. Raises BucketError.
+    """
     try:
         found = catalog.entries(index)
     except (ObjectError, ColdObjectError):
@@ -45,8 +47,8 @@ def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
 
 
 def oldest_file_object(catalog: ArchiveCatalog) -> tuple[int | None, bool]:
-    """Bisect the metadata for the first entry of the oldest readable object in which a file can start, which is where a
-    restore can begin. Also return whether an older object is in cold storage. Raises BucketError, ObjectError.
+    """Find where the earliest restore can begin: the oldest readable object in which a binlog file can start. Return
+    its first index, and whether an older object is in cold storage. Raises BucketError, ObjectError.
     """
     first, newest = catalog.first_from(1), catalog.newest()
     if first is None or newest is None:

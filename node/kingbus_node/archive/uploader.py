@@ -56,7 +56,7 @@ class GapError(StoreError):
 
 
 class CommitTimes:
-    """Samples of the commit index over time, kept until they are archived. Their precision is the sampling interval."""
+    """The times at which entries were committed, to within the sampling interval, kept until they are archived."""
 
     def __init__(self, watermark: Watermark) -> None:
         self._watermark = watermark
@@ -85,7 +85,7 @@ class CommitTimes:
             return self._samples[0][1] / 1000 if self._samples and self._samples[0][1] else None
 
     def sample(self) -> int:
-        """Take a sample, and return the last visible entry."""
+        """Record the time if more entries have become visible, and return the index of the last visible one."""
         with self._lock:
             visible = self._watermark.visible_index
             if visible > self._seen:
@@ -167,9 +167,9 @@ class Uploader:
         return True
 
     def _is_unchanged(self) -> bool:
-        """Return whether the newest object is unchanged: some stores accept two simultaneous uploads and keep the
-        later. Raises GapError if it is missing: uploads to the wrong file system or bucket must not justify local
-        deletes.
+        """Return whether the last uploaded object is still ours: some stores accept two simultaneous uploads and keep
+        the later. Raises GapError if it is missing, so that uploads to the wrong file system or bucket do not cause
+        local binlogs to be deleted.
         """
         if self.newest is None:
             return True
@@ -197,7 +197,7 @@ class Uploader:
         )
 
     def _find_end(self) -> LogState | None:
-        """Return the state after the last archived entry."""
+        """Return the log's state after the last archived entry; None while this log is behind the archive."""
         try:
             newest = self._catalog.newest()
             return self._state_before(self._catalog.parts[-1].first) if newest is None else self._resume_after(newest)
@@ -236,7 +236,7 @@ class Uploader:
         return header.index, header.term, header.body_crc
 
     def _state_before(self, index: int) -> LogState:
-        """Return the state to resume from: before `index`, or if that has left the disk, the first unpurged entry."""
+        """Return the log's state before entry `index`, or before the first unpurged entry if `index` left the disk."""
         self._segments.refresh()
         if index < self._segments.oldest:
             index = max(index, self._segments.state_at(self._watermark.visible_index).first_index)

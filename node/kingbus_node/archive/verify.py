@@ -61,7 +61,7 @@ class _ColdRun(NamedTuple):
 
 
 def _walk_past_cold(catalog: ArchiveCatalog) -> Iterator[tuple[ObjectMetadata, bytes] | str | _ColdRun]:
-    """Walk the whole archive, and yield each run of cold objects in their place."""
+    """Like `walk`, for the whole archive, but yield one `_ColdRun` for consecutive objects in cold storage."""
     index, run = catalog.first_from(1), None
     while index is not None:
         try:
@@ -92,13 +92,13 @@ def history_of(state: LogState) -> int:
 
 
 def break_in(meta: Meta) -> str | None:
-    """Return the metadata key with which an entry resets the log or skips purged transactions, if it does."""
+    """Return `KEY_RESET` if an entry resets the log, `KEY_ACCEPTED_PURGED` if it skips purged GTIDs, else None."""
     metadata = meta.json if isinstance(meta.json, dict) else {}
     return next((key for key in (KEY_RESET, KEY_ACCEPTED_PURGED) if metadata.get(key)), None)
 
 
 def given_up_in(meta: Meta) -> str:
-    """Return the GTIDs that the new source lacks if an entry is a forced source switch; else an empty string."""
+    """Return the GTIDs that an entry abandons by forcing a switch to a source that lacks them; '' for other entries."""
     metadata = meta.json if isinstance(meta.json, dict) else {}
     settings = metadata.get(KEY_SETTINGS)
     return str(settings.get("accept_missing") or "") if KEY_SOURCE in metadata and isinstance(settings, dict) else ""
@@ -127,7 +127,7 @@ class _Point(NamedTuple):
 
 @dataclass(slots=True)
 class Verification:
-    """A verification run and its counters."""
+    """One verification of a whole archive, with counts of what it has checked so far."""
 
     cold: int = 0  # objects that were skipped because they are in cold storage
     read: int = 0  # bytes of entries verified
@@ -186,7 +186,7 @@ def arrival_time(obj: ObjectMetadata, index: int) -> int:
 
 
 def _boundaries(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]]:
-    """Yield the entries that start a binlog file, where replay can begin, and the breaks with their descriptions."""
+    """Yield (index, '') where a binlog file starts, and (index, description) where a restorable range ends."""
     at = HEADER_SIZE
     for header in headers_in(entries):
         if header.index > obj.last:

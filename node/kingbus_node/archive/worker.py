@@ -193,7 +193,7 @@ class ArchiveWorker:
             self._upload(state, part)
 
     def _upload(self, state: _UploadState, part: str) -> None:
-        """Upload objects until `state` is replaced."""
+        """Upload objects and record the progress in `state`, until the leadership or the archive's parts change."""
         backoff = Backoff(0.5, 30.0)
         uploader: Uploader | None = None
         while state is self._upload_state:
@@ -271,7 +271,7 @@ class ArchiveWorker:
             self._send(self._state())
 
     def _reload_keys(self) -> None:
-        """Reload the key file. If it is missing or invalid, keep the current keys."""
+        """Reload the encryption key file. If it is missing or invalid, keep the current keys."""
         cache = self._cache
         if cache is not None:
             try:
@@ -300,7 +300,7 @@ class ArchiveWorker:
 
 
 def _record_earliest(state: _UploadState, catalog: ArchiveCatalog, known: int | None) -> int | None:
-    """Record the oldest restorable file in `state`, and return its object. `known` is the previous result."""
+    """Record the oldest restorable binlog file in `state`. Return its object's first index, the next `known`."""
     index, state.cold = oldest_file_object(catalog)
     if index != known:
         start = None if index is None else file_start(catalog, index)

@@ -50,7 +50,7 @@ def backup_lock_holder(query: Query) -> str:
 
 
 def _lock_holders(query: Query, kind: str) -> str:
-    """Describe who holds metadata locks of this kind. Returns '' without SELECT on performance_schema."""
+    """Describe the sessions that hold this kind of metadata lock; '' if the account cannot read performance_schema."""
     try:
         rows = query(
             "SELECT DISTINCT PROCESSLIST_ID AS Id, PROCESSLIST_USER AS User, PROCESSLIST_HOST AS Host "

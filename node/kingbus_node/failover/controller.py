@@ -192,7 +192,7 @@ class FailoverController:
         return _result(promotion.to, str(progress.old_source or promotion.former), progress)
 
     def _find_running(self, to: str | None, *, accept_loss: bool) -> Promotion | None:
-        """Return the promotion in progress if it does what this command asks for, and its server still answers."""
+        """Return the promotion in progress if it does what this command asks for, and its target still answers."""
         promotion = Promotion.current(self._topology.state.metadata)
         if promotion is None or not self._topology.is_managed or (accept_loss and not promotion.accept_loss):
             return None
@@ -202,7 +202,7 @@ class FailoverController:
         return None if self._topology.polls.get(target, LastPoll()).failed else promotion
 
     def _find_finished(self, to: str | None) -> PromotionResult | None:
-        """Return the last promotion if this command repeats it, and its server is a working source."""
+        """Return the last promotion's result if this command repeats it, and its target is still a working source."""
         source = self._topology.source()
         match self._topology.state.metadata.get(KEY_LAST_PROMOTION):
             case [int(number), str(target), str(former), int(at)] if (
@@ -223,7 +223,7 @@ class FailoverController:
         return replace(_result(target, former, progress), already_done=True)
 
     def _is_writable(self, source: Address) -> bool:
-        """Ask the source now: the last poll may be from just before it failed."""
+        """Return whether the source is writable and being read. Polls anew: it may have failed since the last poll."""
         if self._topology.polls.get(source, LastPoll()).failed:
             return False
         try:
@@ -349,7 +349,7 @@ class FailoverController:
             self._woken = False
 
     def _reconcile(self, leader_term: LeaderTerm, settings: SourceSettings) -> None:
-        """Reconcile until the leader term ends or the source settings differ from `settings`."""
+        """Keep the managed servers in their intended state until the term ends or `settings` are out of date."""
         start_at = time.monotonic() + self._topology.config.raft.election_timeout  # see rule 2
         while not self._is_over(leader_term) and (left := start_at - time.monotonic()) > 0:
             self._sleep(leader_term, left)

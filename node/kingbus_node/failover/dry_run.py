@@ -57,7 +57,7 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
 
 
 def _statements(status: ServerStatus, action: Callable[[ManagedServer], object]) -> list[str]:
-    """Return the statements that `action` would send to a server like this one."""
+    """Return the SQL that `action` would send to a server with the flavor and semi-sync plugin of `status`."""
     script = Script()
     action(SERVER_CLASSES[status.flavor](script, old_plugin=status.old_plugin))
     return script.lines

@@ -120,7 +120,7 @@ class _Poller:
         self._interrupter.close()
 
     def _filters(self, status: ServerStatus) -> tuple[str, ...] | None:
-        """Return the binlog filters, or None to retry later. The query may hang, so it gets its own connection."""
+        """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
         if status.commits_waiting and status.executed == (self.last_poll.status or status).executed:
             return None
         with contextlib.suppress(SourceError), connect_admin(self._endpoint, self._settings, self._uuid) as server:

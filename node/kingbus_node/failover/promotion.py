@@ -66,7 +66,7 @@ class Progress:
 
 
 class PromotionRunner:
-    """The runner of promotions. Every method is idempotent, so any leader can repeat it."""
+    """Runs the steps that make a candidate the source. Every method is idempotent, so any leader can repeat it."""
 
     def __init__(self, topology: Topology, ingest: IngestManager, switcher: SourceSwitcher) -> None:
         self._topology = topology
@@ -137,8 +137,9 @@ class PromotionRunner:
         timeout: float | None,
         failed: Address | None = None,
     ) -> None:
-        """Wait up to `timeout` seconds until the candidate has applied the current log. None sets no timeout, unless
-        the failed source `failed` returns intact: then waiting would keep a usable source from taking writes.
+        """Wait until the candidate `server` has applied the current log; raise CommandRejected after `timeout` seconds.
+        None means no limit, unless the old source `failed` comes back intact: waiting on would keep it from taking
+        writes.
         """
         log_gtids, started = self._topology.state.executed, time.monotonic()
         if log_gtids is None:
@@ -230,7 +231,7 @@ class PromotionRunner:
     def make_writable(
         self, leader_term: LeaderTerm, target: Address, progress: Progress, request: Promotion | None = None
     ) -> None:
-        """Make the recorded source writable, once the cluster acknowledges its commits."""
+        """Make `target`, which the metadata names as the source, writable once the cluster acknowledges its commits."""
         with self._topology.changing(target) as server:
             status = server.poll()
             if status.upstream is not None:

@@ -1,4 +1,4 @@
-"""Pure functions that decide from the polls whether the source is protected.
+"""Pure functions that decide from the polls whether the source is protected: whether a failover would be lossless.
 
 There are two separate conditions. Every commit that a client saw succeed must be in the log: the source needs semi-sync
 without a timeout, and no other replica that acknowledges. And some candidate must be ready for promotion.
@@ -72,7 +72,9 @@ class Candidate:
 def candidate_problems(
     endpoint: Address, poll: LastPoll, state: LogState, earlier: ExecutedSet | None, server_id: int
 ) -> Iterator[str]:
-    """Yield why a server cannot be promoted. `earlier`: the log's earlier GTIDs. `server_id`: as replicas see it."""
+    """Yield why a server cannot be promoted. `earlier` is the log's GTID set of about 10 s ago, to detect lag.
+    `server_id` is the cluster's, as replicas see it.
+    """
     status = poll.current
     if status is None:
         yield f"cannot be polled: {poll.error}" if poll.failed else poll.error or "is not responding"
@@ -102,7 +104,7 @@ def candidate_problems(
 
 
 def why_not_replica(status: ServerStatus, state: LogState) -> str | None:
-    """Return why a server cannot be a replica, if so. A replica silently skips events with its own server_id."""
+    """Return why a server cannot be a replica, or None. A replica silently skips events with its own server_id."""
     sources = state.metadata.get(KEY_SERVER_IDS)
     known = sources.get(status.server_id) if isinstance(sources, dict) else None
     former = known[0] if isinstance(known, list) else None
@@ -144,8 +146,8 @@ def ignores_persisted_settings(endpoint: Address, status: ServerStatus, state: L
 
 
 def is_same_boot(boot: int, other: int) -> bool:
-    """Return whether two values of `ServerStatus.unproven_boot` are equal within their rounding and the time of a
-    poll.
+    """Return whether two start times (`ServerStatus.unproven_boot`) are of the same server start, allowing for rounding
+    and for the duration of a poll.
     """
     return abs(boot - other) <= 2
 
@@ -167,7 +169,7 @@ def _replication_problems(status: ServerStatus, state: LogState, server_id: int)
 
 
 def is_this_cluster(upstream: Upstream, state: LogState, server_id: int) -> bool:
-    """Return whether `upstream` is this cluster, or is unidentified. `server_id` is the one that replicas see."""
+    """Return whether a replica's source is this cluster, or is not known yet. `server_id` is the cluster's."""
     if state.flavor is Flavor.MARIADB:
         return upstream.server_id in (0, server_id)
     return upstream.uuid in ("", state.metadata.get(KEY_CLUSTER_UUID))

@@ -42,7 +42,7 @@ _REACH_TIMEOUT: Final = 5.0
 
 
 class TopologyReconciler:
-    """The reconciler of the managed servers. One thread calls its methods in a loop."""
+    """Keeps the source writable and the other servers read-only or fenced. One thread calls its methods in a loop."""
 
     def __init__(
         self,
@@ -105,7 +105,7 @@ class TopologyReconciler:
             self._runner.make_writable(leader_term, source, Progress())
 
     def _lost_by(self, source: Address, status: ServerStatus) -> str:
-        """Return the GTIDs that were in the log before the source's last poll but are missing on it, as text."""
+        """Return the GTIDs that the source has lost, as text: those it lacks that the log had before its last poll."""
         poll = self._topology.polls.get(source)
         log_gtids = None if poll is None else self._topology.gtids_before(poll.at)
         accepted = accepted_missing(self._topology.state.metadata)
@@ -176,7 +176,7 @@ class TopologyReconciler:
         return status.semi_sync or (not status.upstream.running and str(endpoint) in self._topology.protected())
 
     def record_polls(self, leader_term: LeaderTerm) -> None:
-        """Save in the cluster metadata the observations that later polls could not repeat."""
+        """Save in the cluster metadata what later polls may not show, such as a server's startup settings."""
         source, state = self._topology.source(), self._topology.state
         skipped = stored_list(state, KEY_SKIPPED)
         source_status = self._topology.status(source)
@@ -283,7 +283,7 @@ class TopologyReconciler:
         return None, unanswered
 
     def _handle_reach(self, request: object) -> object:
-        """Return whether a managed server responds with the source's identity, or the error if it refuses the login."""
+        """Tell the leader whether this node reaches the source: a bool, a login error, or None if it is unmanaged."""
         servers = {str(address): address for address in self._topology.settings().servers}
         endpoint = servers.get(str(request))
         if endpoint is None:

@@ -15,8 +15,8 @@ from kingbus_node.store.state import KEY_PROMOTION, KEY_WRITABLE
 
 KEY_PROMOTION_COUNT: Final = "promotions"
 KEY_NEXT_SOURCES: Final = "next_sources"
-"""Servers that were about to become the source since one was last made writable. If the metadata names one of them as
-the source, it must be made writable, whatever happened to its promotion.
+"""Candidates whose promotion has begun since a source was last made writable. If the metadata names one of them as the
+source, it must be made writable, whatever happened to its promotion.
 """
 KEY_LAST_PROMOTION: Final = "finished_promotion"
 """``[number, to, former, Unix seconds]`` of the last promotion that succeeded, to recognise a repeated command."""

@@ -164,7 +164,7 @@ class Topology:
         return isinstance(known, dict) and [status.identity, str(endpoint)] in known.values()
 
     def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
-        """Update `KEY_STARTS_FENCED`. Call this before changing the access mode, which hides the setting on MariaDB."""
+        """Record whether a server starts fenced. Call it before changing the access mode, which hides it on MariaDB."""
         with self._record_lock:
             known = set(stored_list(self.state, KEY_STARTS_FENCED))
             if status.starts_fenced not in (None, str(endpoint) in known):
@@ -210,7 +210,7 @@ class Topology:
             self.record(leader_term, {KEY_UPSTREAM: found[0]})
 
     def server_ids_with(self, status: ServerStatus) -> dict[str, Json]:
-        """Return `KEY_SERVER_IDS` with the current source added. `status` is a poll of the source."""
+        """Return the metadata change that adds the source to `KEY_SERVER_IDS`. `status` is a poll of the source."""
         known = self.state.metadata.get(KEY_SERVER_IDS)
         found: Json = [status.identity, str(self.source())]
         return {KEY_SERVER_IDS: (known if isinstance(known, dict) else {}) | {status.server_id: found}}
@@ -264,7 +264,7 @@ class Topology:
         return str(self.source()) in self.protected()
 
     def possible_loss(self, source: Address) -> str | None:
-        """Describe what replacing this source now could lose; None if no commit that a client saw succeed."""
+        """Describe what replacing this source now could lose; None if all commits that clients saw are safe."""
         status = self.polls.get(source, LastPoll()).current
         if status is not None and any(risk.startswith(FILTERED) for risk in status.risks):
             return f"{source} {FILTERED}: the filtered writes are on no other server"
@@ -297,7 +297,7 @@ class Topology:
         return self._cluster.contact + self.config.raft.election_timeout
 
     def record(self, leader_term: LeaderTerm, values: dict[str, Json], finished: Promotion | None = None) -> None:
-        """Update the cluster metadata and wait for the commit. Also clear the promotion `finished` if it is current."""
+        """Update the cluster metadata and wait for the commit. If `finished` is the current promotion, also end it."""
         deadline = time.monotonic() + METADATA_TIMEOUT
 
         def change(metadata: Mapping[str, Json]) -> dict[str, Json]:

@@ -69,7 +69,7 @@ _BACKOFF_RESET_AFTER: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class _Totals:
-    """The counters of earlier readers."""
+    """The summed counters of the source readers that have ended, so that metrics do not restart with each reader."""
 
     events: int = 0
     bytes: int = 0
@@ -252,7 +252,9 @@ class IngestManager:
         return None
 
     def ask_source(self, query: str, seconds: float) -> int | None:
-        """Answer a query of `serve.dump.replica_ahead.SourceQueries`. Return None on a timeout or without a reader."""
+        """Answer a query of `serve.dump.replica_ahead.SourceQueries` with the log index to wait for: ``level`` to catch
+        up with the source, ``untold`` to record its unlogged GTIDs. Return None on a timeout or without a reader.
+        """
         running, deadline = self._probe, time.monotonic() + seconds
         if running is None:
             return None
@@ -279,7 +281,7 @@ class IngestManager:
         return None if running is None else running[1].clock(seconds)
 
     def committed(self, index: int) -> None:
-        """Report commits up to `index`. Call it in the Raft thread, so that a reader sees only those of its term."""
+        """Tell the reader of commits up to `index`. Call it in the Raft thread, so it sees only those of its term."""
         if self._pending:
             self._reload_committed(index)
         reader, leader_term = self._reader, self._leader_term
@@ -308,7 +310,7 @@ class IngestManager:
         )
 
     def _current_warnings(self, at_login: tuple[str, ...]) -> tuple[str, ...]:
-        """Replace the reader's warning about binlog_format, which dates from its login, with current ones."""
+        """Return the reader's warnings, with the one about binlog_format updated: it dates from the login."""
         variables = stored_variables(self._log.state.metadata)
         if variables is None:
             return at_login

@@ -88,7 +88,9 @@ def _query_server(
 
 
 def _without_gtid(connection: SourceConnection, end: LogEnd) -> str:
-    """Find a transaction without a GTID, which a switch would skip. A change of gtid_mode starts a new file."""
+    """Return ``file:position`` of the first transaction without a GTID after `end`, which a switch would skip, or ''.
+    Only the start of each file is checked, because a change of gtid_mode starts a new file.
+    """
     names: list[str] = []
     with contextlib.suppress(QueryError, Refused):  # the account may lack the privilege
         names = [str(row[0]) for row in connection.query("SHOW BINARY LOGS")]

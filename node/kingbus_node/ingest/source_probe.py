@@ -51,7 +51,7 @@ BinlogPosition = tuple[str, int]
 
 
 class SourceProbe:
-    """A query connection to the source of one reader. Thread-safe; call `close` once."""
+    """A second connection to the source of a `SourceReader`, for queries. Thread-safe; call `close` once."""
 
     def __init__(self, settings: SourceSettings, reader: SourceReader, log: ReadableLog) -> None:
         """`reader` replicates into `log` with `settings`. No connection is made before the first query."""
@@ -83,7 +83,7 @@ class SourceProbe:
                 self._lock.release()
 
     def source_catch_up_index(self, seconds: float) -> int | None:
-        """Wait up to `seconds` until the log has all that the source's binlog has now. Return that index, or None."""
+        """Wait up to `seconds` for the log to reach the source's current binlog end. Return that index, or None."""
         deadline = time.monotonic() + seconds
         reader = self._reader
         status, connection = reader.status(), reader.connections
@@ -103,12 +103,12 @@ class SourceProbe:
         return None
 
     def unlogged_gtids_index(self, seconds: float) -> Json:
-        """Return the unlogged GTID changes, for the metadata key ``untold``; None if they are unknown.
+        """Return the source's GTID changes that are in no binlog, as the value for `KEY_UNLOGGED`; None if unknown.
 
         MySQL: the executed GTIDs that are in no binlog, as text. MariaDB: a list for each domain that the log has and
         the source lacks. It holds the domain's last GTID; the position from which a replica that omits the domain is
-        known to have it; the id of the source's first file, for an empty position; and whether a forced switch gave the
-        domain up, in which case this source lacks its data but another may have them.
+        known to have it; the id of the source's first file, for an empty position; and whether a forced switch
+        abandoned the domain, in which case this source lacks its data but another may have them.
         """
         asked_at = time.monotonic()
         deadline = asked_at + seconds
@@ -217,8 +217,8 @@ def _purged(connection: SourceConnection) -> GtidSet:
 
 
 def _missing_domains(state: LogState, connection: SourceConnection) -> Json:
-    """Return ``untold`` with newly missing domains added. None is removed: a replica that may omit a
-    domain once may also omit it after a source switch. `unlogged_after_switch` is the exception.
+    """Return the value of `KEY_UNLOGGED`, plus the MariaDB domains that the log has and the source now lacks. None is
+    removed, except by `unlogged_after_switch`: a replica that may omit a domain may also do so after a switch.
     """
     known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)
     missing = dict(known) if isinstance(known, dict) else {}

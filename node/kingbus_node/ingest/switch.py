@@ -86,8 +86,8 @@ class CommandLock:
 
 
 class SourceSwitcher:
-    """The runner of source switches. Thread-safe. Raises `CommandRejected`, or errors that `as_rejection` converts to
-    it.
+    """Switches the cluster to another source server. Thread-safe. Raises `CommandRejected`, or errors that
+    `as_rejection` converts to it.
     """
 
     def __init__(
@@ -121,11 +121,11 @@ class SourceSwitcher:
                 self.switch_paused(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
 
     def _refuse_bypassing_failover(self, changes: Mapping[str, Json]) -> None:
-        """With failover on, only a promotion may change the server: it fences the old source first.
+        """Reject a switch to another server while failover is on: only a promotion fences the old source first.
 
-        Three switches remain. One to the current source recovers from a restore or a purge there. One to the configured
-        endpoints follows a configuration that no longer names the current source. And after a bootstrap from the
-        archive, no server is read or routed to until an administrator has said which one is the source.
+        Three switches are still allowed. One to the current source recovers from a restore or a purge there. One to the
+        configured endpoints follows a configuration that no longer names the current source. And after a bootstrap from
+        the archive, no server is read or routed to until an administrator has said which one is the source.
         """
         configured, metadata = self._config.source, self._log.state.metadata
         if configured.failover.mode == "off" or (metadata.get(KEY_WRITABLE) is False and settings.is_stopped(metadata)):

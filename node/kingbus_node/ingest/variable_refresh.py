@@ -50,7 +50,7 @@ class ChangeDetector:
 
 
 class VariableRefresher:
-    """A thread that polls the server that one source reader is connected to. Call `start` and `stop` once each."""
+    """A thread that polls the source's system variables and stores changes in the log. Call `start` and `stop` once."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class VariableRefresher:
         return not self._stopping
 
     def _read(self, status: SourceStatus) -> SourceVariables:
-        """Read the variables on a short-lived connection, which cannot block the slot reserved for administrators."""
+        """Read the source's variables on a brief connection, so as not to block the slot kept for administrators."""
         try:
             opened = SourceConnection.open(
                 status.endpoint, self._settings, self._stop_signal, self._interrupter.track, _TIMEOUT

@@ -52,7 +52,7 @@ class Address:
 
 
 def with_port(text: str, default_port: int) -> str:
-    """Return a typed address as ``host:port``. Other text is returned unchanged, for the caller to refuse."""
+    """Return a user's address as ``host:port``. Invalid text is returned unchanged, for the caller to refuse."""
     try:
         return str(Address.parse(text, default_port))
     except ValueError:
@@ -69,7 +69,7 @@ def is_ip_address(text: str) -> bool:
 
 
 def _is_valid_host(host: str) -> bool:
-    """Return whether ``socket.getaddrinfo`` takes the name. An empty or overlong label raises no OSError there."""
+    """Return whether ``socket.getaddrinfo`` accepts the name. It raises UnicodeError for an empty or overlong label."""
     try:
         host.encode("idna")
     except UnicodeError:

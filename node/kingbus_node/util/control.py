@@ -158,5 +158,5 @@ def number_of(message: Message, key: str) -> int:
 
 
 def owner_in(message: Message) -> str | None:
-    """Return the user that must own the connection to be killed, or None if any user's may be killed."""
+    """Return the user whose connections a ``kill`` message is limited to, or None if it may kill any user's."""
     return None if message["owner"] is None else text_of(message, "owner")

@@ -10,6 +10,8 @@ _T = TypeVar("_T")
 
 
 def choose_eviction(connections: Mapping[_T, str]) -> _T:
-    """Return the oldest connection of the busiest address. `connections` is not empty, and has the oldest first."""
+    """Return the oldest connection of the address that has the most. `connections` maps each connection to its client's
+    address, oldest first, and is not empty.
+    """
     ((busiest, _),) = Counter(connections.values()).most_common(1)
     return next(connection for connection, address in connections.items() if address == busiest)

@@ -36,7 +36,7 @@ def client_context(ca: Path | None) -> ssl.SSLContext:
 
 
 def _converted_ca(path: Path) -> str | None:
-    """Return the certificates as text, or None if OpenSSL is to read the file itself."""
+    """Return a CA file's certificates as text if its encoding needs converting; None if OpenSSL can read the file."""
     pem = read_pem(path)
     return None if pem == path.read_bytes() else pem.decode("ascii", "ignore") or None
 

@@ -14,7 +14,9 @@ class TokenError(Exception):
 
 
 def clean_token(text: str) -> str:
-    """Strip a byte order mark and white space. Raises ValueError, without the token, if a header cannot carry it."""
+    """Return the token without byte order mark and outer white space. Raises ValueError, which does not quote the
+    token, if an HTTP header cannot carry it.
+    """
     token = text.removeprefix("\ufeff").strip()
     if any(character < " " and character != "\t" for character in token):
         raise ValueError("found several lines or a control character; keep only the token, on one line")

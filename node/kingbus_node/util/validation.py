@@ -1,4 +1,4 @@
-"""Words pydantic's validation errors as Kingbus messages."""
+"""Turns pydantic's validation errors into messages for users."""
 
 from __future__ import annotations
 

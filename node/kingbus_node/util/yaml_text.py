@@ -28,7 +28,7 @@ class YamlError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Document:
-    """A parsed document that knows where its parts are."""
+    """A parsed YAML document that can tell the line of each key, for error messages."""
 
     value: object
     root: yaml.Node | None

@@ -92,7 +92,7 @@ class Statements(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class ClusterIdentity:
-    """The identities under which this cluster appears on a server."""
+    """How this cluster appears on a server, to tell its own sessions from those of clients and other replicas."""
 
     connection_id: int = 0  # the id of the admin connection
     accounts: frozenset[str] = frozenset()  # the replication and admin users
@@ -101,7 +101,7 @@ class ClusterIdentity:
 
 
 class Script:
-    """A recorder of the statements that would be sent to a server."""
+    """A stand-in for a connection in a dry run: it records the statements instead of sending them."""
 
     def __init__(self) -> None:
         self.lines: list[str] = []
@@ -362,7 +362,7 @@ class ManagedServer(ABC):
         self._set(deadline, self._read_only)
 
     def fence(self, deadline: float | None = None) -> None:
-        """Fence the server: admit only administrators, and kill all clients. None sees a waiting commit succeed."""
+        """Admit only administrators, and kill all clients, so that no client sees a waiting commit succeed."""
         self._set(deadline, self._fenced)
         for _ in range(_KILL_ROUNDS):  # a client that was logging in shows up in a later round
             others = [s for s in self._clients() if _ACK_WAIT_STATE not in s.state]
@@ -474,7 +474,7 @@ class ManagedServer(ABC):
         return enabled, errors
 
     def _enable(self, event: _Event) -> None:
-        """ALTER EVENT stores the session's user, character set and collation in the event: use the event's own."""
+        """Enable a scheduled event with its own definer, character set and collation, which ALTER EVENT overwrites."""
         statement = f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE".encode().hex()
         converted = self._query_value(
             f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quote_name(event.character_set)}))"
@@ -522,7 +522,7 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
-        """Return `ServerStatus.committing`, `ServerStatus.executed` and `ServerStatus.applied`."""
+        """Return the server's GTIDs, as the `ServerStatus` fields `committing`, `executed` and `applied`."""
 
     @abstractmethod
     def _registered(self) -> list[tuple[str, bool]]:
@@ -530,7 +530,7 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def _startup_state(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
-        """Return `ServerStatus.mode_changed` and `ServerStatus.starts_fenced`."""
+        """Return whether the access mode has changed since startup, and whether the server starts fenced (or None)."""
 
     @abstractmethod
     def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]: ...

@@ -115,7 +115,9 @@ class MysqlServer(ManagedServer):
         self.execute(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
 
     def reaches(self, endpoint: Address) -> bool:
-        """Probe through a temporary replication channel. Its user does not exist, so a refusal counts as reachable."""
+        """Return whether this server reaches `endpoint`, using a temporary replication channel. The channel's user does
+        not exist, so a refused login counts as reachable.
+        """
         channel = f"FOR CHANNEL '{PROBE_CHANNEL}'"
         target = f"SOURCE_HOST = {quote(endpoint.host)}, SOURCE_PORT = {endpoint.port}, SOURCE_USER = '{PROBE_CHANNEL}'"
         self.execute(

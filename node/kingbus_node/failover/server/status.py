@@ -20,7 +20,7 @@ START_FENCED_ADVICE: Final[Mapping[Flavor, str]] = {
     Flavor.MARIADB: f'put read_only = 1 and init_connect = "{FENCE_INIT_CONNECT}" into its my.cnf, and restart it',
 }
 FILTERED: Final = "filters writes out of its binlog"
-"""Prefix of the only entry in `ServerStatus.risks` that fencing the server does not resolve."""
+"""Prefix of the risk that a binlog filter causes: the only one in `ServerStatus.risks` that fencing does not end."""
 
 
 class AccessMode(StrEnum):
