@@ -57,8 +57,8 @@ def _bytes_to_start(register: int) -> bytes:
 
 
 def bridge(length: int) -> bytes:
-    """Return `length` bytes (at least 4; zeros except for the last 4) that take the residue to the start value. Placed
-    between two runs that each end with their own CRC32, they allow one call to check both.
+    """Return `length` filler bytes (at least 4) that reset the CRC after a valid checksum. Placed between two runs of
+    bytes that each end with their own CRC32, they allow one `crc32` call to check both.
     """
     zeros = bytes(length - 4)
     return zeros + _bytes_to_start(crc32(zeros, VALID_CRC) ^ _START)
@@ -104,7 +104,7 @@ def crc_assuming_valid(
 
 
 class BlockVerifier:
-    """A checksum verifier for a stream of blocks, in which an event may span blocks. Its only state is one CRC."""
+    """Verifies event checksums one block of packets at a time. Keeps the CRC of an event that spans blocks."""
 
     __slots__ = ("_partial_crc",)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class BinlogError(ValueError):
-    """Corrupt, truncated or foreign input. `offset` is the index of the offending byte or character, if known."""
+    """Corrupt, truncated or unsupported binlog data or GTID text. `offset`: where in the input, if known."""
 
     def __init__(self, message: str, offset: int | None = None) -> None:
         super().__init__(message if offset is None else f"{message} (at offset {offset})")

@@ -33,7 +33,7 @@ _MARIADB_GTID = np.dtype([("sequence", "<u8"), ("domain", "<u4"), ("flags2", "u1
 
 @dataclass(frozen=True, slots=True)
 class MysqlGroups:
-    """MySQL's groups, in the order of the block."""
+    """The GTIDs of the MySQL transactions (event groups) in a block of events, one row each, in order."""
 
     index: Ints  # the row of the GTID event in the block's events; -1 if it is in an earlier block
     source: Ints  # index into `sources`; `ANONYMOUS` if the group has no GTID
@@ -79,7 +79,7 @@ class MysqlGroups:
 
 @dataclass(frozen=True, slots=True)
 class MariadbGroups:
-    """MariaDB's groups, in the order of the block."""
+    """The GTIDs of the MariaDB transactions (event groups) in a block of events, one row each, in order."""
 
     index: Ints  # the row of the GTID event in the block's events; -1 if it is in an earlier block
     domain: npt.NDArray[np.uint32]

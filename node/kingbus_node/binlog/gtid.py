@@ -179,7 +179,7 @@ class GtidSet:
 
     @classmethod
     def decode(cls, data: Buffer) -> GtidSet:
-        """Read either binary form, all of `data`. BinlogError with the offset if it is malformed."""
+        """Decode a set in either binary form, which must fill `data`. Raises BinlogError if it is malformed."""
         view = memoryview(data)
         if len(view) < 8:
             raise BinlogError(f"expected a GTID set of at least 8 bytes, found {len(view)}", 0)
@@ -267,7 +267,7 @@ class GtidSet:
             self._sources[source] = intervals.copy()
 
     def _writable(self, source: Source) -> Intervals:
-        """Return the source's numbers, which no other set shares. The caller must add at least one."""
+        """Return a source's intervals for changing, copied first if shared. The caller must add at least one number."""
         if source in self._owned:
             return self._sources[source]
         shared = self._sources.get(source)

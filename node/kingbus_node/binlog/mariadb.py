@@ -54,7 +54,7 @@ _EMPTY_PADDING = 2
 
 
 class MariadbState:
-    """A mutable binlog state: for each domain, the last sequence number of each server, and which is the newest.
+    """MariaDB's executed GTIDs, as in @@gtid_binlog_state: the last sequence number of each server in each domain.
 
     `str` gives only the position (each domain's newest GTID). `to_json`, `encode` and equality use the whole state.
     """
@@ -122,7 +122,7 @@ class MariadbState:
         return self._domains.get(domain, {}).get(server)
 
     def has(self, gtid: MariadbGtid) -> bool:
-        """Return whether the GTID is at or before its server's newest in its domain."""
+        """Return whether `gtid` counts as executed: its server has reached that sequence number in its domain."""
         last = self.last_sequence(gtid.domain, gtid.server)
         return last is not None and gtid.sequence <= last
 

@@ -43,7 +43,7 @@ EVENT_AT: Final = 5
 _U32 = Struct("<I")
 
 COMPLETE: Final = -1
-"""Value of `Events.missing`: the block ends where an event ends."""
+"""The value of `Events.missing` when the block's last event is complete."""
 
 _FORMAT_DESCRIPTION: Final = int(EventType.FORMAT_DESCRIPTION)
 _MIN_FORMAT_SIZE: Final = HEADER_LENGTH + 2 + 50 + 4 + 1 + 1 + CHECKSUM_LENGTH

@@ -157,7 +157,7 @@ class TaggedGtidReader:
 
 
 def _short_head(body: bytes) -> bytes:
-    """Return the version and size bytes expected of a body under 128 bytes, whose size takes one byte."""
+    """Return the version and size bytes that start a body under 128 bytes; for a longer one, a non-matching byte."""
     return bytes((_VERSION << 1, len(body) << 1 & 0xFF)) if len(body) < 128 else b"\xff"
 
 

@@ -149,7 +149,7 @@ class Boundaries:
 
 
 class TransactionTracker:
-    """A tracker of transaction boundaries in a stream of blocks. Between blocks, it keeps only the open GTID."""
+    """Finds where transactions begin and end, one block of events at a time. Remembers the open transaction."""
 
     __slots__ = ("_carried", "_state", "checksum", "flavor")
 

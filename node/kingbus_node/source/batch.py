@@ -86,7 +86,7 @@ class _Unfinished:
 
 
 class Batcher:
-    """The entry builder of one dump. Raises StreamError for an invalid stream, Diverged if it contradicts the log."""
+    """Turns one dump into log entries. Raises StreamError for an invalid stream, Diverged if it contradicts the log."""
 
     def __init__(
         self,
@@ -101,7 +101,7 @@ class Batcher:
         target: int = TARGET,
     ) -> None:
         """`repeated`: the bytes that the source sends again first (`resume.Overlap.chunks`), in a dump by position.
-        `file_id`, `served`: the id and served name of the log's last file; 0 and None for an empty log.
+        `file_id`, `served`: the id of the log's last file, and the name that replicas see; 0 and None for an empty log.
         """
         self._framer = framer
         self._flavor = info.flavor
@@ -111,7 +111,7 @@ class Batcher:
         self._scalar = ScalarParser(info.flavor, plan.forbidden, semi_sync=info.semi_sync)
         self._verifier = BlockVerifier()
         self._algorithm = info.checksum
-        resumed = plan.last_file if plan.position is not None else None  # a file from when the source wrote none, maybe
+        resumed = plan.last_file if plan.position is not None else None  # may predate binlog_checksum
         written = info.checksum if resumed is None else format_checksum(resumed.format)
         self._without_checksums = ChecksumAlgorithm.NONE in (info.checksum, written)
         self._last_has_checksum = False
@@ -164,7 +164,7 @@ class Batcher:
         return self._builder.waiting and not self._awaits_base
 
     def take_base(self) -> ExecutedSet | None:
-        """Return the GTIDs that precede the first file, once, as soon as they are known. Log them before its events."""
+        """Return, once, the GTIDs that precede the first file, or None. The caller logs them before the events."""
         base, self._base = self._base, None
         return base
 
@@ -183,7 +183,7 @@ class Batcher:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the stream is between two transactions at the end of the log, with everything collected."""
+        """Whether the stream is between transactions, past all that the log holds, and no entry awaits `collect`."""
         return (
             self._positioned
             and self._pos >= self._log_end
@@ -320,7 +320,7 @@ class Batcher:
             low = self._process_run(block, low, high)
 
     def _process_run(self, block: FrameEvents, low: int, high: int) -> int:
-        """Process the longest run of events from `low` that are all new or all repeated. Returns its end."""
+        """Process the longest run of events from `low` that are all new or all in the log. Return the next index."""
         sizes = block.events.size[low:high].astype(np.int64)
         ends = np.cumsum(sizes) + self._pos
         # Since 11.4 MariaDB leaves log_pos at 0 within a transaction (MDEV-31273, binlog_legacy_event_pos).
@@ -557,7 +557,7 @@ class Batcher:
             self._process(block, i, i + 1)
 
     def _announce(self, rotate: Rotate) -> None:
-        """Record an artificial ROTATE: the name of the next file, and the position at which the stream continues."""
+        """Record the file and position at which the stream continues, as given by an artificial ROTATE."""
         name = rotate.name
         if not name.isprintable() or "/" in name or len(name.encode()) > MAX_NAME:
             raise StreamError(f"expected the name of a binlog file in an artificial ROTATE, found {name[:100]!r}")

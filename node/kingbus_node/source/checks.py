@@ -146,8 +146,8 @@ def _refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
 
 
 def with_purged(connection: SourceConnection, info: SourceInfo) -> SourceInfo:
-    """Return `info` with the GTIDs that a MariaDB source has purged. MariaDB blocks these queries while two commits
-    wait for a semi-sync acknowledgement, so a caller that must acknowledge them should ask only if necessary.
+    """Return `info` with the GTIDs that a MariaDB source has purged. Call this only if necessary: MariaDB blocks these
+    queries while two commits wait for a semi-sync acknowledgement, which the caller may be the one to send.
     """
     if info.flavor is Flavor.MYSQL:
         return info
@@ -224,7 +224,7 @@ def _running_channels(connection: SourceConnection, flavor: Flavor) -> Sequence[
 
 
 def _clusters(connection: SourceConnection, replica: ReplicaIdentity) -> str:
-    """Return `SourceInfo.clusters`. Raises Refused if this cluster is in the chain, which would be circular."""
+    """Return the chain of Kingbus clusters that feed the source, or ''. Raises Refused if it includes this cluster."""
     clusters = _variable(connection, "kingbus_clusters") or ""
     if not clusters:
         return ""
@@ -347,7 +347,7 @@ def open_extra_dump(
     command: bytes,
     connect_state: str | None,
 ) -> DumpSocket:
-    """Open an additional dump, without semi-sync. `wakeups`: one for the login, one for the dump."""
+    """Open a second dump, without semi-sync, to check for GTID reuse. `wakeups` interrupt the login and the dump."""
     settings = settings.model_copy(update={"semi_sync": False})
     with contextlib.closing(SourceConnection.open(endpoint, settings, wakeups[0])) as connection:
         check_and_register(connection, settings, replica, heartbeat, flavor)
@@ -374,7 +374,9 @@ def _escaped(file: str) -> str:
 
 
 def _mariadb_oldest(connection: SourceConnection) -> tuple[MariadbState, MariadbGtid | None]:
-    """Return the GTID position before the oldest binlog file, and its first GTID; empty if denied or just purged."""
+    """Return the GTID position before the oldest binlog file, and that file's first GTID.
+    Returns an empty state and None if the account lacks the privilege, or the file was just purged.
+    """
     try:
         rows = connection.query("SHOW BINARY LOGS")
     except Refused as error:

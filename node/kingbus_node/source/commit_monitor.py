@@ -36,7 +36,7 @@ _STATUS: Final = (
 
 
 class CommitMonitor:
-    """A thread that polls the source. Call `start` and `stop` once each."""
+    """A thread that measures how long commits on the source wait for semi-sync. Call `start` and `stop` once each."""
 
     def __init__(self, target: Callable[[], SourceSettings | None]) -> None:
         """`target` returns the settings whose first endpoint is to be polled now, or None for no polling."""

@@ -89,7 +89,7 @@ _PERMANENT_ERRORS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class ClientLogin:
-    """A login on behalf of a node's client, in place of the replication account."""
+    """The login of a pass-through connection: that of a node's client, in place of the replication account."""
 
     user: str
     password: bytes = field(repr=False)
@@ -202,7 +202,7 @@ class _Client(Connection):
         super().connect(sock)
 
     def set_character_set(self, charset: str, collation: str | None = None) -> None:
-        """Skip PyMySQL's SET NAMES for a client's session, whose collation is in the handshake."""
+        """Send SET NAMES, except on a pass-through connection, whose handshake carries the client's collation."""
         if self._login is None:
             super().set_character_set(charset, collation)
 
@@ -258,7 +258,7 @@ class _Client(Connection):
         return self._read_packet()  # type: ignore[no-any-return,no-untyped-call]
 
     def write_packet(self, payload: bytes) -> None:
-        """Send a login packet. Adds a client's collation and the zstd level to the handshake response."""
+        """Send a packet. Adds a pass-through client's collation and the zstd level to the handshake response."""
         if self._login is not None and not self._handshake_sent:
             payload = payload[:_COLLATION_AT] + bytes((self._login.collation,)) + payload[_COLLATION_AT + 1 :]
             self._handshake_sent = len(payload) > _TLS_REQUEST
@@ -308,7 +308,7 @@ class _Client(Connection):
         self._read_packet()  # type: ignore[no-untyped-call]
 
     def detach(self) -> socket.socket:
-        """Release the socket and close this object. Raises Disconnected if the server has sent unexpected data."""
+        """Give the socket to the caller, and close this object. Raises Disconnected if unexpected data has arrived."""
         sock, reader = self._sock, self._rfile
         if sock is None or reader is None:
             raise Disconnected("the connection to the source is closed")
@@ -329,7 +329,7 @@ class Interrupter:
         self._socket: socket.socket | None = None
 
     def track(self, sock: socket.socket) -> None:
-        """Track `sock` in place of the previous socket. Raises Stopped after `stop`."""
+        """Make `sock` the socket that `interrupt` shuts down. Raises Stopped after `stop`."""
         previous, self._socket = self._socket, sock.dup()
         if previous is not None:
             previous.close()
@@ -355,7 +355,7 @@ class Interrupter:
 
 
 class SourceConnection:
-    """A logged-in connection.
+    """A logged-in connection to a MySQL or MariaDB server, for running statements and starting a dump.
 
     `server_version`: the version in the server's handshake. `warnings`: messages for the user.
     `tls`, `compression`: the protocol version and the algorithm in use, or None.
@@ -537,7 +537,7 @@ def read_password(path: Path | None) -> bytes:
 
 
 class _TlsSocket(ssl.SSLSocket):
-    """A workaround: Python before 3.12 leaks the socket if the peer disconnects before the TLS handshake."""
+    """A TLS socket that closes itself if the peer disconnects before the handshake. Python before 3.12 leaks it."""
 
     def getpeername(self) -> object:
         try:
@@ -548,7 +548,7 @@ class _TlsSocket(ssl.SSLSocket):
 
 
 def tls_context(tls: SourceTls) -> ssl.SSLContext | None:
-    """Build the context for `source.tls`, like MySQL's ``--ssl-mode``; None if disabled. Refused for a bad file."""
+    """Build the TLS context for `source.tls` (like ``--ssl-mode``); None if disabled. Raises Refused for bad files."""
     if tls.mode == "disabled":
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

@@ -111,11 +111,11 @@ class FrameEvents:
         self._acks: Sequence[int] = frame.acks
 
     def packet_of(self, event: int) -> int:
-        """Return the index of an event's first packet; one past the last event, the number of packets."""
+        """Return the index of an event's first packet, or the packet count if `event` is past the last event."""
         return int(self.events.packet[event]) if event < len(self.events) else len(self.packets)
 
     def start_of(self, event: int) -> int:
-        """Return the buffer offset of an event's first packet; one past the last event, the end of the frame."""
+        """Return the buffer offset of an event's first packet, or the frame's end if `event` is past the last event."""
         packet = self.packet_of(event)
         return int(self.packets[packet]) & OFFSET_MASK if packet < len(self.packets) else self.end
 
@@ -183,7 +183,7 @@ class FrameEvents:
 
 @dataclass(slots=True)
 class IngestCounters:
-    """Totals for the metrics."""
+    """Running totals of what was received from the source, for the status and the metrics."""
 
     events: int = 0
     bytes: int = 0
@@ -194,8 +194,8 @@ class IngestCounters:
 
 @dataclass(slots=True)
 class Batch:
-    """Entries to propose together. `ack_position` (source file and position) may be acknowledged once the entry
-    `after_ack` places before the last is committed. One position is enough, because it acknowledges all earlier ones.
+    """Entries to propose together, and the source file and position to acknowledge for semi-sync (`ack_position`).
+    The acknowledgement covers all earlier ones, and is due once ``entries[-1 - after_ack]`` is committed.
     """
 
     entries: Sequence[Entry]
@@ -270,7 +270,7 @@ class EntryBuilder:
             self.close_open(last=False)
 
     def discard_open(self) -> None:
-        """Discard the open transaction, with a CANCEL entry if it has fragments."""
+        """Discard the incomplete transaction. If parts of it are already entries, add a CANCEL entry to void them."""
         self.close_whole()
         self.open = None
         if self.fragmented:

@@ -1,4 +1,4 @@
-"""Errors of a source, classified by their remedy."""
+"""Errors in talking to a source, classified by whether a retry helps or an administrator must act."""
 
 from __future__ import annotations
 
@@ -49,4 +49,4 @@ class Stopped(SourceError):
 
 
 class DeadlineMissedError(SourceError):
-    """A change missed its deadline and was not made, because another node may be the leader by now."""
+    """A change to a server was not made because its deadline had passed: another node may be the leader by now."""

@@ -101,7 +101,7 @@ def _keep(free: list[mmap.mmap], memory: mmap.mmap) -> None:
 
 
 class Framer:
-    """The receive buffer of one dump."""
+    """The receive buffer of one dump. Splits the received bytes into whole packets, without semi-sync prefixes."""
 
     def __init__(self, *, semi_sync: bool, buffers: Buffers | None = None) -> None:
         self._buffers = buffers or Buffers()
@@ -196,8 +196,8 @@ class Framer:
         return Frame(packets, self._done, acks, verified)
 
     def _check_crc(self, packets: Offsets, end: int) -> bool:
-        """Return whether the raw `packets` are known to be events with a correct CRC32; False if an event spans several
-        packets. If events are large, start the CRC of the bytes after `end`.
+        """Return whether the CRC computed on arrival proves that every one of `packets` is an intact event. If not,
+        they are verified later. If events are large, start the CRC of the bytes after `end`.
         """
         crc = self._crc
         self._crc = None
@@ -245,10 +245,10 @@ class Framer:
         self._fill -= count
 
     def release(self, ranges: Sequence[tuple[int, int]], keep: int) -> list[memoryview]:
-        """Return permanent views of the ascending `(start, end)` ranges of the buffer.
+        """Hand out the ascending `(start, end)` ranges of the buffer as views that never change, for entry payloads.
 
         Everything before `keep`, which is at or after the end of the last range, is discarded, and `keep` becomes
-        offset 0. The views never change.
+        offset 0.
         """
         total = sum(end - start for start, end in ranges)
         old = self.buffer

@@ -59,11 +59,11 @@ def gtid_list(entries: Iterable[Entry]) -> MariadbState | None:
 
 
 def connect_state_for(info: SourceInfo, log_gtids: MariadbState) -> str:
-    """Return the log's position in GTIDs that a MariaDB source knows, since it rejects unknown ones.
+    """Return the @slave_connect_state that resumes the log, using only GTIDs that the MariaDB source knows.
 
-    It also knows a GTID that it applied without logging it. A domain that it has never seen is omitted: all of it will
-    be new. If it lacks a domain's newest GTID, after a forced switch, the dump starts after the highest common GTID, or
-    else at the beginning of the domain.
+    The source rejects unknown GTIDs, but knows those that it applied without logging them. A domain that it has never
+    seen is omitted: all of that domain will be new. If the source lacks a domain's newest GTID, after a forced switch,
+    the dump starts after the highest common GTID, or else at the beginning of the domain.
     """
     source_gtids = info.executed
     assert isinstance(source_gtids, MariadbState)
@@ -127,8 +127,8 @@ def missing_gtids(log_gtids: ExecutedSet, info: SourceInfo, accepted: str = "", 
 
 
 def domains_behind(log_gtids: MariadbState, info: SourceInfo, deleted: Collection[int]) -> list[MariadbGtid]:
-    """Return the log's newest GTID of each domain in which a MariaDB server is behind. One built from a backup has an
-    idle domain only in gtid_slave_pos. A domain that is not there either is acceptable only if it was deleted.
+    """Return the log's newest GTID of each domain in which a MariaDB server is behind. A server built from a backup
+    lists idle domains only in gtid_slave_pos. A domain that it lacks entirely is ignored only if it is in `deleted`.
     """
     source_gtids, position = info.executed, log_gtids.position()
     assert isinstance(source_gtids, MariadbState)

@@ -45,7 +45,7 @@ logger = logging.getLogger(__name__)
 
 _TIMEOUT: Final = 30.0
 _MAX_ENTRIES: Final = 256
-"""The number of entries to search backward, as for the preceding transaction, after which a MariaDB dump starts."""
+"""The most log entries that are searched backward for a transaction to compare, or for the one before it."""
 _BLOCK: Final = 1 << 20
 _MAX_CLOCK_SKEW: Final = 1_000_000
 """The maximum difference between group members' commit times for one transaction, in microseconds."""
@@ -57,7 +57,7 @@ OpenDump = Callable[[bytes, str | None], DumpSocket]
 
 @dataclass(frozen=True, slots=True)
 class _Transaction:
-    """A transaction of the log. `committed`: microseconds; for MariaDB, its latest event timestamp in seconds."""
+    """A log transaction to compare with the source. `committed`: microseconds (MariaDB: latest event, seconds)."""
 
     gtid: Gtid | MariadbGtidEvent
     committed: int
@@ -176,7 +176,7 @@ def _backwards(log: ReadableLog) -> Iterator[memoryview]:
 def _dump_request(
     newest: Gtid | MariadbGtidEvent, before: MariadbGtid | None, info: SourceInfo, log: ReadableLog, server_id: int
 ) -> _DumpRequest | None:
-    """Build the dump request for `newest`. Returns None if it is not in the source's binlogs or cannot be compared."""
+    """Build a dump request that fetches transaction `newest`; None if the source lacks it or it cannot be compared."""
     source_gtids, log_gtids = info.executed, log.state.executed
     flags = int(DumpFlag.NON_BLOCK)
     if isinstance(newest, Gtid):

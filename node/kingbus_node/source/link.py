@@ -18,7 +18,7 @@ SEND_TIMEOUT: Final = 30.0
 
 
 class DumpSocket:
-    """A connected socket with a single owner. Every network error is raised as `Disconnected`."""
+    """The non-blocking socket of a dump, used by one thread at a time. Network errors are raised as `Disconnected`."""
 
     def __init__(self, sock: socket.socket, wakeup: Wakeup, stream: CompressedStream | None = None) -> None:
         """Take ownership of `sock`. `wakeup` interrupts `wait`. `stream`, if set, compresses both directions."""

@@ -1,4 +1,4 @@
-"""Ingest at the end of the log, in the Raft loop's own thread.
+"""Reads the source's binlog in the Raft loop's own thread once the reader has caught up, for lower latency.
 
 Waking another thread costs more than handling a small transaction. So once the source reader has caught up, it lends
 its connection to the Raft loop and sleeps. The loop receives, proposes, syncs and acknowledges in one thread.
@@ -23,7 +23,7 @@ from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.store.entry import Entry
 
 Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
-"""Has the Raft loop drive a `LiveIngest` for the length of a `with` block: `cluster.cluster.Cluster.attach_feed`."""
+"""A function that lends a dump to the Raft loop for a `with` block: `cluster.cluster.Cluster.attach_feed`."""
 
 
 class LiveIngest:
@@ -52,7 +52,7 @@ class LiveIngest:
         self._on_batch = on_batch
         self._returned = returned
         self.handed_back = False
-        """Whether this period was ended here, and not by the loop or the reader."""
+        """Whether this object asked to return the connection, as opposed to the Raft loop or the reader taking it."""
         self.unproposed: Batch | None = None
         """A batch that the log did not take at once. The reader's thread proposes it first."""
         self.error: Exception | None = None
@@ -62,7 +62,7 @@ class LiveIngest:
         return self._link.fileno()
 
     def committed(self, index: int) -> bool:
-        """Acknowledge the entries up to `index`. Returns False to hand the connection back."""
+        """Send the semi-sync acknowledgement for entries up to `index`. Returns False to hand the connection back."""
         try:
             self._acknowledge(index)
             self.handed_back = bool(self._link.backlog)
@@ -71,7 +71,7 @@ class LiveIngest:
         return not self.handed_back
 
     def pull(self, offer: Callable[[Entry], int | None]) -> bool:
-        """Receive, and offer the whole transactions as one entry. Returns False to hand the connection back."""
+        """Read the socket and pass whole transactions to `offer`. Returns False to hand the connection back."""
         try:
             self.handed_back = not self._pull(offer)
         except Exception as error:  # noqa: BLE001 - the reader's thread raises it

@@ -65,7 +65,7 @@ class NotCachedError(Refused):
 
 
 class Client(Protocol):
-    """The login state of `source.connection`'s client."""
+    """What the authentication plugins need from the connection that is logging in (`connection._Client`)."""
 
     settings: SourceSettings
     host: str
@@ -81,7 +81,7 @@ class Client(Protocol):
 
 
 class _FullAuthPlugin:
-    """A replacement for PyMySQL's plugins, which send the password to any server. One instance per login."""
+    """The base of the SHA-2 plugins, which send the password only to a trusted server. One instance per login."""
 
     request: ClassVar[bytes]
 

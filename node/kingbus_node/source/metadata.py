@@ -56,7 +56,7 @@ def source_identity(state: LogState) -> str | None:
 
 def unlogged_after_switch(unlogged: Mapping[str, Json], info: SourceInfo) -> dict[str, Json]:
     """Return the unlogged MariaDB domain changes that still apply after a source switch. The new source may have a
-    domain that a forced switch gave up. Replicas of the old source lack that domain, and must now receive it.
+    domain that a forced switch abandoned. Replicas of the old source lack that domain, and must now receive it.
     """
     source_gtids = info.executed
     assert isinstance(source_gtids, MariadbState)

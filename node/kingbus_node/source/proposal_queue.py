@@ -58,9 +58,9 @@ class Acknowledgement:
 
 
 class ProposalQueue:
-    """The proposal queue of one dump. As a context manager, it waits on exit until everything is proposed.
+    """Proposes one dump's batches to Raft in order. As a context manager, it waits on exit until all are proposed.
 
-    Only one thread may call `put`. An error in the queue's thread is raised by that thread's next call.
+    Only one thread may call `put`. An error in the queue's thread is raised by the next `put`, `check` or `drain`.
     """
 
     def __init__(self, consensus: Proposer, wake: Callable[[], None]) -> None:
@@ -75,7 +75,7 @@ class ProposalQueue:
         self._thread: threading.Thread | None = None
         self._last = consensus.last_index
         self.committed_at = 0.0
-        """`Acknowledgement.committed_at` of the place that `committed` returned last."""
+        """When the source committed the position that `committed` returned last, in Unix seconds."""
         self._acks: deque[Acknowledgement] = deque()
 
     def __enter__(self) -> Self:
@@ -150,7 +150,7 @@ class ProposalQueue:
         self.proposed(batch, self._consensus.propose(batch.entries))
 
     def proposed(self, batch: Batch, last: int) -> None:
-        """Record that `batch` is in the log, and ends with entry `last`. Others may call it only while `empty`."""
+        """Record that `batch` is in the log up to index `last`. From outside the queue, call it only while `empty`."""
         self._last = last
         if batch.ack_position is not None:
             committed_at = _commit_time(batch.entries[-1 - batch.after_ack]) or time.time()

@@ -98,7 +98,7 @@ BULK: Final = 256 << 10
 """Receiving this many bytes at once shows that the source has a backlog."""
 LINGER: Final = 0.001
 MAX_COLLECT_TIME: Final = 0.05
-"""The maximum seconds spent collecting one portion. A slower source is not treated as having a backlog."""
+"""The maximum seconds that one read keeps collecting data from a source with a backlog."""
 HEARTBEAT: Final = 2.0
 """Seconds of silence after which the source is asked to send a heartbeat."""
 MISSED_HEARTBEATS: Final = 4
@@ -125,7 +125,7 @@ _MAX_RETRY_DELAY: Final = 3600.0
 part to disk again, so after `_TRIES` such attempts in a row the delay doubles each time.
 """
 STRIDE: Final = 1_000_000
-"""The spacing of the server_ids that one cluster presents to MariaDB."""
+"""Each MariaDB connection uses the configured server_id plus a random multiple of this number."""
 _STRIDES: Final = 4_000
 _IDS: Final = 1 << 32
 """The number of possible server_ids: see `SourceReader._replica_identity`. With id 0, a dump stops at the binlog's end.
@@ -256,7 +256,7 @@ class SourceReader:
         self._started_at = 0.0
         self._async_since: float | None = None
         self._last_commit_at = 0.0
-        self._counted = IngestCounters()  # the tally as `_record_progress` saw it last
+        self._counted = IngestCounters()  # the counters as `_record_progress` last saw them
         # Used only by the thread.
         self._failures: dict[Address, _Failure] = {}
         self._purged_file: tuple[str, int] | None = None
@@ -281,7 +281,7 @@ class SourceReader:
             self._thread = thread
 
     def stop(self, timeout: float = 30.0) -> bool:
-        """Propose the complete transactions received, and end the thread. Return False if the log blocks that."""
+        """Propose the complete transactions received, and end the thread. Return False if it outlasts `timeout`."""
         with self._lock:
             thread = self._thread
             self._stopping.set()
@@ -709,10 +709,10 @@ class SourceReader:
     def _go_live(
         self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, queue: ProposalQueue, timeout: float
     ) -> bool:
-        """Lend the connection to the Raft loop, until it hands it back or the source is silent for `timeout` seconds.
+        """Lend the connection to the Raft loop until the loop returns it or no data comes for `timeout` seconds.
 
-        Afterwards the batcher has everything that was received, as it has after `feed`. Returns False if the loop
-        has ended this period itself, as it does when this node has lost the leadership.
+        Afterwards the batcher has been fed all received bytes. Returns False if the loop dropped the connection of its
+        own accord, as it does when this node has lost the leadership.
         """
 
         def acknowledge(index: int) -> None:
@@ -747,8 +747,8 @@ class SourceReader:
 
     @staticmethod
     def _read(link: DumpSocket, framer: Framer) -> int:
-        """Receive the available data, up to about one portion, and return its size. During catch-up the overhead of
-        small reads would dominate, so bulk data is collected until none has come for `LINGER` seconds, and for at most
+        """Receive the available data, up to about `Framer.read_size`, and return the byte count. During catch-up small
+        reads would be too costly, so bulk data is collected until none has come for `LINGER` seconds, and for at most
         `MAX_COLLECT_TIME` in total, because an endless trickle may follow a burst.
         """
         total = 0
@@ -864,7 +864,7 @@ def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | Non
 
 
 def _abandoned_gtids(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
-    """Return the GTIDs that the log once held and the source lacks. For MariaDB, a replica's position suffices."""
+    """Return the GTIDs that log resets discarded and the source lacks. None for MariaDB, which needs no such record."""
     if not isinstance(state.executed, GtidSet) or not isinstance(info.executed, GtidSet):
         return None
     before = GtidSet.parse(str(state.metadata.get(KEY_DISCARDED) or ""))
@@ -872,7 +872,7 @@ def _abandoned_gtids(state: LogState, info: SourceInfo, switch: Switch) -> str |
 
 
 def _with_gap(state: LogState, base: ExecutedSet) -> dict[str, Json]:
-    """Return all accepted gaps, with `base` added as the gap before the next file."""
+    """Return the GTID gaps accepted with --accept-purged, by file id, with `base` as the gap before the next file."""
     gaps = accepted_purged(base.flavor, state.metadata)
     gap = gaps.setdefault(state.file_id + 1, executed_set(base.flavor))  # a switch may end before its first file
     gap.apply_delta(base.encode())

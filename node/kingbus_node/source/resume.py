@@ -123,7 +123,7 @@ def read_last_file(log: ReadableLog) -> LastFile | None:
 
 
 def _overlap(log: ReadableLog, state: LogState) -> Overlap:
-    """Return the tail that starts in the last DATA entry in which an event begins."""
+    """Return the tail of the log that a resumed dump repeats: from the last DATA entry in which an event begins."""
     gtids: list[bytes] = []
     indexes: list[int] = []
     for index, entry in data_entries(log, state):
@@ -305,15 +305,15 @@ def _is_confirmed(
 
 
 def _of_domains(state: MariadbState, source_gtids: MariadbState) -> dict[int, MariadbGtid]:
-    """Return the position in the domains that the source still has. Its older files also list deleted domains."""
+    """Return the newest GTIDs of `state`, without the deleted domains that the source's older files still list."""
     return {domain: gtid for domain, gtid in state.position().items() if source_gtids.newest(domain) is not None}
 
 
 def _next_file(
     log_gtids: MariadbState, file: CurrentFile, gtid_position: Callable[[str, int], MariadbState | None]
 ) -> str | None:
-    """Return a MariaDB source's oldest file, if the log's last file is purged and this one continues it exactly.
-    In a dump by GTID, MariaDB 11.4 and later may skip the beginning of that file.
+    """Return the name of a MariaDB source's oldest file, if it has purged the log's last file and the oldest continues
+    the log exactly; else None. A dump by GTID would not do: MariaDB 11.4 and later may skip the start of that file.
     """
     if gtid_position(file.source_name, FIRST_POSITION) is not None:
         return None

@@ -74,7 +74,7 @@ class Transactions(NamedTuple):
 
 
 class ScalarParser:
-    """The scalar parser of one dump. It keeps no state between calls."""
+    """Parses small transactions event by event, which is faster than numpy for a few. Keeps no state between calls."""
 
     def __init__(self, flavor: Flavor, forbidden: tuple[MariadbGtid, ...] | GtidSet, *, semi_sync: bool) -> None:
         """`forbidden`: GTIDs that the log holds and that must not come again; see `resume.Plan`."""
@@ -168,7 +168,7 @@ class ScalarParser:
         return (kind == _GTID and body >= _MYSQL_GTID_SIZE) or kind == _GTID_TAGGED
 
     def _add_gtid(self, gtids: ExecutedSet, event: bytes, server: int, trailer: int) -> bool:
-        """Add the GTID of a GTID event to `gtids`. Returns False, or raises BinlogError, if it may not be logged."""
+        """Add a GTID event's GTID to `gtids`. Returns False if it is in `forbidden`; raises BinlogError if invalid."""
         if isinstance(gtids, MariadbState):
             sequence, domain, _ = _MARIADB_GTID.unpack_from(event, HEADER_LENGTH)
             gtids.update(domain, server, sequence)

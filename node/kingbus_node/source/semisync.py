@@ -30,7 +30,7 @@ _SIZE_AT: Final = EVENT_AT + PREFIX + 9
 
 
 class PrefixStripper:
-    """The prefix remover of one connection. Between blocks it tracks the event that is being split again."""
+    """Removes the semi-sync prefixes from one dump's packets. Remembers a multi-packet event between calls."""
 
     __slots__ = ("_ack", "_first", "_left", "_written")
 
@@ -134,7 +134,7 @@ class PrefixStripper:
 
 
 def _compact(buf: memoryview, at: Ints, lengths: Ints, end: int, write: int) -> tuple[Offsets, Ints]:
-    """Move one-packet events, from `at[0]` to `end`, to `write`, each without its prefix. Returns packets and flags."""
+    """Move the one-packet events from `at[0]` to `end` to `write`, without prefixes. Return offsets and ack flags."""
     raw = np.frombuffer(buf, dtype=np.uint8)
     if lengths.min() < _MIN_PACKET:
         i = int(np.argmin(lengths))

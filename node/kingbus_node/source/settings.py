@@ -58,7 +58,7 @@ class Switch:
 
 
 def seed(config: Config) -> dict[str, Json]:
-    """Return the initial value, from this node's configuration file."""
+    """Return the source settings that a new cluster stores, taken from this node's configuration file."""
     return _to_stored(config.source, {})
 
 
@@ -186,7 +186,7 @@ def _switches(metadata: Metadata) -> int:
 
 
 def _stored_settings(config: Config, metadata: Metadata) -> SourceSettings:
-    """Return the settings from the cluster metadata, without this node's security restrictions."""
+    """Return the settings from the cluster metadata, without this node's limits on TLS mode and password use."""
     known = _stored(metadata)
     return with_source(config, {key: known[key] for key in KEYS if key in known})
 

@@ -50,7 +50,7 @@ def list_globals(connection: SourceConnection) -> Listing:
 
 
 def read_variables(connection: SourceConnection, listing: Listing) -> SourceVariables:
-    """Return what the log stores, given the result of `list_globals` on the same connection. Raises SourceError."""
+    """Return the source's variables as the log stores them. `listing`: from `list_globals`. Raises SourceError."""
     session_only = {name: text for name, text in _list(connection, "SESSION").items() if name not in listing}
     return SourceVariables(
         _typed(connection, "GLOBAL", listing), _typed(connection, "SESSION", session_only), utc_offset(connection)
