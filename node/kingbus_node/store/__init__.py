@@ -1,4 +1,7 @@
-"""The on-disk log. Each segment's ``.log`` file is authoritative; indexes and the catalogue are derived from it.
+"""The on-disk log: the Raft log, whose entries hold the binlog events. It is split into segments.
+
+Each segment's ``.log`` file is authoritative; indexes and the catalogue are derived from it. A "source file" is one
+of the source server's binlog files, whose boundaries are unrelated to those of segments.
 
 Reading order: `entry` (an entry's bytes), `segment` (a segment's files), `index` (derived records), `state` (the result
 of applying the entries), `log` (the single writer), `reader` and `cursor` (readers, in any process). ``docs/format.md``

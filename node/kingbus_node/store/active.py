@@ -107,7 +107,10 @@ class ActiveSegment:
         self._padded_to = 0
 
     def make_durable(self, end: int, durable_index: int) -> None:
-        """Sync up to byte `end`; entries to `durable_index` are durable. Raises OSError: retry only for a full disk."""
+        """Sync the file up to byte `end`. `durable_index` is the last entry that was durable before this call.
+
+        Raises OSError; retry only if the disk was full.
+        """
         with self._sync_lock:
             self._check_usable()
             try:

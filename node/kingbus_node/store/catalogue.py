@@ -1,4 +1,4 @@
-"""``files.cat``: the catalogue of source files. It stays on disk, so that 100,000 files take no memory.
+"""``files.cat``: the catalogue of the source's binlog files. It stays on disk, so that 100,000 files take no memory.
 
 It is derived from the log and written when a FILE_START entry commits. Record n describes file ``first_id + n``. The
 last record is the current file's: its end position is in the log state, and is written here when the next file begins.
@@ -7,7 +7,7 @@ last record is the current file's: its end position is in the log state, and is 
 
     header (512 bytes): magic 8s | version u32 | crc u32 of the next field | first_id u64 | zero bytes
     record (512 bytes): crc u32 of the rest | id u32 | start_index u64 | end_pos u64 | flags u32 (1: closed)
-                        | name length u16 | source name length u16 | names, UTF-8 | zero bytes | left_out u64
+                        | name length u16 | source name length u16 | names, UTF-8 | zero bytes | skipped u64
 """
 
 from __future__ import annotations
@@ -88,7 +88,7 @@ class FileInfo:
 
 
 class CatalogueReader:
-    """A reader of the catalogue, safe while another process writes it. Each instance opens the file again."""
+    """A reader of the catalogue, safe while another process writes it. Create a new one to see a replaced catalogue."""
 
     def __init__(self, directory: Path) -> None:
         self._file = FileHandle(directory / CATALOGUE_NAME, os.O_RDONLY)
@@ -111,7 +111,7 @@ class CatalogueReader:
         raise KeyError(file_id)
 
     def starting_from(self, index: int, first: int, last: int) -> FileInfo | None:
-        """Return the oldest listed file from `first` to `last` that starts at or after entry `index`, or None."""
+        """Return the oldest file with an id from `first` to `last` that starts at or after entry `index`, or None."""
         low = max(first, self.first_id)
         low += bisect_left(range(low, last + 1), index, key=lambda file_id: self.get(file_id).start_index)
         return self.get(low) if low <= last else None

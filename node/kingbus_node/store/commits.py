@@ -1,8 +1,8 @@
 """Applies committed entries: updates the state, adds source files to the catalogue, and flags cancelled entries.
 
-All of this is derived from the entries and is redone after a crash, but only for entries after the mark. These writes
-must therefore be durable before the mark records the commit. A write that fails because the disk is full stays pending,
-and the commit is not published until that write succeeds.
+All of this is derived from the entries and is redone after a crash, but only for entries after the durability mark
+(see `marks`). These writes must therefore be durable before the mark records the commit. A write that fails because
+the disk is full stays pending, and the commit is not published until that write succeeds.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _DATA = int(Kind.DATA)
 
 
 class CommitApplier:
-    """The committed `state` of a log and the files derived from it. The owner must serialize calls."""
+    """Applies committed entries to `state`, the catalogue and the index files. The owner must serialize calls."""
 
     def __init__(self, directory: Path, segments: Segments, state: LogState) -> None:
         self.state = state
@@ -64,7 +64,7 @@ class CommitApplier:
             self._pending.append(self._catalogue.sync)
 
     def flush_pending(self) -> None:
-        """Perform the pending writes. Raises OSError; retry if the disk was full."""
+        """Do the catalogue and index writes that `apply` has queued. Raises OSError; retry if the disk was full."""
         while self._pending:
             self._pending[0]()
             del self._pending[0]

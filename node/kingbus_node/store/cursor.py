@@ -42,7 +42,7 @@ _BRIDGE_WORDS = np.frombuffer(bridge(HEADER_SIZE - 4), "<u4")
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """Consecutive whole packets of one source file (see `Cursor.read` for the exception).
+    """Binlog events of one source file, as MySQL packets ready to send. Only a large entry's piece may split a packet.
 
     `data` is a writable view of the cursor's buffer: set the sequence bytes in place. The next read overwrites it.
     """
@@ -72,7 +72,7 @@ class Block:
 
 
 class _LargeEntry:
-    """An entry that is returned in pieces. `sums` are its body's running checksums; see `segment.verify_entry`."""
+    """An entry too large for one block, or read from its middle. `sums`: see `segment.verify_entry`."""
 
     def __init__(
         self, record: Records, table: npt.NDArray[np.uint32], data_offset: int, start: int, sums: list[int]
@@ -114,7 +114,7 @@ class _Prefetched:
 
 
 class Cursor:
-    """A position in the log, from `LogReader.cursor`. It can finish its segment after a purge. Not thread-safe."""
+    """A sequential reader of events, from `LogReader.cursor`. It can finish a purged segment. Not thread-safe."""
 
     def __init__(
         self,
@@ -267,9 +267,7 @@ class Cursor:
     def _read_and_copy(
         self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets
     ) -> _Read:
-        """Read once, then copy the parts together. For small entries this is three times as fast as
-        `_read_in_place`.
-        """
+        """Read a run into one buffer, then copy its parts out. For small entries, 3x as fast as `_read_in_place`."""
         self._reserve(total, 0)
         raw = self._buffer.data[:total]
         _read_into(segment, [raw], int(run[0]["offset"]), total)
@@ -283,7 +281,10 @@ class Cursor:
         return memoryview(data), words
 
     def _begin_pieces(self, record: Records) -> _LargeEntry:
-        """Verify a whole large entry. Each piece is verified again, as a slow replica may read it hours later."""
+        """Verify a large entry before reading it in pieces.
+
+        Each piece is verified again, because a slow replica may read it hours later.
+        """
         segment = self._segment
         if segment is None:
             raise LogClosedError("the cursor was closed")
@@ -304,7 +305,7 @@ class Cursor:
         start = large.position
         end = min(start + max_bytes, large.length)
         first = int(np.searchsorted(large.offsets, start))
-        stop = int(np.searchsorted(large.offsets, end))  # packets first … behind - 1 begin in this piece
+        stop = int(np.searchsorted(large.offsets, end))  # packets first … stop - 1 begin in this piece
         whole = end == large.length or (stop < len(large.offsets) and int(large.offsets[stop]) == end)
         if not whole and stop > first and int(large.offsets[stop - 1]) > start:
             stop -= 1  # the last packet does not fit, so it begins the next piece
@@ -323,7 +324,7 @@ class Cursor:
         return Block(data, large.record, bounds, packets, large.continuation[first:stop], start, position, complete)
 
     def _read_range(self, segment: Segment, large: _LargeEntry, start: int, end: int) -> memoryview:
-        """Return ``payload[start:end]``, verified by reading out to the nearest running checksums."""
+        """Return a large entry's ``payload[start:end]``, reading out to `CRC_STRIDE` boundaries to verify it."""
         body = int(large.record[0]["offset"]) + HEADER_SIZE
         before = large.data_offset - body
         low = (before + start) // CRC_STRIDE * CRC_STRIDE

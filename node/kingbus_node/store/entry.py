@@ -59,13 +59,13 @@ class Kind(IntEnum):
     DATA = 1  # events
     NOOP = 2  # a new leader's first entry
     STATE = 3  # changes to the cluster metadata (meta JSON, see `state.LogState`)
-    CANCEL = 4  # the open fragments will never be completed: readers skip them
+    CANCEL = 4  # the unfinished transaction will never be completed: readers skip its fragments
     PURGE = 5  # retention drops the oldest source files (meta JSON)
     CONFIGURATION = 6  # the cluster's membership (meta MEMBERS), encoded by the Raft layer
 
 
 class Flag:
-    """Flags of a DATA entry. Whole transactions have both FIRST and LAST; a fragment has one or neither.
+    """Flags of a DATA entry. Whole transactions have FIRST and LAST; a fragment (part of one) has one or neither.
 
     These are plain integers because IntFlag's operators cost more than applying an entry.
     """
@@ -325,7 +325,7 @@ def prepare(entry: Entry) -> Encoded:
 
 
 def encode(entry: Entry, index: int, term: int, unsynced: int) -> tuple[Header, bytes]:
-    """Return the header, and the encoded header, meta and packet table. Raises InvalidEntryError as `prepare` does."""
+    """Return an entry's header, and all its stored bytes before the payload. Raises InvalidEntryError."""
     stored = prepare(entry)
     header = stored.header._replace(index=index, term=term, unsynced=unsynced)
     before = header.meta_len + 4 * header.packet_count

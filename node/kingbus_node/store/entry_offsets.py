@@ -58,7 +58,7 @@ class RecentEntries:
         return entry if entry is not None and entry.header.index == index else None
 
     def locate(self, first: int, last: int, max_bytes: int) -> tuple[int, list[EntryLocation]] | None:
-        """Return the segment of entry `first` and locations as `locate_in_index` does, or None on a cache miss."""
+        """Like `locate_in_index`, but from the cache, and naming the segment by its first index. None on a miss."""
         entry = self.find(first)
         if entry is None:
             return None
@@ -75,7 +75,10 @@ class RecentEntries:
 
 
 def locate_in_index(segments: Segments, first: int, last: int, max_bytes: int) -> tuple[Segment, list[EntryLocation]]:
-    """Locate entries from `first`: at least one, up to `last`, `max_bytes` or the segment's end. Raises PurgedError."""
+    """Return the segment of entry `first` and the locations of consecutive entries from there. Raises PurgedError.
+
+    There is at least one location. They stop at entry `last`, at `max_bytes` or at the segment's end.
+    """
     segment, record = segments.record(first)
     records = segments.records(segment, first, min(last - first + 1, 4096), last)
     start = int(record[0]["offset"])

@@ -14,12 +14,12 @@ class InvalidEntryError(StoreError):
 
 
 class CorruptLogError(StoreError):
-    """Durable data at byte `offset` of `path` is corrupt or missing. The log refuses it rather than lose it."""
+    """Durable data at byte `offset` of `path` is corrupt or missing. The log raises this rather than drop the data."""
 
     def __init__(self, path: Path, offset: int, problem: str) -> None:
         self.path = path
         self.offset = offset
-        # Only a segment can be restored: another node's or an older term, vote or identity would break Raft.
+        # Only a segment may be copied back: another node's or an older term, vote or identity would break Raft.
         restore = "" if self.segment is None else "restore the file from another node or a backup, or "
         super().__init__(
             f"{path} is corrupt at byte {offset}: {problem}. If the node cannot repair it, {restore}"
@@ -93,7 +93,10 @@ class PositionInsideEventError(NoEventError):
 
 
 class PositionSkippedError(NoEventError):
-    """A position is in a range that the source skipped as already logged. The preceding event ends at `before`."""
+    """A position is in a range that the source did not send, because the log already had those transactions.
+
+    `before` is where the preceding event ends.
+    """
 
     def __init__(self, name: str, position: int, before: int) -> None:
         self.before = before

@@ -25,9 +25,7 @@ IDENTITY_NAME = "identity"
 
 
 def begin_install(directory: Path, first_indexes: Sequence[int]) -> None:
-    """Durably record that the log in ``incoming`` replaces this one. `first_indexes` are its segments' first
-    indexes.
-    """
+    """Durably record that the log in ``incoming``, whose segments start at `first_indexes`, replaces this one."""
     fsync_directory(directory / INCOMING)
     write_atomically(directory / MARKER_NAME, json.dumps(list(first_indexes)).encode())
 

@@ -187,7 +187,7 @@ class Log:
 
     @property
     def retained_index(self) -> int:
-        """The first entry of the oldest retained source file. Earlier entries stay until their segment is removed."""
+        """The first entry on this disk that is not purged. Purged entries stay until their whole segment is removed."""
         return max(self._applier.state.first_index, self._segments.oldest)
 
     @property
@@ -215,7 +215,7 @@ class Log:
 
     @property
     def visible_index(self) -> int:
-        """The last committed entry after which no transaction is open."""
+        """The last entry that readers may see: committed, and no transaction is open after it."""
         return self._visible_index
 
     @property
@@ -304,7 +304,7 @@ class Log:
         return int(self._segments.record(self._check_exists(index))[1][0]["term"])
 
     def entry_bytes(self, first: int, last: int, max_bytes: int) -> bytes:
-        """Return the stored bytes of the entries that `locations` selects. The receiver must verify the checksums."""
+        """Return the stored bytes of the entries that `locate_entries` selects, without verifying their checksums."""
         file, locations = self.locate_entries(first, last, max_bytes)
         start = locations[0].offset
         return bytes(FileSlice(file, start, locations[-1].offset + locations[-1].size - start))
@@ -327,7 +327,7 @@ class Log:
         return segment.log, locations
 
     def records_from(self, index: int, last: int) -> Records:
-        """Return 1 to 4096 records from `index`, up to `last` or the segment's end. Raises StoreError if absent."""
+        """Return 1 to 4096 index records from `index`, up to `last` or the segment's end. Raises StoreError."""
         self._check_exists(last)
         segment, _ = self._segments.record(self._check_exists(index))
         return self._segments.records(segment, index, 4096, last)
@@ -440,7 +440,7 @@ class Log:
             return self._durable_index
 
     def flush_mark(self) -> None:
-        """Write what `sync` and `commit` have deferred, if anything. Raises LogFailedError."""
+        """Write the durability mark that `sync` or `commit` has deferred, if any. Raises LogFailedError."""
         with self._commit_lock:
             self._check_usable()
             try:
@@ -471,7 +471,7 @@ class Log:
             return self._visible_index
 
     def _flush_pending(self) -> bool:
-        """Perform the pending derived writes. Return False if the disk is full."""
+        """Do the catalogue and index writes that committed entries still need. Return False if the disk is full."""
         try:
             self._applier.flush_pending()
         except OSError as error:
@@ -493,7 +493,7 @@ class Log:
             self._applier.purged = False
 
     def publish_contact(self, nanoseconds: int) -> None:
-        """Publish when this node was last caught up with a quorum (`time.monotonic_ns`), for the readers' lease."""
+        """Renew the serve processes' read lease with the `time.monotonic_ns` at which this node was last caught up."""
         with self._commit_lock:
             if not self._closed:
                 self._watermark.publish_contact(nanoseconds)
@@ -571,7 +571,7 @@ class Log:
         self._switch_files(first, state)
 
     def _switch_files(self, newest: int, state: LogState) -> None:
-        """Switch to the new files. `newest` is the active segment, and `state` the state after the last entry."""
+        """Start using the files of a replacement log. `newest` is its active segment, and `state` its final state."""
         self._segments.evict_all()  # an uncommitted entry may have started a segment of the same name
         self._recent.evict_from(0)
         self._marks = MarkFile(self._directory)

@@ -38,7 +38,7 @@ _HARD_MAGIC = b"KINGBUSH"
 
 
 class Mark(NamedTuple):
-    """A point up to which the log is durable."""
+    """The durability mark: the point up to which the log is known to be synced."""
 
     segment: int  # first index of the segment
     offset: int  # where the last durable entry ends in that segment
@@ -74,7 +74,7 @@ class MarkFile:
                 fdatasync(self._file.fd)
 
     def defer(self, mark: Mark) -> None:
-        """Keep `mark` in memory until the next `record_commit`, which then writes both at once."""
+        """Keep `mark` in memory, so that the next `record_commit` stores it and the commit index in one write."""
         with self._lock:
             self._deferred = mark
 

@@ -74,7 +74,7 @@ class LogReader:
             self._closed = True
 
     def close_purged(self) -> None:
-        """Close purged segments. Call this periodically, even when idle: open files keep their disk space."""
+        """Close purged segments. Call this periodically, even when idle: a deleted file takes space until closed."""
         self._segments.close_purged(self._watermark.first_index)
 
     @property
@@ -118,7 +118,7 @@ class LogReader:
     # Source files
 
     def files(self, index: int = 0) -> Iterator[FileInfo]:
-        """Yield the retained, visible source files, oldest first. Those before entry `index` may be skipped."""
+        """Yield the retained, visible source files, oldest first. Those ending before entry `index` may be omitted."""
         state, first = self.state(), None
         with suppress(RetryLaterError):
             first = self._last_file_before(state, index + 1) if index else None
@@ -216,9 +216,10 @@ class LogReader:
 
     @retry_after_repair
     def first_entry_where(self, predicate: Callable[[ExecutedSet], bool]) -> int | None:
-        """Return the first visible entry after which ``predicate(executed)``; None if it never or always held.
+        """Return the index of the visible entry that made `predicate` true for the executed GTID set.
 
-        Once `predicate` is true it must stay true. That allows a binary search over the segments, then a scan of one.
+        Return None if it was never or always true. Once true it must stay true, which allows a binary search over the
+        segments, then a scan of one.
         """
         state = self.state()
         oldest = self._segments.oldest if self._segments.remote is None else state.first_index
@@ -236,7 +237,7 @@ class LogReader:
     def _last_segment_where(
         self, accepts: Callable[[ExecutedSet], bool], first: int, last: int, tries: int = 2, deadline: float = 0.0
     ) -> Segment | None:
-        """Return the last segment of entries `first` to `last` for which ``accepts(executed before it)``, or None.
+        """Return the last segment of entries `first` to `last` whose starting GTID set satisfies `accepts`, or None.
 
         `accepts` must also hold for all earlier segments. Local segments are searched first, so a replica that this
         disk can serve never waits for the archive.
@@ -330,7 +331,7 @@ class LogReader:
         return Cursor(self._segments, self._watermark, index, payload_start, self.on_corruption)
 
     def tail(self, index: int, position: int) -> Tail:
-        """Return a `Tail` before entry `index`, which is at `position` of its source file."""
+        """Return a fast reader of newly committed entries, from entry `index` at `position` of its source file."""
         self._check_open()
         generation = self._watermark.generation
         segment = None
@@ -404,7 +405,7 @@ class LogReader:
         return self._file(state, ids[count - 1]) if count else None
 
     def _entry_at(self, first: int, stop: int, position: int) -> int:
-        """Return the last entry with events in ``range(first, behind)`` that starts at or before `position`."""
+        """Return the last entry with events in ``range(first, stop)`` that starts at or before `position`."""
         indexes = range(first, stop)
         count = bisect_right(indexes, position, key=lambda at: int(self._segments.record(at)[1][0]["start_pos"]))
         for index in reversed(indexes[:count]):

@@ -106,7 +106,7 @@ def verify_entries(
 
 
 def _find_durability_proof(file: FileHandle, offset: int, bad: int, size: int) -> int | None:
-    """Return an intact entry after `offset` which proves that the corrupt entry `bad` was durable, or None."""
+    """Return the index of an intact later entry that was written after entry `bad` was synced, or None."""
     limit = bad + (size - offset) // HEADER_SIZE
     while offset < size:
         block = read_at(file.fd, min(_BLOCK, size - offset), offset)
@@ -130,7 +130,10 @@ def _find_durability_proof(file: FileHandle, offset: int, bad: int, size: int) -
 
 
 def rewrite_entries(file: FileHandle, start: int, end: int, last: int) -> None:
-    """Rewrite and sync the entries after `last`, bytes `start` to `end`. Raises OSError, also if they were lost."""
+    """Verify, rewrite and sync bytes `start` to `end` (the entries after `last`), as is needed after a failed fsync.
+
+    Raises OSError, also if the entries are no longer intact.
+    """
     stop, _, problem = verify_entries(file, start, last, end)
     if problem is not None:
         raise OSError(errno.EIO, f"data at byte {stop} was lost before it was durable: {problem}", str(file.path))

@@ -36,7 +36,7 @@ class RepairSource(Protocol):
 
 
 class _Segment:
-    """The committed part of a segment. Raises StoreError if no segment begins with `first_index`."""
+    """The committed part of a segment, open for checking or repair. Raises StoreError if there is no such segment."""
 
     def __init__(self, log: Log, first_index: int, flags: int) -> None:
         found = next((file for file in log.segment_files() if file.first_index == first_index), None)
@@ -69,7 +69,7 @@ class _Segment:
 
 
 def find_corruption(log: Log, first_index: int) -> CorruptLogError | None:
-    """Return the first corruption in a segment's committed part, or None. Raises StoreError if absent, or OSError."""
+    """Return the first corruption in a segment's committed entries, or None. Raises StoreError or OSError."""
     segment = _Segment(log, first_index, os.O_RDONLY)
     try:
         at = segment.data_start()
@@ -90,7 +90,7 @@ def find_corruption(log: Log, first_index: int) -> CorruptLogError | None:
 
 
 def find_corrupt_tail(log: Log) -> int | None:
-    """Return the first corrupt uncommitted entry, or None. Raises StoreError or OSError."""
+    """Return the index of the first corrupt uncommitted entry, or None. Raises StoreError or OSError."""
     for index in range(log.commit_index + 1, log.last_index + 1):
         try:
             log.read(index)

@@ -29,8 +29,9 @@ Corruptions = Sequence[Mapping[str, Json]]
 
 
 class Scrub:
-    """A one-use thread that verifies the log every `interval` seconds (None: never) and passes findings to
-    `on_result`.
+    """A thread that verifies the log every `interval` seconds (None: never). It cannot be restarted.
+
+    `on_result` receives the corruptions that each scrub found.
     """
 
     def __init__(self, directory: Path, interval: float | None, on_result: Callable[[Corruptions], None]) -> None:
@@ -47,7 +48,7 @@ class Scrub:
             self._thread.start()
 
     def stop(self) -> None:
-        """Stop the thread. A scrub in progress is aborted, and starts over after the next start."""
+        """Stop the thread. A scrub in progress is aborted, and starts over when the node next starts."""
         self._stopping.set()
         process = self._process
         if process is not None:

@@ -80,7 +80,7 @@ class Segment:
         return read_header(self.log, self.first_index)
 
     def check_entry(self, row: np.void) -> list[int]:
-        """Verify an index record's entry and return its running checksums (`verify_entry`). Raises CorruptLogError."""
+        """Verify the entry that index record `row` locates; return `verify_entry`'s `sums`. Raises CorruptLogError."""
         offset, sums = int(row["offset"]), list[int]()
         try:
             found = verify_entry(self.log, offset, int(row["index"]), self.log.size(), sums)
@@ -243,8 +243,9 @@ class Segments:
         return segment.end_index or self.after(segment.first_index)
 
     def find(self, index: int) -> Segment:
-        """Return the local or archived segment that holds or would hold `index`. Raises PurgedError or
-        RetryLaterError.
+        """Return the local or archived segment for entry `index`, even an unwritten one.
+
+        Raises PurgedError or RetryLaterError.
         """
         self.reload_if_replaced()
         try:
@@ -292,7 +293,7 @@ class Segments:
         return self.open(self.containing(index))
 
     def records(self, segment: Segment, index: int, count: int, limit: int) -> Records:
-        """Return `count` records of one segment from entry `index`; fewer at entry `limit` or the segment's end.
+        """Return `count` index records of a segment from entry `index`; fewer at entry `limit` or the segment's end.
 
         A corrupt ``.idx`` is detected and rebuilt in memory from the ``.log``.
         """
@@ -377,7 +378,7 @@ class Segments:
 
 
 def apply_stored(state: LogState, located: Located, segment: Segment) -> Meta:
-    """Apply a stored entry to `state` and return its meta. It was valid once, so a failure is a CorruptLogError."""
+    """Apply an entry from disk to `state` and return its meta. It was valid once, so failure raises CorruptLogError."""
     try:
         meta = Meta.decode(located.meta)
         state.apply(located.header, meta)
@@ -399,7 +400,7 @@ def derive_record(located: Located, state: LogState) -> tuple[int, ...]:
 
 
 def mark_cancelled(records: Records, first: int, last: int, position: int) -> None:
-    """Flag the records of entries `first` to `last` as cancelled, in place."""
+    """Flag the index records of entries `first` to `last` as cancelled, and set their positions to `position`."""
     if not len(records):
         return
     start = int(records[0]["index"])

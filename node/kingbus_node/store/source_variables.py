@@ -39,7 +39,7 @@ NODE_VARIABLES: Final = frozenset((
     "pseudo_thread_id", "rand_seed1", "rand_seed2", "statement_id", "timestamp",
 ))
 # fmt: on
-"""The variables that describe a node. The log stores which of them the source has, but not their values."""
+"""Variables for which a node reports its own value. The log stores which of them the source has, but not the values."""
 
 
 @dataclass(frozen=True, slots=True)

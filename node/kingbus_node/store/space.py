@@ -40,7 +40,7 @@ class DiskSpace:
         self.min_free_bytes = min_free_bytes
         self._grace = grace
         self._clock = clock
-        self._last_check = (float("-inf"), False, False)  # the last check: time, low, used up
+        self._last_check = (float("-inf"), False, False)  # the last check: time, low, exhausted
         self._low_since: float | None = None
         self._disk_full_at = disk_full_at
 
@@ -56,7 +56,7 @@ class DiskSpace:
 
     @property
     def exhausted(self) -> bool:
-        """Whether there is no space even for commands."""
+        """Whether there is no space even for the log entries of admin commands, such as a purge."""
         return self._check()[1]
 
     def _check(self) -> tuple[bool, bool]:

@@ -48,7 +48,7 @@ KEY_UNLOGGED = (
 # at which another history was found. Nothing is ever stored at that URL again.
 KEY_ARCHIVE = "archive"
 KEY_PROMOTION = "promotion"  # the promotion in progress: see `failover.state.Promotion`
-KEY_PROTECTED = "protected"  # servers on which no client can have seen a commit succeed that is not in the log
+KEY_PROTECTED = "protected"  # servers on which every commit that a client saw succeed is in the log
 # {"server": …} for the server last made writable; false while none is. "closing": true is added while a switchover
 # makes it read-only: load balancers still route to it, and a later leader knows that Kingbus did that.
 KEY_WRITABLE = "opened"
@@ -56,7 +56,10 @@ KEY_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents t
 
 
 def accepted_purged(flavor: Flavor, metadata: Mapping[str, Json]) -> dict[int, ExecutedSet]:
-    """Return the GTIDs that new sources had purged and the log never held, by next file id. Raises ValueError."""
+    """Return the GTIDs that the log never held because a new source had already purged them. Raises ValueError.
+
+    Each set is keyed by the id of the first source file after that switch.
+    """
     gaps = metadata.get(KEY_ACCEPTED_PURGED)
     return {
         int(file): executed_from_json(flavor, str(gtids))
@@ -78,7 +81,10 @@ class CurrentFile(NamedTuple):
 
 @dataclass(slots=True)
 class LogState:
-    """The state after entries 1 to `index`. Change it only with `apply`; `copy` it for another thread."""
+    """The result of applying entries 1 to `index`: GTID sets, binlog position, cluster metadata and Raft members.
+
+    Change it only with `apply`; `copy` it for another thread.
+    """
 
     index: int = 0
     term: int = 0

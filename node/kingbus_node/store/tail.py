@@ -37,7 +37,7 @@ class TailEntry(NamedTuple):
 
 
 class Tail:
-    """A reader near the end of the log, created by `LogReader.tail`. Not thread-safe."""
+    """A fast reader of newly committed entries, for caught-up dumps; see `LogReader.tail`. Not thread-safe."""
 
     def __init__(
         self, directory: Path, watermark: Watermark, generation: int, segment: Segment | None, index: int, position: int

@@ -44,13 +44,13 @@ class SegmentOffer:
     age: int | None = field(default=None, compare=False)  # seconds since the last write, if known; differs per node
 
     def to_json(self, *, age: bool = False) -> list[Json]:
-        """Return the wire form. Set `age` only for a peer that supports that field."""
+        """Return the offer as it is sent to a peer. Set `age` only for a peer that supports that field."""
         known = [self.age] if age and self.age is not None else []
         return [self.first_index, self.last_index, self.size, *known]
 
     @classmethod
     def from_json(cls, value: Json) -> SegmentOffer:
-        """Parse the wire form. Raises ValueError."""
+        """Parse the output of `to_json`. Raises ValueError."""
         match value:
             case [int(first), int(last), int(size)] if 0 < first <= last and size > 0:
                 return cls(first, last, size)
@@ -70,7 +70,7 @@ def offers(log: Log) -> list[SegmentOffer]:
 
 
 class SegmentReader:
-    """A segment that is being sent. Opening it may raise PurgedError; after that, a purge does not affect it."""
+    """Reads a segment file for sending to a peer. Opening may raise PurgedError; a later purge does not affect it."""
 
     def __init__(self, directory: Path, first_index: int) -> None:
         try:
@@ -92,10 +92,13 @@ class StagedLog:
 
 
 class SegmentReceiver:
-    """The receiver of offered segments, one at a time. Not thread-safe."""
+    """Stores and verifies the segment files that a peer sends, one at a time, in ``incoming``. Not thread-safe."""
 
     def __init__(self, log_directory: Path, wanted: Sequence[SegmentOffer]) -> None:
-        """Keep the usable files of an earlier attempt. Raises OSError, or CopyError if the offers have a gap."""
+        """Prepare to receive `wanted`, keeping the usable files of an earlier attempt.
+
+        Raises OSError, or CopyError if the offers have a gap.
+        """
         for previous, following in pairwise(wanted):
             if following.first_index != previous.last_index + 1:
                 raise CopyError(f"the offered segments have a gap at entry {previous.last_index + 1}")
@@ -167,7 +170,10 @@ class SegmentReceiver:
             )
 
     def complete(self, segment_bytes: int) -> StagedLog:
-        """Build a log from the segments. Raises CopyError (all are removed), LogFullError (all kept) or OSError."""
+        """Build a log from the received segments, ready for `Log.install`.
+
+        Raises CopyError (the segments are removed), LogFullError (they are kept) or OSError.
+        """
         try:
             return self._complete(segment_bytes)
         except (CorruptLogError, FormatVersionError) as error:
@@ -191,7 +197,10 @@ class SegmentReceiver:
 
 
 def stage(log: Log) -> StagedLog:
-    """Seal (so that peers can copy it), commit and sync a local log for `Log.install`. Raises StoreError or OSError."""
+    """Prepare a locally built log for `Log.install`: seal it (so that peers can copy it), commit it and sync it.
+
+    Raises StoreError or OSError.
+    """
     log.seal()
     _commit(log, log.last_index)
     for path in log.directory.iterdir():
@@ -201,7 +210,7 @@ def stage(log: Log) -> StagedLog:
 
 
 def _commit(log: Log, index: int) -> None:
-    """Commit up to `index`, and insist on the derived writes: the catalogue is installed with the log."""
+    """Commit up to `index`. Raises LogFullError if the catalogue or index writes do not fit: the copy needs them."""
     log.commit(index)
     if log.commit_index < index:
         raise LogFullError(f"out of disk space while indexing the copied segments in {log.directory}")

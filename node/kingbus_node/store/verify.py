@@ -52,7 +52,7 @@ from kingbus_node.util.crc import crc32
 Progress = Callable[[int, int], None]
 
 MAX_CORRUPTIONS: Final = 100
-"""The most problems that are listed. With that many, the disk is broken."""
+"""The most problems that a report lists. With that many, the disk is broken."""
 _PROGRESS_STEP: Final = 32 << 20
 _MIN_PAUSE: Final = 0.01
 _TYPE_AT: Final = EVENT_AT + 4

@@ -28,7 +28,7 @@ _PUBLICATIONS = 128
 
 
 class Watermark:
-    """The mapped words. The single writer calls `create`, and readers call `open`. Thread-safe."""
+    """The log's progress in shared memory. Its single writer calls `create`, and readers call `open`. Thread-safe."""
 
     def __init__(self, path: Path, *, writable: bool) -> None:
         flags = os.O_RDWR | os.O_CREAT if writable else os.O_RDONLY
@@ -88,7 +88,7 @@ class Watermark:
         words[_WORD_VISIBLE] = visible_index
 
     def seconds_visible(self, index: int) -> float | None:
-        """Return the seconds since entry `index` became visible; None unless it began a recent `publish`."""
+        """Return the seconds since entry `index` became visible; None unless it was the first of a recent `publish`."""
         slot = _WORD_PUBLICATIONS + 2 * (index % _PUBLICATIONS)
         published = self._words[slot + 1]
         return (time.monotonic_ns() - published) / 1e9 if self._words[slot] == index else None

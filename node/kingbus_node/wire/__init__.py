@@ -6,4 +6,5 @@ sockets are in ``kingbus_node.serve``.
 Reading order: `packet` (framing), `capabilities`, `handshake`, `auth`, `commands`, `resultset`, `errors`.
 References: "Client/Server Protocol" in MySQL's Doxygen documentation, "Clients & Utilities / Client-Server Protocol" in
 MariaDB's Knowledge Base, and packets captured from MySQL 9.7.4 and 5.6.24, and MariaDB 10.11.19 and 11.8.6.
+"(captured)" marks behaviour that was seen in those packets.
 """

@@ -66,7 +66,7 @@ def native_hash(password: bytes) -> bytes:
 
 
 def native_response(password: bytes, scramble: bytes) -> bytes:
-    """Return a client's response to `scramble`; empty for an empty password."""
+    """Return a client's mysql_native_password response to `scramble`; empty for an empty password."""
     if not password:
         return b""
     first = hashlib.sha1(password, usedforsecurity=False).digest()
@@ -87,7 +87,7 @@ def sha2_digest(password: bytes) -> bytes:
 
 
 def sha2_response(password: bytes, scramble: bytes) -> bytes:
-    """Return a client's response to `scramble`; empty for an empty password."""
+    """Return a client's caching_sha2_password response to `scramble`; empty for an empty password."""
     if not password:
         return b""
     return _xor(hashlib.sha256(password).digest(), hashlib.sha256(sha2_digest(password) + scramble).digest())
@@ -190,7 +190,7 @@ class Account:
     empty: bool = False
 
     def decoy(self) -> Account:
-        """Return an account that goes through the same exchange as this one, but accepts no password."""
+        """Return a stand-in for an unknown user: it has the same exchange as this account, but accepts no password."""
         stored = self.sha2_stored
         return Account(
             "",
@@ -261,7 +261,7 @@ class Login:
 
     @property
     def full_auth_requested(self) -> bool:
-        """Whether AuthMoreData 04 was sent. It can reveal a wrong password, so an attacker need not continue."""
+        """Whether full authentication was requested. That alone can tell a client that its password guess was wrong."""
         return self._full_auth
 
     def certificate_proof(self, fingerprint: bytes) -> bytes:

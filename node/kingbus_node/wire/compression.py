@@ -79,7 +79,7 @@ class Compression:
         return len(self._data)
 
     def deflate(self, buffers: Iterable[Buffer]) -> list[bytes]:
-        """Return the frames that carry `buffers`. At most one frame of input is copied at a time."""
+        """Compress `buffers` and return the frames to send. At most one frame of input is copied at a time."""
         out: list[bytes] = []
         chunk = bytearray()
         for buffer in buffers:

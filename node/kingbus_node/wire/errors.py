@@ -157,7 +157,7 @@ def fatal_error(code: int, message: str) -> MalformedError:
 
 
 def malformed(what: str) -> MalformedError:
-    """Return ER_MALFORMED_PACKET. Unlike the servers' message, `what` names the packet and the field."""
+    """Return ER_MALFORMED_PACKET, adding `what` (the packet and the field at fault) to the servers' message."""
     return fatal_error(ErrorCode.MALFORMED_PACKET, f"Malformed communication packet: {what}")
 
 

@@ -111,7 +111,7 @@ def _text(raw: bytes) -> str:
 
 
 def parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | HandshakeResponse:
-    """Parse the first packet, or the second with TLS. Raises `MalformedError` if it is invalid or predates 4.1."""
+    """Parse a client's TLS request or handshake response. Raises `MalformedError` if it is invalid or predates 4.1."""
     try:
         return _parse_handshake(payload, offered)
     except MalformedError:

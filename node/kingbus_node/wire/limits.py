@@ -38,8 +38,9 @@ DATABASE_NAME: Final = 64  # characters; error 1102, or for MySQL 1059 in a stat
 STATEMENT_READ: Final = 16 << 20
 """The total size of the variables and constants that a statement reads, counting every reference. Error 1153."""
 EDITED_RESULT: Final = 4 << 20
-"""A result from the source that the node edits, such as SHOW VARIABLES. Error 1053, and the connection is closed.
-Also the node's own values in a statement for the source. Error 1041."""
+"""The largest result from the source that the node edits, such as SHOW VARIABLES: error 1053, and the connection is
+closed. Also limits the node's own values that are substituted into a statement for the source: error 1041.
+"""
 WILDCARD_STEPS: Final = 2_000_000
 """Character comparisons for all LIKEs in a statement: about half a second. Error 3024, or 1969 for MariaDB."""
 
@@ -53,9 +54,9 @@ SYSTEM_VARIABLE: Final = 4096  # characters, more than any valid value on a serv
 # -- memory of a serve process
 
 UNLOCKED_PARSE: Final = 4 << 10
-"""Longer texts are parsed by one thread at a time, because parsing briefly needs up to 50 times their size."""
+"""SQL texts longer than this are parsed by one thread at a time: parsing briefly needs up to 50 times their size."""
 
 CONNECTION_ALLOWANCE: Final = 64 << 10
-"""The uncounted allowance of each connection, so that a small one is never rejected because of others."""
+"""Memory that each connection may use outside `PROCESS_MEMORY`, so that a small one is never rejected due to others."""
 PROCESS_MEMORY: Final = 128 << 20
-"""The total for a process. A connection that would exceed it is closed with error 1040, after which replicas retry."""
+"""Memory for all connections of a process. One that would exceed it is closed with error 1040; replicas then retry."""

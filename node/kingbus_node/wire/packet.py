@@ -34,7 +34,7 @@ def frame(payload: bytes | bytearray | memoryview, sequence: int) -> tuple[list[
 
 
 class PacketAssembler:
-    """A collector of one payload. Feed it at most `wanted` bytes at a time, until `feed` returns the payload.
+    """Reassembles a payload from its packets. Pass `feed` at most `wanted` bytes at a time, until it returns one.
 
     `limit`: the largest payload in bytes, or a function that returns it for the first byte (the command). It is checked
     against the declared lengths before any data is buffered.

@@ -29,7 +29,7 @@ _Grammar = Generator[None, bytes, None]
 
 
 class ResponseScanner:
-    """The progress of the response to one command."""
+    """Follows a server's response to one command as its bytes arrive, to find where the response ends."""
 
     def __init__(self, command: bytes, *, deprecate_eof: bool) -> None:
         """Start before the first byte of the response to the payload `command`."""
@@ -129,7 +129,7 @@ class ResponseScanner:
 
 
 class Renumberer:
-    """Consecutive sequence numbers for one response. Inside the compressed protocol, servers do not keep them so."""
+    """Gives a relayed response's packets consecutive sequence numbers, which servers do not keep under compression."""
 
     def __init__(self) -> None:
         self._sequence = 1
@@ -188,6 +188,6 @@ def parse_binary_row(payload: bytes, columns: int) -> list[bytes | None]:
 
 
 def binary_row(values: Sequence[bytes | None]) -> bytes:
-    """Encode what `parse_binary_row` decodes."""
+    """Encode a prepared statement's row of at most six text columns: the reverse of `parse_binary_row`."""
     nulls = sum(4 << column for column, value in enumerate(values) if value is None)
     return bytes((OK, nulls)) + b"".join(lenenc_bytes(value) for value in values if value is not None)

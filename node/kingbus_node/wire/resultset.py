@@ -120,7 +120,7 @@ def eof_packet(*, status: int = ServerStatus.AUTOCOMMIT, warnings: int = 0) -> b
 
 
 def err_packet(error: MySQLError, *, sqlstate: bool = True) -> bytes:
-    """Build an ERR packet, its message cut to 512 bytes as in MySQL. `sqlstate`: the client has announced 4.1."""
+    """Build an ERR packet, its message cut to 512 bytes as in MySQL. `sqlstate`: the client uses protocol 4.1."""
     message = error.message.encode("utf-8", "replace")
     if len(message) > limits.ERROR_TEXT:
         message = message[: limits.ERROR_TEXT].decode("utf-8", "ignore").encode()
