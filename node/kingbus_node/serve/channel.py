@@ -89,9 +89,9 @@ class Channel:
         self._socket.settimeout(timeout)
 
     def set_write_timeout(self, seconds: float | None) -> None:
-        """Let the peer take no data for `seconds`, until the next `set_timeout`. None keeps the present timeout.
+        """Let a send stall for `seconds` before it fails, until the next `set_timeout`. None changes nothing.
 
-        A longer time is waited in steps of at most the present timeout, so that `interrupt_send` can end it.
+        The wait is split into steps no longer than the current timeout, so that `interrupt_send` can end it early.
         """
         if seconds is not None:
             attempts = 1 if self._timeout is None else math.ceil(seconds / self._timeout)
@@ -99,7 +99,7 @@ class Channel:
             self._send_attempts = attempts
 
     def interrupt_send(self) -> None:
-        """Make a blocked send fail at the end of its current step: see `set_write_timeout`. For any thread."""
+        """Make a blocked send fail when the socket next times out, instead of retrying. Thread-safe."""
         self._send_interrupted = True
 
     def set_blocking(self, blocking: bool) -> None:
@@ -163,9 +163,9 @@ class Channel:
         self._partial_write = False
 
     def send_nowait(self, data: bytes | bytearray) -> bool:
-        """Send as much as the socket takes, after ``set_blocking(False)``. Return whether that was everything.
+        """Send as much as the socket takes, after ``set_blocking(False)``. Return whether all of `data` was sent.
 
-        Otherwise the rest is kept, and the next call must be `flush` or `send`, which also raise any error.
+        If not, the rest is kept, and the next call must be `flush` or `send`, which also raise any socket error.
         """
         if self._compression is not None:
             data = b"".join(self._compression.deflate((data,)))

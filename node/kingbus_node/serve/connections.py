@@ -74,7 +74,7 @@ class ReplicaReport:
 
 
 def identity_of(uuid: str, server_id: int) -> str:
-    """See `ReplicaReport.identity`."""
+    """Return the key that identifies a replica across reconnects: its UUID, otherwise its server id, otherwise ''."""
     return uuid or (f"server-{server_id}" if server_id else "")
 
 
@@ -129,9 +129,8 @@ class ConnectionTable:
         """Choose the connection to evict for a new one from `host` at the limit `limit`; None to reject the new one.
 
         Evict the oldest unauthenticated connection of the address that has the most, so that a flood displaces itself.
-        Evicted connections take time to close, so up to `limit` extra ones are admitted. The last quarter of those
-        slots
-        is kept for other addresses: no address may have more unauthenticated connections than twice the free slots.
+        Evicted connections take time to close, so up to `limit` extra ones are admitted. The last quarter of those is
+        kept for other addresses: no address may have more unauthenticated connections than twice the free slots.
         """
         free = 2 * limit - len(self._connections)
         floods = (
@@ -244,7 +243,7 @@ class ConnectionTable:
                 self.record_disconnected(report)
 
     def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
-        """Return the disconnected replicas, most recent last."""
+        """Return the disconnected replicas, most recent last. With `forgotten`, include those hidden by `forget`."""
         connected, since = {report.identity for report in self.reports()}, time.time() - _DISCONNECTED_TTL
         recent = (
             report
@@ -254,7 +253,7 @@ class ConnectionTable:
         return [report for report in recent if forgotten or not report.forgotten]
 
     def forget(self, identity: str) -> bool:
-        """Mark a disconnected replica as forgotten. Return False if there is no such replica."""
+        """Hide a disconnected replica from the status, at an administrator's request. Return False if it is unknown."""
         known = next((report for report in self.disconnected() if report.identity == identity), None)
         if known is not None:
             self._disconnected[identity] = replace(known, forgotten=True, last_seen=time.time())
@@ -266,7 +265,7 @@ class ConnectionTable:
         return self.sent_bytes_ended + sum(number_of(progress, "sent") for progress in streaming)
 
     def workers_with_replica(self, uuid: str, server_id: int, except_id: int) -> set[int]:
-        """Return the workers that have another dump for this replica, as in `registry.Dump.is_same_replica`."""
+        """Return the workers that have a dump for this replica on a connection other than `except_id`."""
         workers: set[int] = set()
         for connection in self._connections.values():
             dump = connection.dump
@@ -280,7 +279,7 @@ class ConnectionTable:
         return workers
 
     def reports(self, progress: Sequence[ProgressTable] = ()) -> list[ReplicaReport]:
-        """Return all dumps, the oldest connection first. `progress`: the workers' tables, for `current_index`."""
+        """Return a report for each dump, oldest connection first. The `progress` tables give `current_index`."""
         return [
             _build_report(
                 connection, connection.dump, self._disconnected, progress[connection.worker] if progress else None
@@ -290,7 +289,7 @@ class ConnectionTable:
         ]
 
     def processes(self) -> list[Process]:
-        """Return approximate process list rows. Each worker has more detail about its own connections."""
+        """Return approximate SHOW PROCESSLIST rows for all connections. Only a connection's worker has the details."""
         now = time.time()
         return [
             Process(

@@ -117,7 +117,7 @@ def _write(path: Path, data: bytes, *, secret: bool) -> None:
 
 
 class RsaPair:
-    """The key pair of caching_sha2_password's full authentication without TLS."""
+    """The RSA key pair with which a client without TLS encrypts its password for caching_sha2_password."""
 
     def __init__(self, directory: Path) -> None:
         key = _load_private_key(directory / PRIVATE_KEY)

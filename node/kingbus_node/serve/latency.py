@@ -16,7 +16,7 @@ BUCKETS: Final = (
 
 @dataclass(slots=True)
 class LatencyHistogram:
-    """Sample counts by bucket. Not thread-safe."""
+    """The number of latency samples in each of `BUCKETS`, and their sum. Not thread-safe."""
 
     counts: list[int] = field(default_factory=lambda: [0] * (len(BUCKETS) + 1))
     """One count for each of `BUCKETS`, not cumulative, and a last one for all larger samples."""

@@ -34,7 +34,7 @@ class _Host:
 
 @dataclass(frozen=True, slots=True)
 class Penalty:
-    """The response to a failed login."""
+    """How long to delay the response to a failed login, and whether to log the failure."""
 
     delay: float  # seconds to wait before answering
     log: bool  # whether to log this failure
@@ -46,7 +46,10 @@ class Penalty:
 
 
 class LoginThrottle:
-    """Failed logins by address. Thread-safe. When full, it drops the address whose last failure is oldest."""
+    """Counts failed logins by client address, to slow down password guessing. Thread-safe.
+
+    When full, it drops the address whose last failure is oldest.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock

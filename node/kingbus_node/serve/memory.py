@@ -19,9 +19,10 @@ _PARSE_LOCK: Final = threading.Lock()
 
 
 def parse_lock(size: int) -> AbstractContextManager[object]:
-    """Return a lock if `size` bytes is a long text, because parsing briefly needs many times that much memory.
+    """Return the lock to hold while parsing `size` bytes of text; for a short text, a no-op.
 
-    The lock costs no throughput, since the GIL serializes parsing anyway. Never block while holding it.
+    Parsing briefly needs many times the text's size in memory, so long texts are parsed one at a time. This costs no
+    throughput, since the GIL serializes parsing anyway. Never block while holding the lock.
     """
     return _PARSE_LOCK if size > limits.UNLOCKED_PARSE else nullcontext()
 

@@ -17,6 +17,6 @@ _SEND.restype = ctypes.c_ssize_t
 
 
 def send_holding_gil(fd: int, data: bytes) -> int:
-    """Return how many bytes the socket took: 0 if it is full or has failed."""
+    """Send without blocking or releasing the GIL. Return the bytes sent: 0 if the socket is full or has failed."""
     sent: int = _SEND(fd, data, len(data), _FLAGS)
     return sent if sent > 0 else 0

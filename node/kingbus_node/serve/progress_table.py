@@ -15,14 +15,14 @@ _WORD: Final = 8  # bytes; an aligned store of this size is not torn
 
 
 def private_cell(value: int = 0) -> memoryview:
-    """Return a one-word view like `ProgressTable.cell`, which no other process sees."""
+    """Return a stand-in for `ProgressTable.cell` that is not shared, for a dump that has no slot in the table."""
     cell = memoryview(bytearray(_WORD)).cast("Q")
     cell[0] = value
     return cell
 
 
 class ProgressTable:
-    """An array of 64-bit words. The serve process allocates and writes them; the core process reads them."""
+    """The log index that each dump has reached, in shared memory. The serve process writes it; the core reads it."""
 
     def __init__(self, fd: int) -> None:
         """Map the table behind `fd`, which the caller still has to close."""
@@ -56,7 +56,7 @@ class ProgressTable:
         self._free.append(slot)
 
     def cell(self, slot: int) -> memoryview:
-        """Return a writable view whose item 0 is the slot's word."""
+        """Return a one-item view through which a dump writes its log index to `slot`."""
         return self._words[slot : slot + 1]
 
     def __getitem__(self, slot: int) -> int:

@@ -41,7 +41,7 @@ class Replicas(Protocol):
 
 
 class ReplicaHistory:
-    """The file of known replicas. A separate thread writes it from `start` to `stop`, because the disk may hang."""
+    """Saves the known replicas to a file and merges other nodes' lists, in its own thread, as the disk may hang."""
 
     def __init__(self, path: Path, replicas: Replicas, peer_exports: Callable[[], Iterable[object]] = tuple) -> None:
         """`peer_exports` returns the result of `export` from each of the other nodes."""

@@ -113,7 +113,7 @@ class WorkerContext:
 
 
 class _QuitError(Exception):
-    """The connection is finished: the client quit, or its dump ended."""
+    """Raised to end a session normally: the client quit, or its dump ended."""
 
 
 class Session:
@@ -282,13 +282,13 @@ class Session:
             self._channel.start_compression(compression)
 
     def _open_pass_through(self, account: User | None) -> None:
-        """Start query pass-through if the user has it."""
+        """Connect to the source for query pass-through, if the account has `query_as`."""
         if account is not None and account.query_as is not None and self._server.pass_through is not None:
             self._pass_through = self._server.pass_through(self._sql, self._channel)
             self._pass_through.connect(account.query_as, self._capabilities, self._charset, self._sql.database)
 
     def check_source_connection(self) -> None:
-        """See `PassThrough.release_if_closed`. For any thread."""
+        """Free this session's pass-through slot if the source has closed its idle connection. Thread-safe."""
         if (pass_through := self._pass_through) is not None:
             pass_through.release_if_closed()
 
@@ -419,7 +419,7 @@ class Session:
             self._memory.set_usage()
 
     def _on_command_start(self, command: int) -> int:
-        """Switch from the idle timeout to the read timeout as a command arrives. Return its maximum size."""
+        """Switch from the idle timeout to the read timeout as a command arrives. Return the command's size limit."""
         self._channel.set_timeout(self.info.read_timeout or self._server.timeouts.write)
         match command:
             case Command.QUERY | Command.STMT_PREPARE | Command.STMT_EXECUTE | Command.STMT_SEND_LONG_DATA if (

@@ -20,7 +20,7 @@ class ServeOptions:
     max_connections: the total for all worker processes.
     read_lease: seconds without quorum contact after which serving stops; None if contact is not tracked.
     archive_cache: the directory for binlogs fetched from the archive; None without an archive.
-    finite: see `DumpSettings`.
+    finite: the log will never grow, as in a restore; see `DumpSettings`.
     """
 
     log_dir: Path
@@ -50,11 +50,7 @@ class ServeOptions:
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """A worker's standard input: the options and its inherited file descriptors.
-
-    started: when the node began to serve, in seconds of the monotonic clock, which all processes share.
-    progress_fd: the descriptor of the worker's `ProgressTable`.
-    """
+    """The startup settings that the supervisor writes to a worker's standard input."""
 
     options: ServeOptions
     control_fd: int

@@ -100,12 +100,12 @@ class Supervisor:
     ) -> None:
         """Take the callbacks that answer the workers' requests.
 
-        source_status: returns the row of SHOW REPLICA STATUS; see `status.replica_status`.
+        source_status: returns the row of SHOW REPLICA STATUS; see `admin.status.replica_status`.
         purge: runs PURGE BINARY LOGS TO a file or BEFORE a Unix time. It may block; its errors go to the client.
-        ask_source: sends a query of `replica_ahead.SourceQueries`, which is "level" or "untold".
-        wait_repaired: see `cluster.repair.Repairer.wait_repaired`.
+        ask_source: runs a `replica_ahead.SourceQueries` query: "level" (catch-up index) or "untold" (unlogged GTIDs).
+        wait_repaired: waits for a corrupt log entry to be repaired; see `cluster.repair.Repairer.wait_repaired`.
         fetch: downloads an entry's binlogs to `ServeOptions.archive_cache` within a timeout, or raises RetryLaterError.
-        query_route: see `route.current_route`.
+        query_route: returns how pass-through queries reach the source; see `route.current_route`.
         """
         self._options = options
         self._purge = purge
@@ -170,12 +170,12 @@ class Supervisor:
                 os.eventfd_write(fd, 1)  # the counter holds 2**64 - 2 wake-ups, so this cannot block or fail
 
     def replicas(self) -> list[ReplicaReport]:
-        """Return the dumps of all workers, about a second old except for `current_index`."""
+        """Return a report for each connected replica. Only `current_index` is current; the rest is a second old."""
         with self._lock:
             return self._table.reports([worker.progress for worker in self._workers])
 
     def send_latency(self) -> LatencyHistogram:
-        """Return the sum of `LiveLoop.take_latency` over all workers, past ones included; about a second old."""
+        """Return the histogram of times from a commit until it was sent to all caught-up replicas; a second old."""
         return self._send_latency
 
     def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
@@ -189,7 +189,7 @@ class Supervisor:
             self._table.merge_disconnected(replicas)
 
     def forget(self, identity: str) -> bool:
-        """Mark a disconnected replica as forgotten. Return False if there is no such replica."""
+        """Hide a disconnected replica from the status, at an administrator's request. Return False if it is unknown."""
         with self._lock:
             return self._table.forget(identity)
 
@@ -289,7 +289,7 @@ class Supervisor:
                 return
 
     def _check_workers(self) -> None:
-        """Once a second, kill unresponsive workers and close misrouted queries. `_reap` handles the exit as usual."""
+        """Once a second, kill unresponsive workers, and end pass-through sessions to a fenced or former source."""
         if time.monotonic() < self._next_check:
             return
         self._next_check = time.monotonic() + _CHECK_INTERVAL
@@ -306,7 +306,7 @@ class Supervisor:
         return self._query_route()
 
     def _admit_query(self, conn_id: int) -> Message:
-        """Give a connection the route to the source, if the limit allows."""
+        """Admit a connection to query pass-through. Return the route to the source, or the reason for refusing."""
         try:
             route = self._route()
         except UnavailableError as exc:

@@ -34,7 +34,10 @@ class ServerContext(ssl.SSLContext):
 
 
 class TlsContext:
-    """The provider of SSL contexts. Thread-safe. Client certificates are optional, but must be valid for `ca`."""
+    """The SSL context for new client connections, reloaded when its files change. Thread-safe.
+
+    Client certificates are optional, but must be valid for `ca`.
+    """
 
     def __init__(self, certificate: Path, key: Path, ca: Path | None) -> None:
         """Load the files. Raises `TlsError`."""

@@ -101,7 +101,7 @@ def _read(path: Path, decode: Callable[[bytes], _Content]) -> _Content:
 
 
 def _read_password(path: Path, user: str) -> bytes:
-    """Refuse an empty file: it comes from an unset variable or an unfinished write, and would let anyone log in."""
+    """Read a password file. Reject an empty one (an unset variable, an unfinished write): anyone could log in."""
     password = _read(path, decode_password)
     if not password.strip():
         raise UsersError(
@@ -218,7 +218,10 @@ def _kind(value: object) -> str:
 
 
 def _account(where: Callable[[str], str], item: object, directory: Path) -> tuple[User, list[Path]]:
-    """Validate one entry. `where` returns a key's location for messages, or the entry's location for ""."""
+    """Parse one item of the users list. Return the user and the password files that the item names.
+
+    `where` returns a key's location for error messages, or the item's location for "".
+    """
     if not isinstance(item, Mapping):
         raise UsersError(f"{where('')}: expected a mapping with user and password, found {_kind(item)}")
     for key in item:
@@ -252,7 +255,7 @@ def _account(where: Callable[[str], str], item: object, directory: Path) -> tupl
 
 
 def _password_files(item: Mapping[str, object], directory: Path) -> list[Path]:
-    """Return the files that an entry names. In a users directory they must not be taken for users of their own."""
+    """Return the password files that a list item names, which a users directory must not mistake for users."""
     names = (part.get("password_file") for part in (item, item.get("query_as")) if isinstance(part, Mapping))
     return [directory / name for name in names if isinstance(name, str)]
 
@@ -350,7 +353,7 @@ def _with_auth_string(where: str, user: str, text: str) -> User:
 
 
 def _decoys(accounts: Collection[Account]) -> list[Account]:
-    """Return one decoy for each kind of account, in an order that does not depend on the accounts' order.
+    """Return fake accounts that unknown users are checked against: one for each kind of account, in a fixed order.
 
     Skip accounts that allow only mysql_native_password, unless there are no others. Recent MySQL clients lack that
     plugin, and would report a mistyped user name as a missing plugin.
@@ -388,7 +391,10 @@ class Users:
             return self._last_error
 
     def decoy(self, user: str, key: bytes) -> Account:
-        """Return an `Account.decoy` for an unknown user. Its kind is pseudorandom, but fixed for a name and `key`."""
+        """Return a fake account for an unknown user, so that a failed login does not reveal which users exist.
+
+        Its kind is pseudorandom, but fixed for a name and `key`.
+        """
         digest = int.from_bytes(hmac.digest(key, user.encode("utf-8", "backslashreplace"), "sha256"))
         with self._lock:
             return self._decoys[digest % len(self._decoys)]

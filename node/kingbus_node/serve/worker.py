@@ -85,7 +85,7 @@ _Positions = dict[int, tuple[str, int, int, int, int]]
 
 
 def _dump_settings(options: ServeOptions) -> DumpSettings:
-    """Add the lease duration to the dump's timeout, since a serving node is never behind for longer than that."""
+    """Return the settings for dumps. Their wait for late data grows by the read lease: a node may lag that long."""
     settings = DumpSettings(server_id=options.server_id, finite=options.finite)
     return (
         settings
@@ -201,7 +201,7 @@ class Worker:
                 raise AssertionError(f"unknown message from the core process: {other!r}")
 
     def _stop(self) -> None:
-        """Start shutting down: ask the dumps to end. `_drained` closes all other connections."""
+        """Start shutting down: ask the dumps to end. The main loop then closes all other connections."""
         if self._stop_deadline is None:
             self._stop_deadline = time.monotonic() + _DRAIN_SECONDS
             self._not_serving = "stopping"
@@ -480,7 +480,7 @@ def _progress_message(dump: Dump) -> Message:
 
 
 class _ArchiveFetcher:
-    """A `RemoteSegments` that asks the core to fetch binlogs from the archive."""
+    """Asks the core process to download archived binlogs for this worker's log reader. A `RemoteSegments`."""
 
     def __init__(self, directory: Path, worker: Worker) -> None:
         self.directory = directory
@@ -496,7 +496,7 @@ class _ArchiveFetcher:
 
 
 class _NodeServices:
-    """A `view.NodeServices` that combines this worker's connections with the core's table of all others."""
+    """Answers node-wide statements such as SHOW PROCESSLIST, KILL and PURGE through the core process."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker

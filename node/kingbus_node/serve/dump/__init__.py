@@ -1,1 +1,1 @@
-"""Binlog dumps to replicas. Start at `start` (the position) and `stream`; `live` serves those that have caught up."""
+"""Binlog dumps to replicas. `start` finds the position, `stream` sends events, and `live` serves caught-up dumps."""

@@ -121,7 +121,7 @@ class BlockView:
         return Events.gather(self.block.data, self.starts[rows].astype(np.uint32))
 
     def select(self, keep: Bools, first: int, stop: int, *, carried: bool) -> tuple[Ints, Ints, Ints]:
-        """Select the events from `first` up to, but excluding, `stop` that `keep` marks.
+        """Locate the bytes to send for the events that `keep` marks, from row `first` up to, but excluding, `stop`.
 
         Return the offsets of their packets, and the starts and ends of their byte ranges. If `carried` is set and
         `first` is 0, include the bytes before the first event.

@@ -38,7 +38,7 @@ class BlockPlan:
 
 
 class Filter(Protocol):
-    """The filter of one dump. It sees each block once, in order."""
+    """Decides which events one dump skips and which it inserts. It sees each block once, in order."""
 
     @property
     def done(self) -> bool:
@@ -61,7 +61,7 @@ class Filter(Protocol):
         """Whether ANNOTATE_ROWS events are left out."""
 
     def admit(self, block: LiveBlock) -> bool:
-        """Account for a block of the shared send loop and return True if it needs no `plan`.
+        """Return whether the shared send loop may send `block` without a `plan`. If so, record the block as sent.
 
         Called only while `shareable`. After False the filter is unchanged, and `plan` is shown the same events.
         """
@@ -76,4 +76,4 @@ class Filter(Protocol):
         """At the end of the log, return an event that updates the replica's position, if one is needed."""
 
     def overdue_event(self) -> bytes | None:
-        """Return the same event while still skipping, when nothing was sent for a heartbeat period."""
+        """Return an event that updates the replica's position during a skip longer than a heartbeat period, or None."""

@@ -1,8 +1,8 @@
 """Fan-out to the dumps that have caught up: each commit is read and verified once, then sent to every socket.
 
-A dump's thread joins the loop and sleeps. While the dump is a member, only the holder of the loop's lock uses its
-channel and its filter. The loop never waits for a socket. It drops a member whose socket is full or whose filter has
-work to do, and drops all members when the log needs a cursor (see `store.tail`). A dropped dump is woken, continues in
+A dump's thread joins the loop and sleeps. While the dump is in the loop, only the holder of the loop's lock uses its
+channel and its filter. The loop never waits for a socket. It drops a dump whose socket is full or whose filter has
+work to do, and drops all dumps when the log needs a cursor (see `store.tail`). A dropped dump is woken, continues in
 its own thread and joins again when it is near the end of the log.
 
 The loop has no thread of its own: it runs in the thread that learns of a commit, which saves a hand-off.
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_MAX_COMPRESSED_BLOCK: Final = 32 * 1024  # bytes; compressing more would delay the other members
+_MAX_COMPRESSED_BLOCK: Final = 32 * 1024  # bytes; compressing more would delay the other dumps
 
 
 @dataclass(slots=True, eq=False)
 class Member:
-    """A dump's state in the loop. Its thread may read the fields at any time; they are final after `leave`."""
+    """A dump's state in the shared send loop. The dump's thread may read it at any time; it is final after `leave`."""
 
     dump: Dump
     stream_format: StreamFormat
@@ -48,13 +48,13 @@ class Member:
 
 
 class LiveLoop:
-    """The shared sender of one serve process. Thread-safe."""
+    """The shared send loop of a serve process: sends each new commit to all dumps that have caught up. Thread-safe."""
 
     def __init__(self) -> None:
         self._latency = LatencyHistogram()
         self._lock = threading.Lock()
         self._members: dict[Member, None] = {}  # an ordered set
-        self._tail: Tail | None = None  # open only while there are members
+        self._tail: Tail | None = None  # open only while the loop has dumps
         # The entries before `_tail.next_index`. Without them a dump could join only at the exact end of the log, which
         # its slower thread may never reach while commits keep coming.
         self._recent: deque[TailEntry] = deque()
@@ -87,19 +87,19 @@ class LiveLoop:
             return True
 
     def leave(self, member: Member) -> None:
-        """Give a dump back to its thread. The loop may have dropped it already."""
+        """Remove a dump from the loop, so that its own thread may use the channel again. It may be dropped already."""
         with self._lock:
             self._members.pop(member, None)
             member.dump.live = False
             self._close_if_empty()
 
     def advance(self) -> None:
-        """Send the members all that has become visible."""
+        """Send all newly committed entries to the dumps in the loop."""
         with self._lock:
             self._advance()
 
     def take_latency(self) -> LatencyHistogram:
-        """Return the samples since the last call: for each block, the time from commit until all members had it."""
+        """Return the samples since the last call: for each block, the time from commit until all dumps had it."""
         with self._lock:
             latency, self._latency = self._latency, LatencyHistogram()
         return latency
@@ -120,7 +120,7 @@ class LiveLoop:
                 self._add_recent(entries)
 
     def _deliver(self, entries: Sequence[TailEntry], next_index: int, members: Iterable[Member]) -> LiveBlock | None:
-        """Send the entries that end before `next_index`. Return their block if a member took all of it."""
+        """Send `entries`, which end before `next_index`. Return them as a block if any dump is still in the loop."""
         members = list(members)
         with_events = [entry for entry in entries if entry.packets]
         if not with_events:
@@ -173,7 +173,7 @@ class LiveLoop:
 
 
 def _send(block: LiveBlock, next_index: int, members: Iterable[Member]) -> list[Member]:
-    """Send a block to each member and return those that have to leave the loop."""
+    """Send a block to each of the given dumps, and return those that have to leave the loop."""
     dropped: list[Member] = []
     encoded: dict[StreamFormat, Packets] = {}
     start_pos, end_pos, timestamp, index = block.start_pos, block.end_pos, block.timestamp, next_index - 1

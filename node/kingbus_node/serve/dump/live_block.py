@@ -34,7 +34,7 @@ class StreamFormat(NamedTuple):
 
 
 class Packets:
-    """A block in one stream format. `renumber` overwrites the sequence bytes of `data` in place."""
+    """A `LiveBlock` encoded as MySQL packets. All dumps with one `StreamFormat` share it, and `renumber` it in turn."""
 
     __slots__ = ("_offsets", "_vectors", "data", "requests_ack")
 
@@ -61,7 +61,7 @@ class Packets:
 
 
 class LiveBlock:
-    """The events of consecutive entries: whole transactions of one source file, one packet for each event."""
+    """Newly committed events for the shared send loop: whole transactions of one source file, one packet per event."""
 
     def __init__(self, entries: Sequence[TailEntry], *, checksum: bool) -> None:
         """`entries`: at least one, each with events. `checksum`: the events end in a CRC32."""

@@ -115,7 +115,7 @@ class _Groups:
 
 
 class MariadbFilter:
-    """The filter of a MariaDB dump."""
+    """Skips what a MariaDB replica has or did not ask for, and inserts GTID_LIST events that update its position."""
 
     def __init__(
         self,
@@ -128,8 +128,8 @@ class MariadbFilter:
         capability: int = MariadbCapability.GTID,
         executed: Callable[[], MariadbState] = MariadbState,
     ) -> None:
-        """`annotate`: see rule 5. `start` is None for a dump by file and position.
-        `executed` returns the log's current GTID state, for rule 3.
+        """`annotate`: the client asked for ANNOTATE_ROWS events. `start` is None for a dump by file and position.
+        `executed` returns the log's current GTID state, to check domains that were unknown at the start (rule 3).
         """
         self._artificial = artificial
         self._annotate = annotate

@@ -39,7 +39,7 @@ from kingbus_node.store.state import KEY_UNLOGGED, accepted_purged
 def start_by_gtid_position(
     reader: LogReader, info: ConnectionInfo, artificial: ArtificialEvents, connect_state: str, *, annotate: bool
 ) -> Start:
-    """Return the dump's start and filter. Raises `MySQLError` or `MaybeLateError`."""
+    """Return where a MariaDB GTID dump starts, and its filter. Raises `MySQLError` or `MaybeLateError`."""
     start = parse_position(connect_state)
     until_text = info.text("slave_until_gtid")
     until = None if until_text is None else parse_position(until_text)
@@ -87,7 +87,10 @@ def parse_position(text: str) -> Position:
 
 
 def assume_forgotten_domains(reader: LogReader, start: Position) -> set[MariadbGtid]:
-    """Apply rule 5 to `start`. Return the last GTIDs of the domains that the source has forgotten."""
+    """Add to `start` the domains that the source has forgotten and the replica must already have (rule 5).
+
+    Return the last GTID of every forgotten domain.
+    """
     unlogged = reader.metadata().get(KEY_UNLOGGED)
     forgotten = {}
     for entry in unlogged.values() if isinstance(unlogged, dict) else ():
@@ -126,7 +129,10 @@ def check_start(
     *,
     ignore_duplicates: bool,
 ) -> None:
-    """Apply rule 1 and the second half of rule 4. `forgotten`: the result of `assume_forgotten_domains`."""
+    """Raise `MaybeLateError` if the log lacks a GTID of `start` (rules 1 and 4). Mark unknown domains in `start`.
+
+    `forgotten` is the result of `assume_forgotten_domains`.
+    """
     for gtid in list(start.gtids.values()):
         error = missing_gtid_error(gtid, executed)
         if error is None:
@@ -141,7 +147,7 @@ def check_start(
 
 
 def _ends_before(gtid: MariadbGtid, until: Position | None, executed: MariadbState) -> bool:
-    """Return whether the UNTIL position needs nothing beyond the log in the domain of the start GTID `gtid`."""
+    """Return whether the log has all that `until` needs in `gtid`'s domain. If so, remove the domain from `until`."""
     if until is None:
         return False
     end = until.gtids.get(gtid.domain)
@@ -166,7 +172,7 @@ def has_all_before(start: Position, before: MariadbState) -> bool:
 
 
 def drop_reached_domains(start: Position, until: Position | None, before: MariadbState) -> None:
-    """Apply rule 3 and the first half of rule 4."""
+    """Remove from `start` and `until` the domains whose position lies before the dump's first file (rules 3 and 4)."""
     for gtid in before:
         if start.gtids.get(gtid.domain) == gtid:
             del start.gtids[gtid.domain]

@@ -27,7 +27,7 @@ from kingbus_node.serve.dump.refusals import anonymous_transaction
 
 
 class MysqlFilter:
-    """The filter of a COM_BINLOG_DUMP_GTID."""
+    """Skips the transactions that a MySQL replica already has, in a dump by GTID set (COM_BINLOG_DUMP_GTID)."""
 
     def __init__(self, to_skip: GtidSet, artificial: ArtificialEvents, *, clears_created: bool) -> None:
         """`to_skip`: the replica's GTIDs that may still appear. `clears_created` (see `Filter`) applies to all
@@ -103,7 +103,7 @@ class MysqlFilter:
         return plan
 
     def _insert_heartbeats(self, plan: BlockPlan, view: BlockView, skipped: Bools) -> None:
-        """Insert the heartbeats of rule 2, and record whether the block ends while skipping."""
+        """Insert a heartbeat with the new position after each skipped range. Record whether the block ends in one."""
         if not self._position_sent and not skipped[0]:
             plan.inserts.append((0, self._artificial.heartbeat(self._skipped_to)))
         for row in (np.flatnonzero(skipped[:-1] & ~skipped[1:]) + 1).tolist():

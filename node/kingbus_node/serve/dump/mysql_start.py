@@ -53,11 +53,11 @@ from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_DISCARDED, KEY_SOURCE
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
 _BLOCK = 65536
-KEY_WRITERS = "writers"  # only in a restore's log: `writers` of the whole archive, even past the restore target
+KEY_WRITERS = "writers"  # only in a restore's log: the server_uuids of the whole archive, even past the target
 
 
 def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: ArtificialEvents) -> Start:
-    """Return the dump's start and filter. Raises `MySQLError` or `MaybeLateError`."""
+    """Return where a MySQL GTID dump starts, and its filter. Raises `MySQLError` or `MaybeLateError`."""
     replica_gtids = decode_set(request.gtid_set)
     if request.file:
         file = find_file(reader, request.file)
@@ -82,7 +82,7 @@ def decode_set(data: bytes) -> GtidSet:
 
 
 def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
-    """Refuse a replica that has discarded transactions (rule 7)."""
+    """Refuse a replica that has transactions which a log reset discarded (rule 7)."""
     state = reader.state()
     discarded = state.metadata.get(KEY_DISCARDED)
     if isinstance(discarded, str) and isinstance(state.executed, GtidSet):
@@ -115,7 +115,7 @@ def check_restore_target(request: DumpRequest, info: ConnectionInfo, state: LogS
 
 
 def check_ahead(reader: LogReader, replica_gtids: GtidSet) -> None:
-    """Raise `MaybeLateError` if the replica is ahead of the log (rule 2)."""
+    """Raise `MaybeLateError` if the replica has GTIDs with the source's or cluster's UUID that the log lacks."""
     state = reader.state()
     source = state.metadata.get(KEY_SOURCE)
     uuids = state.metadata.get(KEY_CLUSTER_UUID), source.get("server_uuid") if isinstance(source, dict) else None
@@ -127,7 +127,7 @@ def check_ahead(reader: LogReader, replica_gtids: GtidSet) -> None:
 
 
 def find_start(reader: LogReader, replica_gtids: GtidSet) -> FileInfo:
-    """Return the file to start at (rules 3 and 4)."""
+    """Return the newest file before which the replica lacks nothing. Refuse it if it needs purged or unlogged GTIDs."""
     required = unavailable_gtids(reader)
     if not replica_gtids >= required:
         raise purged(replica_gtids, required - replica_gtids)

@@ -51,7 +51,7 @@ _GTID_FLAGS_AT: Final = HEADER_LENGTH + 12
 
 @dataclass(frozen=True, slots=True)
 class OldReplica:
-    """The substitutions for a replica of one capability level. Level 4 needs none."""
+    """Omits or replaces the events that a replica without MariaDB GTID support (capability below 4) cannot read."""
 
     capability: int
 

@@ -44,12 +44,12 @@ class Outgoing:
         self._pending: list[Buffer] = []
 
     def add_packet(self, payload: Buffer) -> None:
-        """Add a generated packet, splitting it if necessary."""
+        """Queue a packet that does not come from the log, splitting it if necessary."""
         buffers, self._channel.sequence = frame(payload, self._channel.sequence)
         self._pending += buffers
 
     def add_event(self, event: bytes) -> None:
-        """Add a generated event."""
+        """Queue an event that is not sent straight from a log block, such as an artificial one."""
         self.add_packet(b"\0" + event)
 
     def renumber(self, data: Bytes, packets: Offsets) -> None:

@@ -40,7 +40,7 @@ class StopReason(StrEnum):
 
 @dataclass(slots=True, eq=False)
 class Dump:
-    """One dump. Its thread writes the progress fields; other threads only read them and call `request_stop`."""
+    """One client's binlog dump and its progress. Other threads only read it and call `request_stop`, unless `live`."""
 
     info: ConnectionInfo
     channel: Channel
@@ -86,7 +86,7 @@ class Dump:
             self.channel.abort()
 
     def is_same_replica(self, uuid: str | None, server_id: int) -> bool:
-        """Match a replica as MySQL does: by UUID if there is one, otherwise by a nonzero server_id."""
+        """Return whether this dump serves the given replica. Like MySQL, match by UUID, else by nonzero server_id."""
         if uuid:
             return self.info.replica_uuid == uuid
         return server_id != 0 and not self.info.replica_uuid and self.request.server_id == server_id
@@ -147,7 +147,7 @@ class Registry:
                 dump.wakeup.set()
 
     def stop_all(self, reason: StopReason, *, closing: bool = False) -> None:
-        """Stop every stream; with `closing` also those that register from now on."""
+        """Ask every dump to stop; with `closing`, also those that register from now on."""
         if closing:
             with self._lock:
                 self._closing = reason

@@ -28,9 +28,7 @@ class SourceQueries(Protocol):
         """Return the log index at which the log has everything that the source has now."""
 
     def unlogged_gtids_index(self, seconds: float) -> int | None:
-        """Return the log index at which the source's unlogged GTIDs (metadata key ``untold``) are
-        recorded.
-        """
+        """Return the log index by which the log lists all GTIDs that the source counts as executed but never logged."""
 
 
 _FIRST_QUERY_DELAY: Final = 0.25
@@ -38,7 +36,7 @@ _QUERY_INTERVAL: Final = 1.0
 
 
 class ReplicaAheadPolicy:
-    """The waiting policy for one dump that has not started yet."""
+    """Decides whether a replica that asks for data which this node lacks should wait, reconnect or be refused."""
 
     def __init__(self, timeout: float, source: SourceQueries | None) -> None:
         """`timeout` is in seconds. `source` is None if there is no source to ask."""

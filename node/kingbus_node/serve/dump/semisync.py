@@ -104,7 +104,7 @@ class SemiSyncOutgoing(Outgoing):
         self._add_split(parts, start, end, skip=_PREFIX_AT)
 
     def _add_split(self, parts: Selection, start: int, end: int, skip: int = 0) -> None:
-        """Add a range of an event that is being split again, without its original packet headers."""
+        """Queue part of an event that is too long for one packet with the prefix, replacing its packet headers."""
         inside = parts.packets[(parts.packets >= start + (skip > 0)) & (parts.packets < end)]
         at = start + skip
         for header in inside.tolist():

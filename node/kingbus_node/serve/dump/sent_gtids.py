@@ -15,7 +15,7 @@ from kingbus_node.store.state import LogState
 
 
 class ReportedState:
-    """The log state that the dumps of one report share. For the reporting thread only."""
+    """A snapshot of the log's state, shared by all dumps in one progress report. For the reporting thread only."""
 
     def __init__(self) -> None:
         self.pinned: LogState | None = None
@@ -25,7 +25,7 @@ class ReportedState:
 
     @contextmanager
     def pin(self, state: LogState | None) -> Iterator[None]:
-        """Report dumps that are at or past `state` as of that state, however the log grows meanwhile."""
+        """Use `state` as the end of the log inside the ``with`` block, even if the log grows meanwhile."""
         self.pinned = state
         try:
             yield
@@ -33,7 +33,7 @@ class ReportedState:
             self.pinned, self.previous = None, state
 
     def executed_text(self, state: LogState) -> str:
-        """Print the executed set of a state that never changes, once for all dumps."""
+        """Return the executed GTIDs of `state` as text, cached for the other dumps. `state` must not change."""
         if self._printed is None or self._printed[0] is not state:
             self._printed = state, str(state.executed)
         return self._printed[1]
@@ -49,7 +49,7 @@ class SentGtids:
         self._replayed: LogState | None = None
 
     def text(self, index: int) -> str:
-        """Print the set of a replica that was sent the entries up to `index`; '' if the log cannot tell any more."""
+        """Return the GTID set of a replica that was sent the entries up to `index`, as text; '' if it is unknown."""
         try:
             state = latest = self._shared.pinned or self._reader.state()
             if index + 1 < self._reader.first_local_index:  # a report must not wait for the archive

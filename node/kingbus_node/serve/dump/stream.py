@@ -143,7 +143,7 @@ def run_dump(
 
 
 class _Stream:
-    """One dump. Used by one thread."""
+    """Sends the events of one binlog dump, from finding its start to its end. Used by the connection's thread only."""
 
     def __init__(
         self, dump: Dump, reader: LogReader, settings: DumpSettings, source: SourceQueries | None, registry: Registry
@@ -314,7 +314,7 @@ class _Stream:
         return self._reader.cursor(index, offset)
 
     def _purged_error(self) -> MySQLError:
-        """Return the error for missing binlogs. It is retryable if they are only unavailable on this node."""
+        """Return the error for binlogs that were purged during the dump. It is retryable if the archive has entries."""
         return shutting_down() if self._reader.has_remote_entries else self._at.fatal("could not find next log")
 
     def _enter_file(self, file: FileInfo, position: int) -> None:
@@ -332,7 +332,7 @@ class _Stream:
             self._filter.start_file()
 
     def _skip_to(self, position: int) -> None:
-        """Move the replica past a range that the source skipped (rule 3)."""
+        """Move the replica past a range that a new source skipped because the log already had it (rule 3)."""
         self._send_rotate(position)
         if self._dump.info.registration is not None:
             self._out.add_event(fix_format_description(self._format, zero_log_pos=True, zero_create_timestamp=True))
@@ -424,7 +424,7 @@ class _Stream:
         )
 
     def _go_live(self, cursor: Cursor) -> bool:
-        """Let the shared loop send until this thread is needed again. Return False if the dump could not join."""
+        """Join the shared send loop and sleep until this thread is needed again. Return False if it cannot join."""
         if not self._may_go_live():
             return False
         dump, filter_, live = self._dump, self._filter, self._registry.live
@@ -533,7 +533,7 @@ class _Stream:
             raise shutting_down()
 
     def _check_gap(self, file: FileInfo) -> None:
-        """Fail if the client may lack the transactions of an accepted gap before `file` (rule 7)."""
+        """Fail if the client may lack transactions before `file` that a new source had already purged (rule 7)."""
         gap = self._gaps().get(file.id)
         if gap is None or file.id == self._start_file_id:
             return
