@@ -66,7 +66,7 @@ class _LazyGroup(click.Group):
 
 
 def _keep_whole_summaries(command: click.Command) -> None:
-    """Make lists of commands wrap each command's first sentence, which click would cut off."""
+    """Make the command lists of ``--help`` show each command's whole first sentence, which click would cut off."""
     command.short_help = command.get_short_help_str(limit=sys.maxsize)
     if isinstance(command, click.Group):
         for subcommand in command.commands.values():

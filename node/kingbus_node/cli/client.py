@@ -41,13 +41,13 @@ _STALE: Final = "Kingbus-Stale"  # see `admin.server.STALE_HEADER`
 
 
 class NoResponseError(click.ClickException):
-    """No node responded, or one responded with a 5xx status. Other failures say nothing about the cluster's health."""
+    """No node responded, or one sent a 5xx status. No other client error says anything about the cluster's health."""
 
 
 class AdminClient:
-    """A client that uses the first node that is reachable and has quorum contact, and stays with it.
-    A command that may have arrived is never resent to another node. Every failure is a ``click.ClickException`` (exit
-    code 1).
+    """An admin API client. Of `urls`, it uses the first node that is reachable and has quorum contact, and stays with
+    it. A command that may have arrived is never resent to another node. Every failure is a ``click.ClickException``
+    (exit code 1).
     """
 
     def __init__(
@@ -250,7 +250,7 @@ class AdminClient:
 
 
 def _error_detail(response: http.client.HTTPResponse) -> str:
-    """Return the message from the problem details, or else the HTTP status."""
+    """Return the message of an error response: the ``detail`` of its JSON body, or else the HTTP status."""
     try:
         problem: object = json.loads(response.read())
     except (ValueError, OSError, http.client.HTTPException):
@@ -278,7 +278,7 @@ def node_options(command: Callable[_P, _R]) -> Callable[_P, _R]:
 
 
 def with_client(command: Callable[_P, _R]) -> Callable[..., _R]:
-    """Add the node options, which may also precede the command, and pass it an ``AdminClient`` as ``client``."""
+    """Give a command an ``AdminClient`` as ``client``, built from `node_options` typed before or after its name."""
 
     @node_options
     @click.pass_context
@@ -302,7 +302,7 @@ def with_client(command: Callable[_P, _R]) -> Callable[..., _R]:
 
 
 def _urls(addresses: str) -> list[str]:
-    """Split a list at its commas. An address that is not a URL gets http://, and the default port if it has none."""
+    """Parse the comma-separated --admin value into URLs. A bare address gets http://, and a port if it has none."""
     given = filter(None, map(str.strip, addresses.split(",")))
     urls = [address if "://" in address else f"http://{with_port(address, ADMIN_PORT)}" for address in given]
     if not urls or not all(url.startswith(("http://", "https://")) for url in urls):

@@ -29,7 +29,7 @@ from kingbus_node.util.tokens import TokenError, TokenFile
 
 @dataclass(slots=True)
 class Findings:
-    """The problems, warnings and users found in the files, without secrets."""
+    """The result of `check_files`: problems, warnings, and the users of the users file (without their secrets)."""
 
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -37,17 +37,17 @@ class Findings:
 
     @contextlib.contextmanager
     def checking(self, setting: str, *failures: type[Exception]) -> Iterator[None]:
-        """Record one of `failures` as a problem of `setting`, and carry on."""
+        """Catch any of `failures` that the block raises, and record it as a problem of `setting`."""
         try:
             yield
         except failures as error:
-            # The loaders of the source's account name the reader's settings, also for the administrator's files.
+            # These loaders always name source.user_file or source.password_file, even for the failover admin's files.
             message = str(error).removeprefix("source.user_file ").removeprefix("source.password_file ")
             self.problems.append(message if message.startswith(setting) else f"{setting}: {message}")
 
 
 def check_files(config: Config) -> Findings:
-    """Load all files, and return every problem rather than the first."""
+    """Load every file that `config` names, and return all problems rather than only the first."""
     findings = Findings()
     _check_users(config.serve.users_file, reserved_users(config.source), findings)
     _check_source(config.source, findings)

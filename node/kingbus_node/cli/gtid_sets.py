@@ -1,4 +1,4 @@
-"""Operations on GTID sets in text form. It needs numpy, so only the commands that use it import it."""
+"""Operations on GTID sets in text form. This module needs numpy, so commands import it only when they run."""
 
 from __future__ import annotations
 

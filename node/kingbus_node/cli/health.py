@@ -15,7 +15,7 @@ _CLAUSE_END: Final = re.compile(r"(?<=[:;.?]) |(?<=\),) ")
 
 
 class Health:
-    """The ``verdict`` of a status response, from a node of any release.
+    """The cluster's health as ``kingbus status`` prints it, from the ``verdict`` key of any release's status response.
 
     :ivar state: healthy, degraded or down
     :ivar text: all problems in one string, for JSON and YAML
@@ -38,7 +38,7 @@ class Health:
         self._printed = "; ".join(map(str, findings))
 
     def join_unprinted(self, reasons: Iterable[object]) -> str:
-        """Join `reasons` for a row below the health, and refer back to those that have been printed."""
+        """Join `reasons` for a later row of the status, with "see above" in place of text that was already printed."""
         shown = []
         for reason in map(str, reasons):
             clauses = reason.split(": ")

@@ -75,7 +75,7 @@ def main() -> NoReturn:
 
 
 def parser() -> argparse.ArgumentParser:
-    """Build the parser of the plugin's and kubectl's options, in any position. Others go to the command."""
+    """Build the parser for the plugin's and kubectl's options. All other arguments go to the ``kingbus`` command."""
     result = argparse.ArgumentParser(
         "kubectl kingbus",
         usage="kubectl kingbus COMMAND [OPTIONS]",
@@ -213,8 +213,10 @@ def _find(kubectl: Sequence[str], name: str | None) -> _Cluster:
 
 
 def _switch(kubectl: Sequence[str], cluster: _Cluster, words: Sequence[str]) -> int:
-    """Switch the source, and update ``spec.source.endpoints``, which the operator enforces. The spec is patched first,
-    which checks the user's permission. It stays paused during the switch, and is restored if that is refused.
+    """Switch the source, update ``spec.source.endpoints`` (which the operator enforces), and return the exit code.
+
+    The spec is patched first, which checks the user's permission. The BinlogCluster is paused during the switch, and
+    its spec is reverted if the switch is refused.
     """
     arguments = words[2:]
     endpoints = [word.rpartition(":") for word in arguments if not word.startswith("-")]

@@ -53,7 +53,7 @@ _CONTROLS_IN_JSON: Mapping[int, str] = {
 
 
 def printable(value: str, *, lines: bool = False) -> str:
-    """Escape control characters, with which a server could move the cursor or forge a row. `lines` keeps newlines."""
+    """Escape control characters, so that a server cannot move the cursor or forge rows. `lines` keeps newlines."""
     return value.translate(_CONTROLS_BUT_LINES if lines else _CONTROLS)
 
 

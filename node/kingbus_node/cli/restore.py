@@ -146,7 +146,7 @@ def _publish(path: Path, text: str) -> None:
 
 
 class _ProgressReporter:
-    """A reporter that prints each restoring server's progress, and any errors."""
+    """Prints the progress of each server that replicates from ``kingbus restore``, and any errors, when they change."""
 
     def __init__(self, recovery: Restore) -> None:
         self._restore = recovery

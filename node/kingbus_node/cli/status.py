@@ -79,8 +79,8 @@ def _path(form: Format) -> str:
 
 
 def _check(client: AdminClient, form: Format) -> NoReturn:
-    """Print the health and exit. The cluster is down if no node responds, and at best degraded if one is skipped. A
-    failure on the client's side, such as a wrong token, leaves the health unknown.
+    """Run ``status --check``: print the health and exit with its code. The cluster is down if no node responds, and at
+    best degraded if one is skipped. A client-side failure, such as a wrong token, leaves the health unknown.
     """
     try:
         response = client.get("/v1/status")
@@ -114,7 +114,7 @@ def _watch(client: AdminClient, form: Format, interval: float) -> None:
 
 
 def _view(client: AdminClient) -> RenderableType:
-    """Return the status or the error, so that --watch keeps running while a node restarts."""
+    """Return one screen of --watch: the status, or the error, so that watching continues while a node restarts."""
     try:
         return report(client.get(_path("table"))).renderable
     except click.ClickException as error:

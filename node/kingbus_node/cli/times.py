@@ -61,8 +61,8 @@ class _AmbiguousError(Exception):
 def parse_time(given: str, option: str, after: float | None = None) -> float:
     """Return the Unix time of a date and time, a time of day, or an age. docs/configuration.md lists the forms.
 
-    `after` marks the end of a range that begins then: a time without a day is the first one after it. Otherwise, a
-    future time needs a zone, because it is usually a UTC time that was pasted on a machine west of UTC.
+    To parse the end of a range, pass its start as `after`: a time without a day is then the first one after that.
+    Without `after`, a future time needs a zone, because it is usually a UTC time pasted on a machine west of UTC.
     """
     text = " ".join(given.split())
     try:
@@ -100,7 +100,7 @@ def _local_timestamp(found: datetime, *, may_be_future: bool) -> float:
 
 
 def _timestamp(found: datetime) -> float:
-    """Refuse a time in the hour that is repeated when daylight saving time ends."""
+    """Return `found` as a Unix time. Raises `_AmbiguousError` in the hour that repeats when clocks are set back."""
     first, second = found.replace(fold=0), found.replace(fold=1)
     if first.timestamp() < second.timestamp():
         earlier, later = ((each if each.tzinfo else each.astimezone()).isoformat(" ") for each in (first, second))
@@ -156,7 +156,9 @@ def _zone(match: re.Match[str], near: datetime) -> tzinfo | None:
 
 
 def _recent(day: str, clock: time_of_day, zone: tzinfo | None, after: float | None) -> datetime:
-    """Return the latest such time of day on `day`, which is a weekday, today, yesterday or empty."""
+    """Return the most recent occurrence of `clock` on `day`, which is a weekday, "today", "yesterday" or empty.
+    With `after` and an empty `day`, return the first occurrence after that Unix time instead.
+    """
     if not day and after is not None:
         start = datetime.fromtimestamp(after, zone)
         found = datetime.combine(start.date(), clock, zone)
@@ -171,7 +173,7 @@ def _recent(day: str, clock: time_of_day, zone: tzinfo | None, after: float | No
 
 
 def _date(text: str) -> date:
-    """Read a date with its year. A weekday before it must be the right one."""
+    """Parse a date that includes the year. If it starts with a weekday, the weekday must match the date."""
     words = text.lower().replace(",", " ").split()
     weekday = None
     if words and len(words[0]) >= 3 and any(name.startswith(words[0]) for name in _WEEKDAYS):

@@ -97,7 +97,7 @@ class DecodedEvent:
 
 
 def events(read: Read, start: int = FIRST_POSITION) -> Iterator[DecodedEvent]:
-    """Decode the binlog file that `read` returns. `start` is the position of the event after the file's header."""
+    """Yield the events of the binlog stream that `read` returns, which skips from the file's header to `start`."""
     if _read_exactly(read, len(_MAGIC)) != _MAGIC:
         raise click.ClickException("expected a binlog file, found something else: is --admin a Kingbus node?")
     decoder = _Decoder()
@@ -210,7 +210,7 @@ class _Decoder:
 
 
 def _row(row: object) -> Json:
-    """Return ``values``, or an update's ``before_values`` and ``after_values``, keyed by column name or @number."""
+    """Convert a row to JSON: ``values``, or ``before_values`` and ``after_values``, by column name or @number."""
     if not isinstance(row, Mapping):
         return _to_json(row)
     names = ("values", "before_values", "after_values")

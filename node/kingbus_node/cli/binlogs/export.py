@@ -20,7 +20,9 @@ PathOf = Callable[[str], str]
 
 
 def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, path_of: PathOf, *, overwrite: bool) -> int:
-    """Download the files in `sizes` (name to length) and return the bytes copied. Conflicts are checked first."""
+    """Download the files in `sizes` (name to length) into `dest`, and return the number of bytes copied.
+    Without `overwrite`, nothing is downloaded if one of the files exists.
+    """
     target = Path(dest)
     for name in sizes:
         if name in ("", ".", "..") or "/" in name or "\0" in name:

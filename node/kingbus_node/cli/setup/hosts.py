@@ -122,7 +122,9 @@ def _used_server_ids(connection: SourceConnection) -> set[int]:
 
 
 def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) -> list[str]:
-    """Return the `hosts` that are this machine. Raises SetupError for a used port or a shared address, `known` too."""
+    """Return those of `hosts` that are this machine. Raises SetupError if a host cannot be resolved, has the address of
+    another or of a `known` host, or is this machine and a port that the node needs is in use.
+    """
     found: dict[str, str] = {}
     for host in known:
         with contextlib.suppress(OSError, UnicodeError):  # the host may no longer exist
@@ -156,7 +158,7 @@ def _address(host: str) -> str:
 
 
 def _can_bind(address: str, port: int = 0) -> bool:
-    """Return whether the address can be bound, ignoring privileges; with port 0, whether it is this machine's."""
+    """Return whether `address` and `port` are free to bind, ignoring privileges. Port 0 tests for a local address."""
     with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM) as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -174,7 +176,9 @@ def check_reachable(hosts: Sequence[str]) -> None:
 
 
 def _listen_host(host: str) -> str:
-    """Return the listen address: a loopback host itself, so that nodes can share a machine, or else the wildcard."""
+    """Return the address that the node on `host` listens on: the wildcard, or `host` itself if it is a loopback
+    address, so that several nodes can share a machine.
+    """
     if Address(host, 0).is_loopback:
         return host
     found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)

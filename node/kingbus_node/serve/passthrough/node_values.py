@@ -34,7 +34,7 @@ _PASSWORD_HASH: Final = re.compile(rb" IDENTIFIED (?:BY PASSWORD '[^']*'|VIA .*?
 
 
 class NodeValues:
-    """The node's side of one connected pass-through session."""
+    """Rewrites one pass-through session's statements and results, so that they describe the node and not the source."""
 
     def __init__(self, sql: SqlSession, upstream: Upstream, reader: LogReader, dialect: Dialect) -> None:
         self._sql = sql
@@ -43,7 +43,7 @@ class NodeValues:
         self._positions = Positions(reader, upstream.route.identity, upstream.logged_gtids)
 
     def evaluate(self, expression: str) -> str | None:
-        """See `statements.Evaluate`."""
+        """Return SQL to substitute for `expression`, or None to leave it unchanged. This is a `statements.Evaluate`."""
         if expression.upper().startswith("BINLOG_GTID_POS"):
             if not self._dialect.mariadb:
                 return None
@@ -58,7 +58,7 @@ class NodeValues:
         return _literal(value)
 
     def edit(self, kind: Kind, result: Result, statement: bytes | None) -> None:
-        """Edit the result of a SHOW in place. `statement` is None for a prepared one."""
+        """Put the node's values into the source's `result` of a SHOW. `statement` is its text, or None if prepared."""
         match kind:
             case Kind.POSITION:
                 for row in result.rows:
@@ -85,7 +85,7 @@ class NodeValues:
         return served.encode(), b"%d" % offset
 
     def _translate_snapshot(self, result: Result) -> None:
-        """Translate MariaDB's position of a consistent snapshot. The client may have asked for only one half of it."""
+        """Translate MariaDB's Binlog_snapshot_file and _position rows in place. `result` may have only one of them."""
         rows = {(row[0] or b"").lower(): row for row in result.rows}
         names = b"binlog_snapshot_file", b"binlog_snapshot_position"
         if not any(name in rows for name in names):
@@ -99,7 +99,7 @@ class NodeValues:
                 rows[name][1] = value
 
     def _replace_rows(self, result: Result, statement: bytes | None, unfiltered: bytes, names: frozenset[str]) -> None:
-        """Replace the rows with these names by the node's."""
+        """Replace the source's rows for the variables in `names` with the node's. `unfiltered` is the bare SHOW."""
 
         def name_of(row: list[Value]) -> str:
             return (row[0] or b"").decode("ascii", "replace").lower()
@@ -116,12 +116,14 @@ class NodeValues:
 
 
 def _literal(value: Value) -> str:
-    """Write text as SQL that means the same in every sql_mode."""
+    """Return `value` as a SQL literal that means the same in every sql_mode."""
     return "NULL" if value is None else f"_utf8mb4 X'{value.hex()}'"
 
 
 def _without_replication(grant: bytes) -> bytes:
-    """Remove the replication privileges, which are the node's to give, and MariaDB's password hash from a GRANT."""
+    """Strip a row of the source's SHOW GRANTS of MariaDB's password hash and of the replication privileges, which the
+    node grants itself.
+    """
     if found := _GLOBAL_GRANT.match(grant):
         kept = [name for name in found[1].split(b", ") if name not in _REPLICATION_GRANTS]
         grant = b"GRANT %s%s" % (b", ".join(kept) or b"USAGE", grant[found.end(1) :])

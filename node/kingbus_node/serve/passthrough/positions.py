@@ -25,18 +25,18 @@ _POLL_SECONDS: Final = 0.002
 
 
 class Positions:
-    """The translation for one pass-through session."""
+    """Translates the source's binlog positions into the node's, for one pass-through session."""
 
     def __init__(self, reader: LogReader, identity: str, source_gtids: Callable[[], str]) -> None:
-        """`identity`: of the session's server. `source_gtids` asks it for the GTIDs that it has logged."""
+        """`identity` is the `Route.identity` of the session's source. `source_gtids` queries that server's GTIDs."""
         self._reader = reader
         self._identity = identity
         self._source_gtids = source_gtids
         self.source_names: dict[str, str] = {}
-        """The source's name for the file that was translated last, by its served name."""
+        """Maps the served name of the most recently translated file to its name at the source."""
 
     def translate(self, name: str, position: int) -> tuple[str, int]:
-        """Return where a dump from a node continues after `position` of the source's file. Raises `MySQLError`."""
+        """Return the node's file and position for `position` in the source's file `name`. Raises `MySQLError`."""
         self.source_names = {}
         if not self._has_reached(self._reader.state(), name, position) and self._has_all(self._source_gtids()):
             deadline = time.monotonic() + _CATCH_UP_SECONDS

@@ -22,15 +22,15 @@ class UnavailableError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """The current source. It holds names of secret files, but no secrets."""
+    """Which server pass-through sessions connect to, and how. It holds the paths of secret files, but no secrets."""
 
-    settings: SourceSettings  # its endpoints, and how the reader verifies it
+    settings: SourceSettings  # the source's endpoints, and how to verify the server
     identity: str  # uuid:… or server_id:… of the server whose binlog the cluster reads
     reserved_users: tuple[str, ...]  # Kingbus's own accounts at the source
 
     @property
     def destination(self) -> object:
-        """A value that changes when open sessions lead to the wrong server."""
+        """The server's identity and endpoints. When this value changes, open sessions lead to the wrong server."""
         return self.identity, self.settings.endpoints
 
     def to_message(self) -> Message:
@@ -48,7 +48,7 @@ class Route:
 
 
 def current_route(config: Config, metadata: Mapping[str, Json], *, writable: bool) -> Route:
-    """Return the route, or raise `UnavailableError`. `writable`: failover has not fenced the source."""
+    """Return the route to the source, or raise `UnavailableError`. `writable` is False if failover has fenced it."""
     if not writable and config.source.failover.mode != "off":
         raise UnavailableError("the source is fenced, and no other server has been promoted yet")
     source = metadata.get(KEY_SOURCE)
@@ -71,5 +71,5 @@ def reserved_users(source: SourceSettings) -> tuple[str, ...]:
 
 
 def reserved_user_message(user: str) -> str:
-    """Explain why a reserved account cannot be used."""
+    """Return the error message for a ``query_as`` that names one of the `reserved_users`."""
     return f"query_as names {user!r}, which is Kingbus's own account at the source; create a separate one"

@@ -1,4 +1,4 @@
-"""The commands of one pass-through session.
+"""Handles the commands of one pass-through session, by relaying each to the source or leaving it to the node.
 
 The session connects to the source at login. If that fails, it is offline: it can still prepare and start a dump, and
 any other query gets an error and ends the connection. It never connects later, because the source would lack the
@@ -60,7 +60,7 @@ _REFRESH_MASTER: Final = 0x80  # the flag of COM_REFRESH that means RESET MASTER
 _OFFLINE_ALLOWED: Final = re.compile(
     rb"(?is)\s*(?:/\*.*?\*/\s*)*+(?:set\b|show\s++(?:\w++\s++)?(?:variables|warnings|collation)\b|select\b.*?[@(])"
 )
-"""Statements that precede a dump. ``SELECT 1`` is not among them, so that pools discard the connection."""
+"""What an offline session may run: the statements that precede a dump. ``SELECT 1`` fails, so that pools reconnect."""
 _OFFLINE_REFUSED: Final = re.compile(rb"(?i)gtid_executed|gtid_(?:binlog|current)_pos|\b(?:super_)?read_only")
 """Variables that the node could answer, but not with the source's current value."""
 
@@ -77,7 +77,7 @@ class Services:
 
 
 class PassThrough:
-    """The source's side of a client session. Only `release_if_closed` is for other threads."""
+    """Relays one client session's commands to the source. Other threads may call only `release_if_closed`."""
 
     def __init__(self, sql: SqlSession, channel: Channel, services: Services) -> None:
         """`sql` answers the statements that stay on the node."""
@@ -116,7 +116,7 @@ class PassThrough:
                 upstream.collect(bytes((Command.INIT_DB,)) + database.encode(), self._check_client)
 
     def close(self) -> None:
-        """Leave the source, and interrupt a statement that still runs there."""
+        """Disconnect from the source, and interrupt a statement that still runs there."""
         upstream, self._upstream = self._upstream, None
         if upstream is not None:
             upstream.close()
@@ -130,7 +130,7 @@ class PassThrough:
         return None if self._upstream is None else self._upstream.status
 
     def release_if_closed(self) -> None:
-        """Free the session's slot under the limit if the source has closed its idle connection. For any thread."""
+        """Free this session's connection slot if the source has closed the idle connection. Any thread may call it."""
         upstream = self._upstream
         if upstream is not None and self._has_slot and upstream.was_closed_by_source():
             self._release()
@@ -140,7 +140,7 @@ class PassThrough:
         self._services.release()
 
     def handle(self, payload: bytes) -> bool:
-        """Answer a command, or return False if the node's own session has to."""
+        """Answer a command and return True, or return False if the caller must execute it on the node."""
         command, upstream = payload[0], self._upstream
         if upstream is None:
             if command in _SOURCE_COMMANDS or command == Command.PING:
@@ -168,7 +168,7 @@ class PassThrough:
         return command in _SOURCE_COMMANDS
 
     def explain(self, exc: MySQLError) -> MySQLError:
-        """Return the error to send for a statement that the node refused."""
+        """Return the error to send after the node refused a statement: `exc`, or that the source is unavailable."""
         is_final = self._node_answered_last or exc.code == ErrorCode.UNKNOWN_SYSTEM_VARIABLE  # replicas probe
         return exc if is_final else self._unavailable()
 
@@ -248,14 +248,14 @@ class PassThrough:
             raise
 
     def _check_client(self) -> None:
-        """Raise if the client has left or was killed, and pass KILL QUERY on."""
+        """Raise if the client has disconnected or was killed. Forward a pending KILL QUERY to the source."""
         self._channel.pause(0)
         if self._sql.info.interrupted and self._upstream is not None:
             self._sql.info.interrupted = False
             self._upstream.cancel()
 
     def _copy_settings(self, upstream: Upstream, names: tuple[str, ...]) -> None:
-        """Give the node's session the values that a SET left at the source, whatever expressions it used."""
+        """Copy the variables `names` from the source's session to the node's, after a SET has run at the source."""
         try:
             values = upstream.query(f"SELECT {', '.join(f'CAST({name} AS BINARY)' for name in names)} LIMIT 1")[0]
             for name, value in zip(names, values, strict=True):
@@ -272,5 +272,5 @@ def _fatal(text: str) -> MalformedError:
 
 
 def _not_preparable() -> MySQLError:
-    """Return the error on which JDBC drivers fall back to COM_QUERY."""
+    """Return the error for a statement that cannot be prepared. It makes JDBC drivers fall back to COM_QUERY."""
     return error(ErrorCode.UNSUPPORTED_PS, "Kingbus answers this statement itself. Send it as text, without preparing")

@@ -1,4 +1,4 @@
-"""Decide who answers a statement of a pass-through session, and put the node's own values into it."""
+"""Decides whether the node or the source answers a pass-through statement, and puts the node's own values into it."""
 
 from __future__ import annotations
 
@@ -85,9 +85,9 @@ Evaluate = Callable[[str], str | None]
 
 
 def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_escapes: bool = True) -> Plan:
-    """Classify the text of a command, which may be several statements.
+    """Decide whether the node or the source answers a command's text, which may be several statements.
 
-    Raises `MySQLError` if a statement that needs the node is not alone.
+    Raises `MySQLError` if a statement that needs the node is sent together with others.
     """
     if not _NEEDS_PARSING.search(statement):
         return Plan(Kind.SOURCE, statement)
@@ -174,7 +174,7 @@ def _show(tokens: Sequence[Token]) -> Kind:
 
 
 def _refuse_nested(tokens: Sequence[Token]) -> None:
-    """Refuse a statement for the node in dynamic SQL, and the reserved words KILL and PURGE anywhere."""
+    """Raise `MySQLError` if a statement for the node is hidden in dynamic SQL, or KILL or PURGE is nested anywhere."""
     dynamic = tokens[0].is_word("PREPARE", "EXECUTE")
     for before, token in itertools.pairwise(tokens):
         quoted = dynamic and token.kind is TokenKind.STRING and _STARTS_FOR_NODE.match(token.value[:4096])
@@ -199,7 +199,7 @@ def _node_settings(tokens: Sequence[Token]) -> tuple[str, ...]:
 
 
 def _edits(text: str, tokens: Sequence[Token], evaluate: Evaluate) -> Iterator[tuple[int, int, str]]:
-    """Yield the replacements that put in the node's values and keep the column names."""
+    """Yield (start, end, new text) edits that substitute the node's values, with aliases that keep the column names."""
     replaced = []
     for first, last in _node_expressions(tokens):
         start, end = tokens[first].start, tokens[last].end
@@ -213,7 +213,7 @@ def _edits(text: str, tokens: Sequence[Token], evaluate: Evaluate) -> Iterator[t
 
 
 def _node_expressions(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
-    """Yield the first and last token of each expression whose value is the node's."""
+    """Yield the first and last token index of each expression that the node must evaluate, such as @@server_id."""
     # A query on a table, such as the process list, compares CONNECTION_ID() with the source's ids.
     reads_table = any(a.is_word("FROM") and not b.is_word("DUAL") for a, b in itertools.pairwise(tokens))
     is_set = tokens[0].is_word("SET")
@@ -231,7 +231,7 @@ def _node_expressions(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 
 
 def _are_file_and_position(tokens: Sequence[Token]) -> bool:
-    """Return whether these are two literals, and the parenthesis that ends a call."""
+    """Return whether `tokens` are the arguments of BINLOG_GTID_POS as two literals, and the closing parenthesis."""
     kinds = [token.kind for token in tokens]
     literals = kinds[::2] in ([TokenKind.STRING, TokenKind.NUMBER], [TokenKind.STRING, TokenKind.STRING])
     return literals and tokens[-1].is_operator(")")
@@ -253,7 +253,7 @@ def _select_items(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 
 
 def _has_alias(item: Sequence[Token]) -> bool:
-    """Return whether a SELECT item ends with a name. In doubt it does: two aliases would be a syntax error."""
+    """Return whether a SELECT item ends with an alias. If unsure, return True: a second alias is a syntax error."""
     if len(item) < 2 or item[-1].kind not in (TokenKind.WORD, TokenKind.QUOTED, TokenKind.STRING):
         return False
     before = item[-2]

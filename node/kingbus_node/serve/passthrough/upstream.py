@@ -37,9 +37,9 @@ from kingbus_node.wire.resultset import Value, row_packet
 logger = logging.getLogger(__name__)
 
 _CONNECT_SECONDS: Final = 5.0
-"""For TCP, and for each step of the login. Short, because the client's own login waits for it."""
+"""The timeout for the TCP connect and for each login step. Short, because the client's own login waits for it."""
 _QUERY_SECONDS: Final = 20.0
-"""For the node's own statements. Those of the client have no limit."""
+"""The timeout for the statements that the node itself sends. Those of the client have no limit."""
 _POLL_SECONDS: Final = 0.2
 _BUFFER: Final = 128 << 10
 """Bytes relayed at a time. Scanning them holds the interpreter lock, which live dumps need too."""
@@ -60,7 +60,7 @@ class Result:
     rows: list[list[Value]]
     end: bytes
     binary: bool
-    """The rows are those of a prepared statement, with at most six columns, all of them text."""
+    """Whether the rows use the binary protocol of prepared statements. If so: at most six columns, all of them text."""
 
     def packets(self) -> list[bytes]:
         return [*self.head, *map(binary_row if self.binary else row_packet, self.rows), self.end]
@@ -141,7 +141,9 @@ class Upstream:
             self.status = response.status & _SESSION_FLAGS
 
     def _receive(self, buffer: memoryview) -> int:
-        """Receive what has arrived, without waiting. TLS returns one record at a time, which is too little to relay."""
+        """Fill `buffer` with what has arrived, without waiting, and return the byte count.
+        It reads repeatedly, because TLS returns one record at a time, which is too little to relay efficiently.
+        """
         total = last = self._link.receive_into(buffer)
         with contextlib.suppress(Disconnected):  # the next call raises it, after these bytes are relayed
             while last >= _TLS_RECORD and total < len(buffer):
@@ -168,7 +170,7 @@ class Upstream:
         return Result(packets[:rows], values, packets[-1], binary)
 
     def query(self, sql: str) -> list[list[Value]]:
-        """Run a quick statement of the node's own, and return its rows."""
+        """Run a short statement at the source for the node's own use, and return its rows."""
         deadline = time.monotonic() + _QUERY_SECONDS
 
         def on_wait() -> None:

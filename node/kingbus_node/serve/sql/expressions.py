@@ -126,7 +126,7 @@ def _call(session: SessionState, call: Call) -> UserValue:
 
 
 def _string_argument(session: SessionState, expression: Expression) -> UserValue:
-    """Evaluate the argument of a string function. There, MariaDB reads a Boolean variable as ON or OFF."""
+    """Evaluate an argument of a string function, in which MariaDB reads a Boolean variable as ON or OFF."""
     if session.view.mariadb and isinstance(expression, SystemVariable):
         value = session.variables.read(expression.name, expression.scope)
         if isinstance(value, bool):

@@ -67,7 +67,7 @@ _TOO_MANY_DATABASES: Final = 254
 
 
 def ddl_xid(variables: bytes) -> int | None:
-    """Return the XID that a DDL statement was logged with, or None if none is found."""
+    """Return the XID of a DDL statement from its QUERY event's status `variables`, or None if none is found."""
     at = 0
     while at < len(variables):
         code = variables[at]

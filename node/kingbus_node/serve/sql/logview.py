@@ -26,14 +26,16 @@ _UNKNOWN_VERSION = {False: "8.0.0-kingbus", True: "10.11.0-MariaDB-kingbus"}
 
 
 def cluster_chain(metadata: Mapping[str, Json]) -> str:
-    """Return the value of `ServerView.clusters`."""
+    """Return the comma-separated ids of the Kingbus clusters that the data has passed through, this one first."""
     source = metadata.get(KEY_SOURCE)
     others = source.get("clusters") if isinstance(source, dict) else None
     return ",".join(str(part) for part in (metadata.get(KEY_CLUSTER_UUID), others) if part)
 
 
 class LogView:
-    """A `ServerView` of the log. A `version` of "auto" advertises the source's. For `started`, see `WorkerSettings`."""
+    """The `ServerView` of a node's log. If `version` is "auto", it advertises the source's version.
+    `started` is the ``time.monotonic()`` value from which uptime counts.
+    """
 
     def __init__(
         self,

@@ -121,9 +121,7 @@ _REQUIRED: Final[dict[str, tuple[Privilege, str, Privilege, str]]] = {
 
 
 def check(granted: Privileges, statement: str, *, mariadb: bool) -> None:
-    """Raise the access-denied error unless `granted` allows `statement`, a key of `_REQUIRED`. Others need no
-    privilege.
-    """
+    """Raise the access-denied error unless `granted` allows `statement`. Anything not in `_REQUIRED` is allowed."""
     required = _REQUIRED.get(statement)
     if required is not None and required[2 if mariadb else 0] not in granted:
         raise access_denied(required[1], required[3], mariadb=mariadb)

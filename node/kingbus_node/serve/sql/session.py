@@ -64,7 +64,7 @@ class SessionState:
         return bool(self.variables.read("autocommit"))
 
     def time_zone(self) -> tzinfo:
-        """Return the session's time zone. Raises error 1298 if it is unknown here: a guess could purge too much."""
+        """Return the session's time zone. Raises error 1298 if it is unknown, since PURGE … BEFORE must not guess."""
         name, source = format_value(self.variables.read("time_zone")), self.view.source_variables
         if name.upper() == "SYSTEM" and source is not None:
             return timezone(timedelta(seconds=source.utc_offset))
@@ -80,11 +80,11 @@ class SessionState:
         self.diagnostic = None
 
     def begin_statement(self) -> None:
-        """Start the clock and the count of bytes read."""
+        """Record the start time of a new statement, and reset its count of bytes read."""
         self.started, self._bytes_read = time.time(), 0
 
     def check_privilege(self, statement: str) -> None:
-        """Raise the server's error unless the user may run the statement `statement`."""
+        """Raise the access-denied error unless the user may run this kind of statement, such as "PURGE"."""
         check(self.info.privileges, statement, mariadb=self.view.mariadb)
 
     def count_diagnostics(self, *, errors_only: bool) -> int:
@@ -97,7 +97,7 @@ class SessionState:
         return value
 
     def reserve(self, size: int) -> None:
-        """Count `size` bytes toward those that a statement may read."""
+        """Count `size` bytes toward the statement's read limit. Raises `MySQLError` above it, or after KILL QUERY."""
         if self.info.interrupted:
             raise interrupted()
         self._bytes_read += size
@@ -110,7 +110,7 @@ class SessionState:
         return rows[:limit] if isinstance(limit, int) else rows
 
     def interruptible(self, rows: Iterable[_T]) -> Iterator[_T]:
-        """Yield `rows` until KILL QUERY, or until MariaDB's max_statement_time has passed."""
+        """Wrap `rows` so that iterating raises `MySQLError` after KILL QUERY or MariaDB's max_statement_time."""
         seconds = self.variables.read("max_statement_time") if self.view.mariadb else None
         deadline = time.monotonic() + seconds if seconds and isinstance(seconds, float) else math.inf
 

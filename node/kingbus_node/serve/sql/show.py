@@ -36,7 +36,7 @@ from kingbus_node.wire.resultset import (
 )
 
 _MYSQL_COLLATIONS: Final = frozenset((76, 213, 245, *range(248, 256)))
-"""The ids that MariaDB does not have, or gives another name."""
+"""The collation ids that MariaDB does not have, or gives another name."""
 
 
 def show_variables(session: SessionState, show: ShowVariables) -> ResultSet:
@@ -74,7 +74,7 @@ def _status(session: SessionState) -> Iterator[tuple[str, str]]:
 
 
 def show_other(session: SessionState, show: Show) -> ResultSet:
-    """Answer a SHOW statement that has no class of its own."""
+    """Answer a SHOW statement that is parsed as the generic `Show`, such as SHOW BINARY LOGS or SHOW PROCESSLIST."""
     session.check_privilege(show.subject)
     match show.subject:
         case "BINARY LOGS":

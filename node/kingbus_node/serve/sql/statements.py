@@ -173,7 +173,7 @@ class ShowGrants:
 
 @dataclass(frozen=True, slots=True)
 class Show:
-    """Any other SHOW statement.
+    """A SHOW statement other than SHOW VARIABLES, STATUS, BINLOG EVENTS, WARNINGS, ERRORS and GRANTS.
 
     subject: BINARY LOGS, BINARY LOG STATUS, REPLICAS, REPLICA STATUS, PROCESSLIST, DATABASES or COLLATION.
     new_keywords: written with source/replica keywords, which selects the column names.
@@ -437,7 +437,7 @@ class _Parser:
         return Select(tuple(items), limit)
 
     def _no_such_table(self) -> MySQLError:
-        """Return the error for a missing table. A node has no tables."""
+        """Parse a table name, and return the error that it does not exist. A node has no tables."""
         schema: str | None = None
         name = self._name()
         if self._take_operator("."):
@@ -586,7 +586,7 @@ class _Parser:
         return PurgeLogs(None, when, interval)
 
     def _interval(self) -> float:
-        """``INTERVAL number unit``, in seconds."""
+        """Parse ``INTERVAL number unit``, and return its length in seconds."""
         self._expect("INTERVAL")
         try:
             number = float(self._text_value())

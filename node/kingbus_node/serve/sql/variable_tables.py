@@ -28,7 +28,7 @@ class Scope(Enum):
 
 
 class Only(Enum):
-    """The flavor that has a variable."""
+    """Which server flavors have a variable."""
 
     EITHER = auto()
     MYSQL = auto()

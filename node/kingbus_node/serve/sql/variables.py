@@ -25,7 +25,7 @@ _DEFAULTS: Final = {variable.name: variable for variable in DEFAULTS}
 _VARIABLE_IS_READONLY: Final = 1621
 _READ_ONLY_IN_SESSION: Final = ("max_allowed_packet", "net_buffer_length")
 _SETTABLE_SESSION_ONLY: Final = ("gtid_next", "sql_log_bin")
-"""The other session-only variables, such as timestamp and resultset_metadata, would change a node's answers."""
+"""The session-only variables that SET may change. Others, such as timestamp, would have to change a node's answers."""
 _NULLABLE: Final = ("character_set_results", "session_track_system_variables")
 _ALIASES: Final = (("transaction_isolation", "tx_isolation"), ("transaction_read_only", "tx_read_only"))
 _CONNECTION_CHARSETS: Final = ("character_set_client", "character_set_connection", "character_set_results")
