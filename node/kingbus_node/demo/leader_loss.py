@@ -213,7 +213,7 @@ class _Demo:
         )
 
     def _pulse(self) -> float | None:
-        """Return the newest source timestamp that has reached the replica, or None."""
+        """Return the newest time that the workload wrote on the source and that has reached the replica, or None."""
         if not self._replica.value("SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'"):
             return None
         value = self._replica.value("SELECT MAX(at) FROM shop.pulse")

@@ -45,7 +45,7 @@ class Snapshot:
 
 
 class View:
-    """The display. ``title`` names the programs involved."""
+    """The demo's display of events and of each host's progress. ``title`` is shown above the table."""
 
     def __init__(self, console: Console, title: str) -> None:
         self._console = console
@@ -103,7 +103,7 @@ def _line(state: Snapshot) -> str:
 
 
 def _compact_gtids(host: Host) -> str:
-    """Return a party's GTID set without UUIDs, to fit on one line."""
+    """Return a host's GTID set without UUIDs, to fit on one line."""
     if host.executed is None:
         return "down"
     return _UUID.sub("", host.executed).lstrip(":") or "empty"

@@ -30,7 +30,9 @@ from kingbus_operator.build.common import Certificates, Names
 
 CA_LIFE = timedelta(days=5 * 365)
 LEAF_LIFE = timedelta(days=365)
-"""Renewal starts when a third is left, so the operator may be down or the cluster paused for that long."""
+"""Lifetime of the pods' certificate. It is renewed with a third left, so the operator may be down or paused for
+that long.
+"""
 OVERLAP = timedelta(days=1)
 """How long a new CA is trusted before it signs. This exceeds any kubelet's delay in updating mounted files."""
 _BACKDATE = timedelta(minutes=5)  # certificates are backdated by this much, to allow for clock skew
@@ -70,7 +72,7 @@ def host_names(names: Names, cluster_domain: str, extra_names: Sequence[str] = (
 
 
 def renew(existing: Certificates | None, common_name: str, names: Sequence[str], now: datetime) -> Certificates:
-    """Return the Secrets' next contents, or ``existing`` if nothing is due. Missing or invalid ones are regenerated."""
+    """Return the CA and TLS Secrets with whatever is due, missing or invalid renewed; ``existing`` if nothing is."""
     state = _load(existing, now) if existing is not None else None
     updated = _rotate(state, common_name, now) if state is not None else _new_authority(existing, common_name, now)
     if updated.leaf is None or not _is_current(updated.leaf, updated, names, now):
@@ -201,7 +203,7 @@ def _key_usage(*, sign_certificates: bool) -> x509.KeyUsage:
 
 
 def _load(secrets: Certificates, now: datetime) -> _CertState | None:
-    """Parse the Secrets. Return None if they have no CA that the pods trust or are about to trust."""
+    """Parse the CA and TLS Secrets. Return None if they have no CA that the pods trust or are about to trust."""
     try:
         authority = _authority(secrets.ca_secret, "tls")
         upcoming = _authority(secrets.ca_secret, "next") if "next.crt" in secrets.ca_secret else None

@@ -20,7 +20,7 @@ CLUSTER_LABEL = "kingbus.io/cluster"
 OWN, OTHER = "own", "other"
 """Values of CLUSTER_LABEL. Pods are created with OWN, so that they serve while no operator runs."""
 CLUSTER_VARIABLE = "KINGBUS_CLUSTER_ID"
-"""Environment variable with the id of the pod's cluster. A node leads no other cluster."""
+"""Environment variable with the id of the pod's cluster. The node refuses to lead a cluster with another id."""
 TERM_ANNOTATION = "kingbus.io/term"
 """On the leader Service: the Raft term of the leader that its selector names."""
 CLUSTER_ANNOTATION = "kingbus.io/cluster-id"
@@ -28,7 +28,7 @@ CLUSTER_ANNOTATION = "kingbus.io/cluster-id"
 REMOVED_ANNOTATION = "kingbus.io/removed"
 """On claims of removed members, to allow deletion. The value is the claim's uid, which a restored copy lacks."""
 INCARNATION_ANNOTATION = "kingbus.io/disk"
-"""On the first claim, until bootstrap is complete: the incarnation on which the cluster is bootstrapped."""
+"""On the first claim, until bootstrap is complete: the incarnation (data directory id) chosen for the bootstrap."""
 TEMPLATE_ANNOTATION = "kingbus.io/template"
 """On pods: the digest of the pod template that they were created from."""
 RELEASE_ANNOTATION = "kingbus.io/release"
@@ -91,7 +91,7 @@ class Names:
 
     @property
     def nodes(self) -> str:
-        """The headless Service."""
+        """The name of the headless Service, which gives each pod a DNS name."""
         return f"{self.cluster}-nodes"
 
     @property
@@ -109,17 +109,17 @@ class Names:
 
     @property
     def ca_secret(self) -> str:
-        """The CA's private keys; no pod mounts it."""
+        """The name of the Secret with the CA's private keys; no pod mounts it."""
         return f"{self.cluster}-ca"
 
     @property
     def tls_secret(self) -> str:
-        """ca.crt, tls.crt and tls.key of the pods."""
+        """The name of the Secret with the pods' ca.crt, tls.crt and tls.key."""
         return f"{self.cluster}-tls"
 
     @property
     def access_tls_secret(self) -> str:
-        """Where cert-manager puts the certificate that replicas see."""
+        """The name of the Secret in which cert-manager puts the certificate that replicas see."""
         return f"{self.cluster}-certificate"  # a cluster called NAME-access has NAME-access-tls
 
     @property

@@ -148,7 +148,7 @@ def node_config(inputs: Inputs) -> Json:
 
 
 def _archive(inputs: Inputs) -> Json:
-    """Return the archive section, or nothing without an archive, because older nodes reject the key."""
+    """Return the node configuration's ``archive`` section, or {} without an archive: older nodes reject the key."""
     archive = inputs.cluster.spec.archive
     if archive is None:
         return {}

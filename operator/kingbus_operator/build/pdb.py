@@ -7,7 +7,7 @@ from kingbus_operator.build.common import Inputs, manifest, selector
 
 
 def pod_disruption_budget(inputs: Inputs) -> Json:
-    """Let a minority be unavailable. A single pod and unready pods can always be evicted, so as not to block drains."""
+    """Build a budget that lets a minority be evicted. A sole pod and unready pods never block a drain."""
     spec: Json = {
         "maxUnavailable": max(1, (inputs.replicas - 1) // 2),
         "unhealthyPodEvictionPolicy": "AlwaysAllow",

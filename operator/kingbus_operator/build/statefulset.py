@@ -36,7 +36,7 @@ CONTAINER = "kingbus"
 
 _GRACE_SECONDS = 60
 _REQUESTS: Json = {"requests": {"cpu": "100m", "memory": "256Mi"}}
-"""Enough for a lightly loaded node, with some headroom. docs/performance.md has the measurements."""
+"""Default requests: enough for a lightly loaded node, with some headroom. docs/performance.md has the measurements."""
 _ANNOTATIONS = {"cluster-autoscaler.kubernetes.io/safe-to-evict": "true"}
 """Without this, an emptyDir keeps the autoscaler from ever removing the host. The disruption budget still applies."""
 _SECRET_MODE = 0o440
@@ -88,7 +88,7 @@ def pod_template(inputs: Inputs) -> Json:
     """Build the pod template, annotated with its own digest. A pod with another digest needs a restart.
 
     The digest excludes the release, the cluster id and the cluster label. The operator adds the label to existing pods.
-    It restarts a pod for the id if its volume belongs to another cluster, which it might otherwise lead.
+    A pod that lacks the id is restarted if its volume belongs to another cluster, which the pod might otherwise lead.
     """
     spec = inputs.cluster.spec
     annotations = {
@@ -258,7 +258,7 @@ def _mounts(inputs: Inputs) -> list[Json]:
 
 
 def _volumes(inputs: Inputs) -> list[Json]:
-    """List the volumes, which are mounted as directories in ``/etc/kingbus``. Single-file mounts are never updated."""
+    """Return the pod's volumes. Each is mounted as a directory, because single-file mounts are never updated."""
     spec, names = inputs.cluster.spec, inputs.names
     volumes: list[Json] = [
         {"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}},
@@ -327,7 +327,7 @@ def _spread_over_nodes(inputs: Inputs) -> Json:
 
 
 def _topology_spread(inputs: Inputs) -> list[Json] | None:
-    """Return the spec's constraints, by default a spread over zones, with the cluster's label selector."""
+    """Return the pods' topology spread constraints: the spec's, or else one over zones, with a default selector."""
     pods: Json = {"labelSelector": {"matchLabels": selector(inputs.cluster.name)}}
     given = inputs.cluster.spec.topology_spread_constraints
     if given is None:

@@ -23,7 +23,7 @@ from kingbus_operator.kube.resources import OPTIONAL, RESOURCES, path
 from kingbus_operator.planning.observed import dig
 
 _TIMEOUT = aiohttp.ClientTimeout(total=15, sock_connect=5)
-"""Uses `sock_connect`, because `connect` includes the wait for a pooled connection, which is long under load."""
+"""Request timeout. Not `connect`, which includes the wait for a pooled connection, and that is long under load."""
 _MAX_RESPONSE_BYTES = 64 << 20  # maximum size of a response, in bytes
 _PAGE_SIZE = "50"  # objects per page of a list
 _MAX_MESSAGE_LENGTH = 4096  # maximum length of an error message, which may quote user input
@@ -62,8 +62,8 @@ class ApiError(Exception):
 
 
 async def login(kubeconfig: str | None = None) -> Configuration:
-    """Load the pod's ServiceAccount, whose token is reloaded when the kubelet rotates it. Outside a pod, load a
-    kubeconfig, by default from ``KUBECONFIG`` or ``~/.kube/config``. Raises LoginError.
+    """Return a client configuration from the pod's ServiceAccount, whose token is reloaded when it is rotated.
+    Outside a pod, use a kubeconfig, by default ``KUBECONFIG`` or ``~/.kube/config``. Raises LoginError.
     """
     # With trust_env (for proxies and ~/.netrc), each request would use two threads.
     config = Configuration(connection_pool_maxsize=64, client_session_kwargs={"trust_env": False})
@@ -82,7 +82,7 @@ async def login(kubeconfig: str | None = None) -> Configuration:
 
 
 class Api:
-    """One connection pool. Use as an asynchronous context manager."""
+    """A Kubernetes API client with one connection pool. Use as an asynchronous context manager."""
 
     def __init__(self, configuration: Configuration) -> None:
         self._client = ApiClient(configuration)
@@ -104,7 +104,7 @@ class Api:
     async def list(
         self, kind: str, namespace: str | None, selector: Mapping[str, str] | None = None, prefix: str = ""
     ) -> list[Json]:
-        """List the objects with these labels and this name prefix. At most one page of others is held in memory."""
+        """List the objects with these labels and this name prefix. Reads in pages, to keep the rest out of memory."""
         query = {"limit": _PAGE_SIZE, "labelSelector": ",".join(f"{k}={v}" for k, v in (selector or {}).items())}
         found: list[Json] = []
         while True:
@@ -169,7 +169,7 @@ class Api:
                 raise
 
     async def optional_kinds(self) -> frozenset[str]:
-        """Return the kinds in ``OPTIONAL`` that the server has. Their CRDs can be installed separately."""
+        """Return the kinds in ``OPTIONAL`` whose CRDs (cert-manager's, the Prometheus operator's) are installed."""
         found: list[str] = []
         for version in sorted({RESOURCES[kind].rpartition("/")[0] for kind in OPTIONAL}):
             served = (await self._find(f"/apis/{version}") or {}).get("resources")

@@ -63,7 +63,7 @@ class Nodes(Protocol):
     async def init(
         self, target: Target, cluster: str, incarnation: str, voters: int, archive: FromArchive | None = None
     ) -> list[str]:
-        """Bootstrap the cluster, and return the node's warnings. Refused on another incarnation, or if not empty."""
+        """Bootstrap the cluster and return warnings. The node refuses unless it is empty and has this `incarnation`."""
 
     async def add_member(self, target: Target, name: str, address: str) -> None:
         """Add a member, and wait until the change is in the log."""
@@ -78,7 +78,7 @@ class Nodes(Protocol):
         """Change source settings, and wait until they are in the log."""
 
     async def switch_source(self, target: Target, endpoints: tuple[str, ...]) -> None:
-        """Switch to another source. Refused if it lacks transactions."""
+        """Switch the cluster to another source. Refused if that source lacks transactions that the cluster has."""
 
 
 class HttpNodes:

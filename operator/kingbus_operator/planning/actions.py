@@ -53,7 +53,7 @@ class LabelPod:
 
 @dataclass(frozen=True, slots=True)
 class PointLeaderService:
-    """A repair of the leader Service's selector and term, unless it has changed. Normally the leader sets them."""
+    """A repair of the leader Service's selector and term (normally the leader's job). Fails if the Service changed."""
 
     pod: str
     term: int
@@ -62,9 +62,9 @@ class PointLeaderService:
 
 @dataclass(frozen=True, slots=True)
 class MarkVolume:
-    """An annotation of a claim with its volume's cluster id, unless the claim has changed.
+    """An action that records on a claim which cluster its volume belongs to. Fails if the claim has changed.
 
-    `incarnation`: the incarnation on which the cluster is yet to be bootstrapped.
+    `incarnation`: the id of the data directory on which the cluster is yet to be bootstrapped.
     `removed`: the member was removed, so the claim may be deleted.
     """
 
@@ -78,7 +78,7 @@ class MarkVolume:
 
 @dataclass(frozen=True, slots=True)
 class OwnVolume:
-    """A change of whether Kubernetes deletes a claim together with the BinlogCluster."""
+    """An action that adds or removes the owner reference by which a claim is deleted with the BinlogCluster."""
 
     claim: str
     version: str
@@ -87,7 +87,7 @@ class OwnVolume:
 
 @dataclass(frozen=True, slots=True)
 class BootstrapCluster:
-    """A bootstrap of the recorded cluster on one incarnation. Repeating it is safe, and updates `voters`."""
+    """An action that bootstraps `cluster` on `pod`, if it has this `incarnation`. A repeat only updates `voters`."""
 
     pod: str
     cluster: str
@@ -213,7 +213,7 @@ class Problem:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The next step of a longer change. A step without an action is a wait."""
+    """The next step of a longer change, with its text for the status. A step without an action is a wait."""
 
     progress: str
     action: Action | None = None

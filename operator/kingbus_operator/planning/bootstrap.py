@@ -22,7 +22,7 @@ from kingbus_operator.planning.volume_ownership import (
 
 
 def bootstrap_steps(desired: Desired, observed: Observed) -> Iterator[Step]:
-    """Yield the next of the three bootstrap steps. Each is observed to be complete before the next starts."""
+    """Yield the next bootstrap step, once the last is seen done: mark the claim, record the id in the status, init."""
     target, claim = bootstrap_target(observed), bootstrap_claim(observed)
     if target is not None:
         first, node = target

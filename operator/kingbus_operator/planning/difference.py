@@ -27,7 +27,7 @@ def stamped(manifest: Json) -> Json:
 
 
 def differences(manifest: Json, live: Json) -> Differences:
-    """Return the fields that applying a stamped manifest would change."""
+    """Return, by path, the fields of `live` that applying `manifest` (with its digest annotation) would change."""
     return dict(_compare(manifest, live, ""))
 
 

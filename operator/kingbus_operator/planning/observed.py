@@ -96,7 +96,7 @@ class PodView:
     role_label: str | None = None
     cluster_label: str | None = OWN
     env_cluster: str = ""
-    """The cluster id in its environment. It leads no other cluster."""
+    """The cluster id in the pod's environment. Its node refuses to lead a cluster with another id."""
     stuck: str | None = None
     """Why its container cannot start or keeps crashing; None if it is running or starting."""
     has_run: bool = True  # whether its container has ever run
@@ -124,7 +124,7 @@ class ClaimView:
     owner_deleted: bool = False
     """Whether its owner was deleted, so that it will be garbage-collected (``storage.reclaim: Delete``)."""
     fresh: bool = False
-    """Whether claim and volume were both made for this very BinlogCluster, so are empty until a pod runs."""
+    """Whether the claim and its volume were both created for this BinlogCluster, and so are empty until a pod runs."""
     cluster: str = ""  # cluster that the volume belonged to when its node was last polled
     bootstrap_on: str = ""  # incarnation on which that cluster is to be bootstrapped
     expandable: bool | None = None  # whether its storage class allows expansion; None if unknown

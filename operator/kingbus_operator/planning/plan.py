@@ -171,7 +171,9 @@ def _is_being_deleted(claim: ClaimView, observed: Observed) -> bool:
 
 
 def _target_size(desired: Desired, view: Quorum | None) -> int:
-    """Return the members needed now: 3 or more to remove a sole voter, as a second is added only with a third."""
+    """Return how many members are needed now: ``spec.replicas``, or at least 3 while a sole voter must be removed,
+    because a second voter is added only together with a third.
+    """
     wanted = desired.cluster.spec.replicas
     if view is not None and view.voters == {view.leader} and _ordinal(desired, view.leader) >= wanted:
         return max(wanted, 3)
@@ -224,7 +226,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
 
 
 def _secret_has_key(found: bool | None, mark: str, live: Json | None) -> bool:
-    """Return whether a Secret has a key. While the Secret is missing, go by the live configuration."""
+    """Return `found`: whether a Secret has a key. If it is missing (None), look for `mark` in the live ConfigMap."""
     return mark in str(dig(live, "data", FILE)) if found is None else found
 
 
@@ -302,7 +304,7 @@ def _name_conflicts(desired: Desired, observed: Observed, foreign: list[Json], c
 
 
 def _revoke_service_access(desired: Desired, observed: Observed, foreign: list[Json]) -> Iterator[Action]:
-    """Revoke the pods' permission to patch the leader Service if it now has another owner."""
+    """Revoke the pods' permission to patch the leader Service if that Service now has another owner."""
     name = desired.cluster.name
     live, foreign_keys = observed.objects.get(("Role", name)), set(map(key_of, foreign))
     if live is None or ("Service", name) not in foreign_keys or ("Role", name) in foreign_keys:
@@ -452,8 +454,8 @@ def _steps(
     *,
     deferred: bool,
 ) -> Iterator[Step]:
-    """Yield the due steps for the desired `statefulset`, most urgent first. `deferred`: restart only for spec
-    changes.
+    """Yield the steps that are due to reach the desired `statefulset`, most urgent first; `plan` takes the first.
+    `deferred`: an operator update is waiting, so restart pods only for spec changes.
     """
     changing = [change for change in applied if change.kind == "StatefulSet"]
     if changing:

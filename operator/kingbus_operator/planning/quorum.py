@@ -56,7 +56,7 @@ class Quorum:
         return len(self.alive - {name}) >= self.majority
 
     def can_remove(self, name: str) -> bool:
-        """Return whether the remaining members would have a connected majority on lasting volumes.
+        """Return whether, without member `name`, a majority of the voters is connected and has volumes that will last.
 
         Removing a member whose own volume will not last is an improvement, so the others' volumes do not matter then.
         """

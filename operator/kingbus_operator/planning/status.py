@@ -54,7 +54,7 @@ class _Condition:
 
 
 def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now: str) -> Json:
-    """Build the status. `current` is the current one, for transition times. `now` is in RFC 3339, UTC."""
+    """Build the BinlogCluster's status. `current` is the stored one, for transition times. `now` is RFC 3339, UTC."""
     cluster = desired.cluster
     view = quorum(observed)
     ready = _ready(observed)
@@ -198,7 +198,7 @@ def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Condition]:
 
 
 def _routable(desired: Desired, observed: Observed) -> Iterator[_Condition]:
-    """Report Services of the source and its candidates that do not work with failover.
+    """Yield the condition SourceRoutable: whether the Services of the source and its candidates work with failover.
 
     This is not `Degraded`: applications may reach the source another way, and a probe may pass on a fenced server.
     """
@@ -338,7 +338,7 @@ def progress_marker(plan: Plan, observed: Observed) -> object:
 
 
 def stalled(cluster: str, plan: Plan) -> Problem:
-    """Report a lack of progress. This catches every stall that has no more specific problem."""
+    """Return the Problem for a cluster that has made no progress for five minutes, whatever the cause."""
     if plan.progress is None and plan.failures:
         return Problem(
             "Standstill", f"node commands have been failing for at least five minutes: {'; '.join(plan.failures)}"
@@ -358,7 +358,7 @@ def stalled(cluster: str, plan: Plan) -> Problem:
 
 
 def _no_leader_problems(observed: Observed, current: Json, now: str) -> list[Problem]:
-    """Report why there has been no leader for a while. Nothing recovers automatically without one."""
+    """Report unreachable pods or volumes after a minute without a leader. Nothing recovers by itself without one."""
     healthy = _by_type(current).get("QuorumHealthy", {})
     if quorum(observed) is not None or healthy.get("status") != "False":
         return []

@@ -52,7 +52,9 @@ def delay_reason(desired: Desired, observed: Observed) -> str | None:
 
 
 def with_live_template(manifest: Json, observed: Observed, cluster: str) -> Json:
-    """Return the StatefulSet with its live pod template, unless the spec changed it. Always set the `cluster` id."""
+    """Return the StatefulSet manifest with the live pod template, so that a deferred update restarts no pods.
+    A spec change takes the new template instead. Either way, the template has the `cluster` id.
+    """
     live, wanted = dig(observed.statefulset, "spec", "template"), dig(manifest, "spec", "template")
     spec = manifest["spec"]
     assert isinstance(spec, dict)

@@ -43,26 +43,26 @@ def own_cluster(observed: Observed) -> str:
 
 
 def _never_bootstrapped(cluster: str, observed: Observed) -> bool:
-    """Return whether a recorded cluster is on no disk: the chosen one has not bootstrapped it, or is lost."""
+    """Return whether `cluster` was never bootstrapped: the volume chosen for it is lost, or its node lacks that id."""
     claims = [claim for claim in observed.claims if claim.bootstrap_on and claim.cluster == cluster]
     nodes = [(claim, _node_of(claim, observed)) for claim in claims]
     return any(claim.lost or (node is not None and node.cluster != cluster) for claim, node in nodes)
 
 
 def _is_planned(claim: ClaimView, observed: Observed) -> bool:
-    """Return whether a claim's cluster is only planned. Bootstrap waits until the status has the id too."""
+    """Return whether a claim is marked for a bootstrap that cannot have started, because the status lacks the id."""
     return bool(claim.bootstrap_on) and claim.fresh and claim.cluster != observed.cluster_id
 
 
 def _recorded_cluster(claim: ClaimView, observed: Observed) -> str:
-    """Return the id on a claim. A planned id counts only while its incarnation responds; otherwise it can be redone."""
+    """Return the cluster id on a claim, or "" if its bootstrap is only planned and the chosen node does not respond."""
     node = _node_of(claim, observed)
     present = node is not None and node.incarnation == claim.bootstrap_on
     return claim.cluster if present or not _is_planned(claim, observed) else ""
 
 
 def _is_void(claim: ClaimView, observed: Observed) -> bool:
-    """Return whether the id on a claim is void, because its disk was lost before bootstrap could be requested."""
+    """Return whether to ignore the cluster id on a claim, because its disk was lost before bootstrap could start."""
     node = _node_of(claim, observed)
     gone = claim.lost or (node is not None and node.incarnation != claim.bootstrap_on)
     return gone and _is_planned(claim, observed)
@@ -123,7 +123,7 @@ def all_are_empty(observed: Observed) -> bool:
 
 
 def pods_with_volumes(observed: Observed) -> int:
-    """Return the number of pods needed to inspect all volumes."""
+    """Return how many pods the StatefulSet needs for every volume that may hold data to be mounted."""
     return max((claim.ordinal + 1 for claim in _volumes(observed)), default=0)
 
 
@@ -151,7 +151,7 @@ def doomed_volumes(observed: Observed) -> list[tuple[ClaimView, PodView]]:
 
 
 def last_voters(observed: Observed) -> set[str]:
-    """Return the voters according to the pod with the highest term. For use when there is no leader."""
+    """Return a leaderless cluster's last known voters, as the responding pod with the highest term lists them."""
     holders = _holders(own_cluster(observed), observed)
     return _last_voters(holders) if holders else set()
 

@@ -1,4 +1,4 @@
-"""Executes one action."""
+"""Executes the actions of a plan, through the Kubernetes API and the nodes' admin API."""
 
 from __future__ import annotations
 

@@ -77,7 +77,9 @@ class ApplyHistory:
                 yield Apply(with_precondition(self._wanted[key], live))
 
     def without_contested(self, plan: Plan, observed: Observed, now: datetime) -> Plan:
-        """Report objects that keep being reverted, and apply them once a minute. A StatefulSet delays its ConfigMap."""
+        """Return the plan with objects that keep being reverted reported as problems, and applied only once a minute.
+        While the StatefulSet is held back, so is its ConfigMap.
+        """
         kept = []
         for action in plan.actions:
             if isinstance(action, Apply) and (key := key_of(action.manifest)) in self._times:
@@ -114,7 +116,7 @@ def _digest(manifest: Json) -> object:
 
 
 def _real_differences(manifest: Json, response: Json) -> Differences:
-    """Return the differences, except for resourceVersion, which is only the apply's precondition."""
+    """Return where a live object differs from its manifest, ignoring resourceVersion, which is only a precondition."""
     found = differences(manifest, response)
     return {path: value for path, value in found.items() if path != "metadata.resourceVersion"}
 

@@ -24,7 +24,7 @@ _RELEASE_ATTEMPTS = 5
 
 
 class Lease:
-    """A candidate that keeps trying to acquire or renew the Lease.
+    """This operator's part in leader election: it keeps trying to acquire or renew the Kubernetes Lease.
 
     :param duration: seconds after which another operator may take a Lease that was not renewed
     :param deadline: seconds after which a holder that could not renew stops acting; less than `duration`

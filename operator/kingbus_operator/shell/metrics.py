@@ -41,7 +41,7 @@ class Metrics:
         self._count()
 
     def reset_clusters(self) -> None:
-        """Reset the counts, because another operator has taken over."""
+        """Reset the number of clusters in each phase to zero, because this operator is no longer the active one."""
         self._phases.clear()
         self._count()
 

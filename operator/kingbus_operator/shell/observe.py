@@ -65,7 +65,7 @@ class Observation:
 async def observe(
     api: Api, nodes: Nodes, cluster: Cluster, kinds: frozenset[str], now: datetime, domain: str = "cluster.local"
 ) -> Observation:
-    """Read everything concurrently. Claims are listed by name, as the StatefulSet matches them. Raises ApiError."""
+    """Read a cluster's objects and poll its nodes. Claims match by name, as for a StatefulSet. Raises ApiError."""
     names, labels = Names(cluster.name, cluster.namespace), selector(cluster.name)
     unavailable: dict[str, Problem] = {}
     bodies, claim_bodies, named, services, parts = await asyncio.gather(
@@ -248,7 +248,7 @@ def _is_new(claim: Json) -> bool:
 
 
 async def _claims(api: Api, cluster: Cluster, bodies: list[Json], own: object) -> list[ClaimView]:
-    """Build the views of claims. `own` is the StatefulSet's uid."""
+    """Parse PersistentVolumeClaims, skipping those not named after a pod. `own` is the current StatefulSet's uid."""
     claims = []
     for body in bodies:
         name = str(dig(body, "metadata", "name"))
@@ -383,7 +383,7 @@ def _query_as_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]])
 
 
 def _query_as_unmounted(cluster: Cluster, pods: list[Json]) -> set[str]:
-    """Return the users whose ``queryAs`` password some pod does not mount yet. It would refuse their logins."""
+    """Return the users whose ``queryAs`` password some pod does not mount yet. That pod would refuse their logins."""
 
     def items(value: object) -> list[object]:
         return value if isinstance(value, list) else []

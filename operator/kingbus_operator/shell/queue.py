@@ -33,8 +33,8 @@ SLOW_WORKERS = 12
 _SLOW_SECONDS = 5.0
 _MAX_RESYNC = 1200.0
 PACE = 2.0
-"""Seconds between reconciliations of converged clusters, over all of them. With hundreds, each is reconciled only every
-few minutes, because that costs as much without a change. Watches report most changes.
+"""The average seconds between two periodic reconciliations, across all converged clusters. With hundreds, each is
+reconciled only every few minutes, because that costs as much without a change. Watches report most changes.
 """
 
 
@@ -117,7 +117,7 @@ class Queue:
                 continue
 
     def _resync_interval(self, namespace: str) -> float:
-        """Return the seconds until a converged cluster's next turn. Every namespace gets the same number of turns."""
+        """Return the seconds until a converged cluster is reconciled again. Every namespace gets an equal share."""
         counted = Counter(namespace for namespace, _ in self._tasks)
         return min(PACE * len(counted) * counted[namespace], _MAX_RESYNC)
 

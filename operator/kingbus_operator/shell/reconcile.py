@@ -99,7 +99,7 @@ class _ClusterCache:
 
 
 class Reconciler:
-    """The reconciler of all clusters. Before each write, it calls `may_act` to check that it is still active."""
+    """The reconciler of all clusters. Before each write, it asks `may_act` whether this operator holds the Lease."""
 
     def __init__(
         self,
@@ -126,7 +126,7 @@ class Reconciler:
         self._since = self._clock()
 
     async def reconcile(self, namespace: str, name: str) -> float | None:
-        """Reconcile once. Return the seconds until the next time, or None to stop. Raises ApiError or Fenced."""
+        """Reconcile once. Return the seconds until the next time, or None to stop. Raises ApiError or LeaseLost."""
         body = await self._api.get(KIND, namespace, name)
         metadata = body["metadata"] if body is not None else {}
         assert isinstance(metadata, dict)
@@ -151,7 +151,7 @@ class Reconciler:
         return delay
 
     def _persistent_failure(self, namespace: str, name: str, error: Exception) -> str | None:
-        """Return a message if a transient error has lasted too long, otherwise None."""
+        """Record a transient failure. Return a message for the status once failures have lasted too long, else None."""
         cache, now = self._caches.setdefault((namespace, name), _ClusterCache()), self._clock()
         cache.failing_since, cache.progress = cache.failing_since or now, None
         if isinstance(error, LeaseLost) or now - cache.failing_since < _STALL_TIMEOUT:

@@ -16,7 +16,7 @@ _MAX_ALIASES: Final = 3  # how many ExternalName Services are followed: they may
 
 
 async def source_services(api: Api, cluster: Cluster, domain: str) -> list[SourceServiceView]:
-    """Return the Service of each server that has one. Without failover no Service matters. Raises ApiError."""
+    """Return the Services that name the source and its candidates; none without failover. Raises ApiError."""
     source = cluster.spec.source
     if not source.has_failover:
         return []

@@ -23,7 +23,7 @@ from kingbus_node.demo.waiting import wait_until
 __all__ = ["LOOPBACK", "TOKEN", "NodeFailed", "NodeProcess", "Placement", "Settings", "execute"]
 
 Settings = Mapping[str, Mapping[str, object]]
-"""Configuration by section, merged over the defaults key by key."""
+"""Node configuration by section, merged over the defaults key by key."""
 
 _TAIL_BYTES = 4_000
 TOKEN = "only for nodes that are not on loopback"
@@ -286,7 +286,7 @@ class NodeProcess:
         os.killpg(self.pid, signal.SIGCONT)
 
     def stop(self, timeout: float = 60.0, signum: signal.Signals = signal.SIGTERM) -> None:
-        """Send the signal. Raises ``NodeFailed`` unless the node exits with code 0 within `timeout`."""
+        """Stop the node with `signum`. Raises ``NodeFailed`` unless it exits with code 0 within `timeout`."""
         process = self._process
         if process is None:
             return

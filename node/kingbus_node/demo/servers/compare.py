@@ -18,7 +18,7 @@ _SHOWN = 3
 
 @dataclass(frozen=True, slots=True)
 class TableSum:
-    """The summary by which a table is compared."""
+    """A table's columns, row count and checksum, by which it is compared between two servers."""
 
     columns: tuple[str, ...]
     """The column names, in order."""

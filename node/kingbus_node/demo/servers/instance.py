@@ -91,7 +91,7 @@ _MYSQL_5: Options = {
     "log-slave-updates": None,
     "innodb-log-file-size": "32M",
 }
-"""Replaces the options of the flavour."""
+"""The options for MySQL 5, used instead of `_BY_FLAVOR`."""
 
 _MYSQL_USERS = f"""\
 CREATE USER root@'127.0.0.1' IDENTIFIED BY '';
@@ -115,7 +115,7 @@ class ServerFailed(Exception):
 
 
 def text(value: Value) -> str:
-    """Convert a value to a string; NULL becomes ''."""
+    """Convert a value from a query result to a string; NULL becomes ''."""
     return value.decode() if isinstance(value, bytes) else "" if value is None else str(value)
 
 

@@ -42,7 +42,7 @@ START_FENCED: Mapping[Flavor, Options] = {
 
 
 def accounts(binaries: ServerBinaries) -> list[str]:
-    """Return the statements that create the accounts on a source whose replicas are all of this release."""
+    """Return the SQL that sets up the admin, replication and application accounts for servers of this release."""
     flavor = binaries.flavor
     definer = [definer_privilege(binaries.version)] if flavor is Flavor.MYSQL else []
     privileges = ", ".join([*SERVER_CLASSES[flavor].privileges, *definer])
@@ -58,7 +58,10 @@ def accounts(binaries: ServerBinaries) -> list[str]:
 
 
 def failover_settings(directory: Path, servers: Sequence[Server], ports: Sequence[int], mode: str) -> dict[str, object]:
-    """Return the failover settings to add to ``source``. `ports` are where the nodes reach the servers."""
+    """Return the nodes' ``source`` settings for failover, and write the files that they name into `directory`.
+
+    `ports` are where the nodes reach `servers`. The first server is the source; the others are candidates.
+    """
     directory.mkdir(parents=True, exist_ok=True)
     keys = [server.public_key for server in servers if server.public_key is not None]
     keys_file = directory / "keys.pem"

@@ -81,7 +81,7 @@ _PROGRAMS: Mapping[Flavor, tuple[str, ...]] = {
 
 @dataclass(frozen=True, slots=True)
 class ServerBinaries:
-    """The programs of one server."""
+    """The paths of one release's server and client programs on this machine."""
 
     release: Release
     version: str
@@ -183,7 +183,7 @@ def _conda_command(root: Path, name: str) -> tuple[str, str]:
 
 
 def _debian_command(root: Path, name: str) -> tuple[str, str]:
-    """Like `_conda_command`, for a Debian program, which runs through the dynamic loader in `root`."""
+    """Return the command that runs a Debian program through the dynamic loader in `root`, and a server's options."""
     program = _find(root, f"usr/sbin/{name}", f"usr/bin/{name}")
     loader = _find(
         root, "usr/lib/*/ld-linux*.so.*", "lib/*/ld-linux*.so.*", "usr/lib*/ld-linux*.so.*", "lib*/ld-linux*.so.*"
@@ -201,7 +201,7 @@ def _debian_command(root: Path, name: str) -> tuple[str, str]:
 
 
 def _write_script(script: Path, program: str, server_options: str) -> None:
-    """Write a wrapper script. It uses exec, so its process id is the program's."""
+    """Write a shell script that runs an unpacked program. It uses exec, so its process id is the program's."""
     lines = ["#!/bin/sh"]
     fixed = ""
     if script.name in ("mysqld", "mariadbd"):

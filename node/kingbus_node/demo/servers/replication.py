@@ -60,11 +60,11 @@ class ReplicaStatus:
 
 
 class ReplicationBroken(Exception):
-    """A replica that has stopped with an error. The message includes the server's own."""
+    """A replica has stopped with an error. The message includes the server's error text."""
 
 
 def _has_modern_syntax(server: Server) -> bool:
-    """Return whether its statements and columns say SOURCE and REPLICA, rather than MASTER and SLAVE."""
+    """Return whether the server's statements and columns say SOURCE and REPLICA, rather than MASTER and SLAVE."""
     return server.flavor is Flavor.MYSQL and not server.binaries.release.is_mysql_5
 
 

@@ -26,7 +26,7 @@ _DUPLICATE = 1062
 
 
 class Ledger:
-    """A context manager inside which the clients write.
+    """Client threads that write inside the context and record their commits, so that `missing` can find lost ones.
 
     `app_port`: the port through which applications reach the current source.
     `direct`: ports of individual servers; one more client keeps writing to each, whatever that server's role.
@@ -91,7 +91,7 @@ class Ledger:
 
     @staticmethod
     def compare(known: Mapping[int, int], rows: Iterable[Sequence[int]]) -> list[str]:
-        """Compare `known` with `rows` that were read later, each of which is (list, last entry, count)."""
+        """Describe gaps, and entries confirmed in `known` that later `rows` of (list, last entry, count) lack."""
         found = {list_id: (last, count) for list_id, last, count in rows}
         gaps = {list_id: last - count for list_id, (last, count) in found.items() if count < last}
         problems = [f"list {list_id} has a gap: {count} missing" for list_id, count in gaps.items()]
