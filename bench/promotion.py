@@ -51,7 +51,7 @@ def promotions(managed: FailoverTopology, rounds: int) -> None:
             _add(steps, response)
         source = managed.source()
         assert source is not None
-        assert ledger.missing(source) == []
+        assert ledger.lost_commits(source) == []
     log(f"{rounds} promotions while 8 clients write; seconds:")
     for name, found in steps.items():
         log(f"  {name:62} median {statistics.median(found):.3f}, worst {max(found):.3f}")

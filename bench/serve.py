@@ -33,7 +33,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
 from kingbus_node.demo.servers.releases import ensure
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.commands import Command, DumpFlag
 
@@ -93,7 +93,7 @@ def requests(server: Server) -> Iterator[Request]:
     if server.flavor is Flavor.MYSQL:
         yield Request("file", file_command(), (_CHECKSUM,))
         yield Request("gtid", gtid_command(GtidSet()), (_CHECKSUM,))
-        yield Request("held", gtid_command(_half(GtidSet.parse(executed(server)))), (_CHECKSUM,))
+        yield Request("held", gtid_command(_half(GtidSet.parse(executed_gtids(server)))), (_CHECKSUM,))
         return
     statements = ("SET @master_binlog_checksum = 'CRC32'", _CAPABILITY)
     annotated = file_command(DumpFlag.NON_BLOCK | DumpFlag.MARIADB_ANNOTATE_ROWS)

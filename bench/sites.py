@@ -29,7 +29,7 @@ from support.sites.sites import Sites
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess, Placement
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
 NAMES = ("near", "next", "far")
@@ -107,7 +107,7 @@ def catch_up(ensemble: ClusterChain, sites: Sites, megabytes: int) -> list[Speed
     near.command("POST", "/v1/source/stop")
     before = size(ensemble)
     ensemble.workload.blobs((_BLOB,) * megabytes)
-    count, goal = size(ensemble) - before, executed(source)
+    count, goal = size(ensemble) - before, executed_gtids(source)
     near.command("POST", "/v1/source/start")
     started = time.monotonic()
     took: dict[str, float] = {}

@@ -22,7 +22,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
 
 MAX_CONNECTIONS: Final = 4000
@@ -89,10 +89,10 @@ class Deployment:
         self.source.sql(f"TRUNCATE TABLE {TABLE}", "FLUSH BINARY LOGS")
         if self.cluster is None:
             return
-        position = _gtids(executed(self.source))
+        position = _gtids(executed_gtids(self.source))
         nodes = self.cluster.nodes
         wait_until(
-            lambda: all(_gtids(node.executed()) == position for node in nodes),
+            lambda: all(_gtids(node.executed_gtids()) == position for node in nodes),
             _TIMEOUT_SECONDS,
             "all nodes to catch up with the source",
             found=nodes[0].log_tail,

@@ -14,7 +14,7 @@ from bench.live.readers import Readers
 from bench.live.results import Measurement
 from bench.live.usage import cpu_seconds, pss_megabytes
 
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 
 # Several clients, so that one slow commit does not hold back the next ones.
 _CLIENTS: Final = 4
@@ -27,7 +27,9 @@ def measure_lag(deployment: Deployment, *, readers: int, rate: int, seconds: int
     deployment.reset()
     pids = deployment.measured_pids()
     groups = (pids, [source.pid], [os.getpid()])
-    with closing(Readers(deployment.reader_port, source.flavor, executed(source), tls=deployment.setup.tls)) as pool:
+    with closing(
+        Readers(deployment.reader_port, source.flavor, executed_gtids(source), tls=deployment.setup.tls)
+    ) as pool:
         for _ in range(readers):
             pool.connect()
         run = partial(deployment.sysbench.run, source.port, clients=_CLIENTS, while_waiting=pool.receive)

@@ -116,7 +116,7 @@ def run(path: Path) -> int:
             except StaleDataError as error:
                 logger.critical("%s", error)
                 node.stop()
-                set_aside(config)
+                set_log_aside(config)
             except FatalError as error:
                 logger.critical("%s", error)
                 return 1
@@ -126,7 +126,7 @@ def run(path: Path) -> int:
     return 0
 
 
-def set_aside(config: Config) -> None:
+def set_log_aside(config: Config) -> None:
     """Move the log aside, so that the node starts with an empty one. The other nodes have all of its contents."""
     data = config.node.data_dir
     old, kept = data / "log", data / SET_ASIDE
@@ -221,7 +221,7 @@ class Node:
             purged=LeaderStart(cluster, self._log, has_archive=self._archive is not None),
             archived=self._archived_index,
             on_gap=lambda text: logger.error(text) if self._archiver is None else self._archiver.record_gap(text),
-            disconnected=known.resumable,
+            disconnected=known.resumable_readers,
             fetch_disconnected=known.file.sync_from_peers,
             capacity=ClusterCapacity(cluster, self._log, config.storage.min_free_bytes),
             in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,
@@ -340,12 +340,12 @@ class Node:
         if service is not None:
             self._cleanup.callback(service.close)
             self._cluster.add_term_listener(service.set_leader_term)
-        source = SourceService.in_pod(self._primary)
+        source = SourceService.in_pod(self._writable_server)
         if source is not None:
             self._cleanup.callback(source.close)
             self._cluster.add_term_listener(source.set_leader_term)
 
-    def _primary(self) -> Address | None:
+    def _writable_server(self) -> Address | None:
         """Return the server that applications may write to, if there is one."""
         server = first_endpoint(self._config, self._log.state.metadata)
         return server if is_primary(self._config, self._log.state.metadata, str(server)) else None
@@ -354,7 +354,7 @@ class Node:
         """Return where pass-through sessions connect. Raises UnavailableError if a promotion may have been missed."""
         if (reason := self._lease.unready_reason()) is not None:
             raise UnavailableError(reason)
-        return current_route(self._config, self._log.state.metadata, writable=self._primary() is not None)
+        return current_route(self._config, self._log.state.metadata, writable=self._writable_server() is not None)
 
     def _start_serving(self) -> None:
         listen = self._config.serve.listen

@@ -28,7 +28,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 
 TIMEOUT = 240
 """The timeout for a program. A JVM starts slowly on a busy machine."""
@@ -139,7 +139,7 @@ def reader_settings(port: int, source: Server, until: str, **more: str | int | b
 def write_marker(workload: Workload, marker: str) -> str:
     """Write the row that makes a program exit, and return the source's executed GTID set."""
     workload.source.sql(f"INSERT INTO w.rows_ VALUES ({uuid4().int >> 65}, NULL, '{marker}', NULL)")
-    return executed(workload.source)
+    return executed_gtids(workload.source)
 
 
 def assert_equal(source: Server, read: ReaderOutput, *, gtids: bool = True) -> None:
@@ -161,10 +161,10 @@ def assert_equal(source: Server, read: ReaderOutput, *, gtids: bool = True) -> N
         everything = GtidSet()
         for gtid in read.gtids:
             everything |= GtidSet.parse(gtid)
-        assert str(everything) == str(GtidSet.parse(executed(source)))
+        assert str(everything) == str(GtidSet.parse(executed_gtids(source)))
     else:
         state = MariadbState()
         for gtid in read.gtids:
             domain, server, number = (int(part) for part in gtid.split("-"))
             state.update(domain, server, number)
-        assert state.position() == MariadbState.parse(executed(source), position=True).position()
+        assert state.position() == MariadbState.parse(executed_gtids(source), position=True).position()

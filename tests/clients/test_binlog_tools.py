@@ -15,7 +15,7 @@ from support.servers.raw import environment, remote
 
 from clients.conftest import Chains
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = pytest.mark.thorough
@@ -115,7 +115,7 @@ def test_tool_output_matches_source(release: str, what: str, chains: Chains, wor
     """If the tool fails against the source, it may fail in the same way against the node."""
     chain = chains(release)
     chain.workload.everything()
-    half = executed(chain.source)
+    half = executed_gtids(chain.source)
     chain.workload.everything()
     theirs, ours = printed_by_both(chain, what, half)
     if len(theirs) == 1 and len(ours) > 1:

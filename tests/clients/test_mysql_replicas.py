@@ -14,7 +14,14 @@ from support.servers.workload import Workload
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, text
-from kingbus_node.demo.servers.replication import FilePosition, Upstream, caught_up, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import (
+    FilePosition,
+    Upstream,
+    caught_up,
+    executed_gtids,
+    replicate,
+    wait_caught_up,
+)
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.auth import sha256_crypt
 
@@ -246,7 +253,7 @@ def test_replica_fails_over_to_another_node_automatically(release: str, pool: Po
     chain.node.kill()
     chain.workload.small()
     # During the failover the I/O thread stops with an error, which `converge` would treat as fatal.
-    everything = executed(source)
+    everything = executed_gtids(source)
     wait_until(lambda: caught_up(replica, everything), 120, "the replica to read from the other node")
     Chain(pool, chain.workload, second).converge(replica)
     assert replica.table("SHOW REPLICA STATUS")[0]["Source_Port"] == second.port

@@ -15,7 +15,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 SEGMENT_BYTES = 256 << 10
@@ -132,7 +132,7 @@ class MixedCluster:
         (newest,) = binlog_digests(self.source.port, self.source.binary_logs()[-1:]).values()
         assert first[max(first)] == newest
         wait_caught_up(self.source, self.replica, TIMEOUT)
-        assert executed(self.replica) == executed(self.source)
+        assert executed_gtids(self.replica) == executed_gtids(self.source)
         assert differences(self.source, self.replica) == []
 
     def _new_node(self, version: Version) -> VersionedNode:

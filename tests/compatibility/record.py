@@ -39,7 +39,7 @@ from compatibility.versions import Version, VersionedNode, cluster_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 
 
 def record(pool: Pool) -> Manifest:
@@ -95,7 +95,7 @@ def record(pool: Pool) -> Manifest:
         cluster_id=cluster_id,
         incarnations=incarnations,
         server_uuid=server_uuid,
-        gtid_executed=executed(source),
+        gtid_executed=executed_gtids(source),
         transactions=transactions,
         binlogs=binlog_digests(source.port),
         tables={name: [table.rows, table.checksum] for name, table in table_sums(source).items()},

@@ -20,7 +20,7 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.releases import locked
-from kingbus_node.demo.servers.replication import Upstream, caught_up, executed, replicate, status
+from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.restore.select_archive import open_archive
 
@@ -46,7 +46,7 @@ def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool
             assert node_status["cluster_id"] == expected.cluster_id
             assert node_status["disk"] == expected.incarnations[node.name]
             assert {member["name"] for member in node_status["members"]} == expected.incarnations.keys()
-            assert node.executed() == expected.gtid_executed
+            assert node.executed_gtids() == expected.gtid_executed
             assert query(node.port, "SELECT @@server_uuid") == [(expected.server_uuid,)]
             assert binlog_digests(node.port) == expected.binlogs
             assert verify_log(node)["transactions"] == expected.transactions
@@ -83,5 +83,5 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> 
             interval=0.1,
             found=lambda: repr(status(server)),
         )
-    assert executed(server) == expected.gtid_executed
+    assert executed_gtids(server) == expected.gtid_executed
     assert {name: [table.rows, table.checksum] for name, table in table_sums(server).items()} == expected.tables

@@ -28,7 +28,7 @@ from support.tools import helm
 from e2e.local.cluster import Cluster, cluster_directory
 from kingbus_node.demo.servers.compare import differences, table_sums
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig, number
@@ -405,7 +405,7 @@ class Sandbox:
         self.catch_up()
         for replica in self.replicas:
             assert differences(self.source, replica) == []
-            assert executed(replica) == executed(self.source), "each transaction once"
+            assert executed_gtids(replica) == executed_gtids(self.source), "each transaction once"
         assert sum(found.rows for found in table_sums(self.source).values()) > 0
 
     @contextmanager
@@ -430,10 +430,10 @@ class Sandbox:
     def load(self) -> Iterator[ReplicaMonitor]:
         """Run transactions in the background. Assert that no replica stops with an error, and that all converge."""
         monitor = ReplicaMonitor(self.replicas)
-        before = executed(self.source)
+        before = executed_gtids(self.source)
         with self.workload.in_background(), repeating(monitor.poll, 0.1):
             yield monitor
-        assert executed(self.source) != before, "there was no load"
+        assert executed_gtids(self.source) != before, "there was no load"
         assert monitor.errors == [], "a replica stopped"
         self.assert_converges()
 

@@ -17,7 +17,7 @@ from support.servers.object_store import ObjectStore
 from e2e import restore_pods
 from e2e.helpers import Sandbox, environment, items, kubectl
 from kingbus_node.demo.servers.compare import table_sums
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_operator.api.types import Json
 
 SECTION = "docs/kubernetes.md", "### When all volumes are lost"
@@ -75,7 +75,7 @@ def test_archive_restores_server_and_cluster_that_lost_all_volumes(stage: Sandbo
     stage.source.sql("INSERT INTO shop.orders VALUES ()", "INSERT INTO shop.log VALUES ()")
     backup = dump(stage)
     stage.source.sql("FLUSH BINARY LOGS", "INSERT INTO shop.log VALUES ()", "INSERT INTO shop.orders VALUES ()")
-    before_the_accident = table_sums(stage.source), executed(stage.source)
+    before_the_accident = table_sums(stage.source), executed_gtids(stage.source)
     until = next_second(stage)
     next_second(stage)
     stage.source.sql("DROP TABLE shop.log", "INSERT INTO shop.orders VALUES ()")
@@ -91,7 +91,7 @@ def test_archive_restores_server_and_cluster_that_lost_all_volumes(stage: Sandbo
         restore_pods.run_restore_pod(stage, until)
         _apply, *commands = blocks("docs/restore.md", "## On Kubernetes")[0].splitlines()
         restore_pods.shell("\n".join(commands), stage, restored.port)
-        assert (table_sums(restored), executed(restored)) == before_the_accident
+        assert (table_sums(restored), executed_gtids(restored)) == before_the_accident
         assert restore_pods.drill_output(stage).endswith("COUNT(*)\n3\n")
 
     # From here on, only the archive has the older binlogs.

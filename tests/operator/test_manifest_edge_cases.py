@@ -16,7 +16,7 @@ from kingbus_operator.build.common import Inputs, Names
 from kingbus_operator.build.configmap import FILE
 from kingbus_operator.build.objects import objects
 from kingbus_operator.kube.client import Api, ApiError
-from kingbus_operator.planning.difference import differences, stamped
+from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.observed import dig
 
 _SOURCE: Json = {"endpoints": [{"host": "a"}], "credentialsSecretRef": {"name": "s"}}
@@ -116,7 +116,7 @@ async def faults(api: Api, body: Json) -> list[str]:
     certificates = renew(None, cluster.name, host_names(names, "cluster.local"), datetime.now(UTC))
     made = objects(Inputs(cluster, "kingbus:1", cluster.spec.replicas, certificates, "a-token"))
     found = []
-    for manifest in map(stamped, made):
+    for manifest in map(with_digest, made):
         kind = manifest["kind"]
         try:
             live = await api.apply(manifest)

@@ -20,7 +20,7 @@ from support.servers.account import credentials
 from support.servers.fixtures import Pool
 
 from kingbus_node.demo.servers.compare import differences
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_operator.api.types import Json
 from kingbus_operator.planning.observed import dig
@@ -101,7 +101,7 @@ def test_cluster_lifecycle_with_failover_scaling_and_restart(
         source.sql("INSERT INTO shop.t VALUES ()")
         wait_caught_up(source, replica, TIMEOUT)
         assert differences(source, replica) == []
-        assert executed(replica) == executed(source), "each transaction once"
+        assert executed_gtids(replica) == executed_gtids(source), "each transaction once"
 
     with run_operator(account, tmp_path / "first") as operator:
         view = ClusterView(namespace, pods, operator)

@@ -20,7 +20,7 @@ from kingbus_operator.build.common import MANAGER
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.resources import RESOURCES, path
 from kingbus_operator.planning.observed import dig
-from kingbus_operator.shell.observe import values
+from kingbus_operator.shell.observe import secret_values
 from kingbus_operator.shell.reconcile import LeaseLost
 
 INVALID_RESOURCES: Json = {"requests": {"cpu": "2"}, "limits": {"cpu": "1"}}
@@ -135,7 +135,7 @@ def test_rejected_statefulset_change_leaves_config_unchanged(namespace: Namespac
             with pytest.raises(ApiError, match="must be less than or equal to cpu limit"):
                 await it.reconcile()
             assert await it.get("ConfigMap", "orders-config") == before
-            assert "users.yaml" in values(await it.get("Secret", "orders-admin")), "their volume wants it"
+            assert "users.yaml" in secret_values(await it.get("Secret", "orders-admin")), "their volume wants it"
             assert "cpu limit" in str((await it.condition("Degraded"))["message"])
 
     asyncio.run(scenario())
@@ -180,15 +180,15 @@ def test_rejected_statefulset_does_not_block_certificates_or_users(namespace: Na
         body = with_field(minimal_cluster(), "spec.access.users", users)
         async with new_harness(namespace, body=body) as it:
             await it.settle()
-            shown = values(await it.get("Secret", "orders-tls"))["tls.crt"]
+            shown = secret_values(await it.get("Secret", "orders-tls"))["tls.crt"]
             less: Json = {"users": [{"name": "dba", "privileges": ["PROCESS"]}]}
             new: Json = {"spec": {"resources": INVALID_RESOURCES, "access": less}}
             await it.admin.merge_patch("BinlogCluster", namespace.name, "orders", new)
             it.now += timedelta(days=360)
             with pytest.raises(ApiError, match="cpu limit"):
                 await it.reconcile()
-            assert values(await it.get("Secret", "orders-tls"))["tls.crt"] != shown
-            assert "BINLOG ADMIN" not in values(await it.get("Secret", "orders-admin"))["users.yaml"]
+            assert secret_values(await it.get("Secret", "orders-tls"))["tls.crt"] != shown
+            assert "BINLOG ADMIN" not in secret_values(await it.get("Secret", "orders-admin"))["users.yaml"]
 
     asyncio.run(scenario())
 
@@ -198,14 +198,14 @@ def test_recreated_cluster_does_not_reuse_orphaned_secrets(namespace: Namespace)
         async with new_harness(namespace) as it:
             await it.settle(3)
             names = ("orders-admin", "orders-ca", "orders-tls")
-            known = {name: values(await it.get("Secret", name)) for name in names}
+            known = {name: secret_values(await it.get("Secret", name)) for name in names}
             previous = await it.get("BinlogCluster", "orders")
             await it.admin.delete("BinlogCluster", namespace.name, "orders", str(dig(previous, "metadata", "uid")))
             for kind, name in OWNED_OBJECTS:  # as --cascade=orphan leaves them
                 await it.admin.merge_patch(kind, namespace.name, name, {"metadata": {"ownerReferences": None}})
             await it.admin.create(namespace.scoped(minimal_cluster()))
             await it.reconcile()
-            now = {name: values(await it.get("Secret", name)) for name in names}
+            now = {name: secret_values(await it.get("Secret", name)) for name in names}
             for name in names:
                 assert not (set(known[name].values()) & set(now[name].values())) - {"[]\n"}
 
@@ -855,7 +855,7 @@ def test_pods_mount_tls_secret_but_not_ca_key(namespace: Namespace) -> None:
     async def scenario() -> None:
         async with new_harness(namespace) as it:
             await it.settle(1)
-            tls = values(await it.get("Secret", "orders-tls"))
+            tls = secret_values(await it.get("Secret", "orders-tls"))
             assert set(tls) == {"ca.crt", "tls.crt", "tls.key"}
             mounted = str(dig(await it.get("StatefulSet", "orders"), "spec", "template"))
             assert "orders-tls" in mounted

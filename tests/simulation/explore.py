@@ -309,7 +309,7 @@ class Scenario:
             for peer in sorted(raft.peers):
                 raft.disconnected(peer, NOW)
         out = raft.messages(NOW)
-        while raft.unsynced and at != self.slow:
+        while raft.needs_sync and at != self.slow:
             raft.sync_started()
             raft.sync_finished(NOW)
             out += raft.messages(NOW)
@@ -386,7 +386,7 @@ class Scenario:
                     yield from self._next(state, node, "proposes", left=left._replace(proposals=left.proposals - 1))
             elif left.elections and raft._may_campaign():
                 yield from self._next(state, node, "stands", left=left._replace(elections=left.elections - 1))
-            if node == self.slow and raft.unsynced:
+            if node == self.slow and raft.needs_sync:
                 yield from self._next(state, node, "syncs")
             for other in range(node):
                 if not (node in self._summaries[nodes[other]].peers and other in self._summaries[nodes[node]].peers):

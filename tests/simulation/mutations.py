@@ -54,15 +54,15 @@ class TruncateWhatMatches(Raft):
 class AcknowledgeUnsynced(Raft):
     """Correction 4: a follower acknowledges entries before it has synced them."""
 
-    def _acknowledged(self) -> int:
+    def _index_to_acknowledge(self) -> int:
         return self._received
 
 
 class CountUnsynced(Leadership):
     """Correction 4: the leader counts its own unsynced entries toward the quorum."""
 
-    def _match(self, voter: str) -> int:
-        return self._storage.last_index if voter == self._raft.address else super()._match(voter)
+    def _match_index(self, voter: str) -> int:
+        return self._storage.last_index if voter == self._raft.address else super()._match_index(voter)
 
 
 class ForgetVote(Disk):
@@ -88,7 +88,7 @@ class VoteTwice(Raft):
 class VoteForAnyLog(Raft):
     """Votes without comparing logs (3.6.1)."""
 
-    def _up_to_date(self, last_index: int, last_term: int) -> bool:
+    def _is_up_to_date(self, last_index: int, last_term: int) -> bool:
         return True
 
 

@@ -457,7 +457,7 @@ class World:
         self._reconnect_if_changed(node)
         for peer, message in raft.messages(self.clock(node)):
             self.network.send(node.address, peer, message, self.now, self._arrived)
-        if raft.unsynced and not node.syncing:
+        if raft.needs_sync and not node.syncing:
             self._sync(node)
         new = raft.is_leader and raft.term not in self.ledger.leaders and not node.disk.diverged
         self.ledger.check(node, self.disks)

@@ -53,7 +53,7 @@ from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, F
 from kingbus_node.binlog.event import Gtid, MariadbGtidEvent
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 Projection = Callable[[Dump], object]
@@ -253,7 +253,7 @@ class History:
         old, new = self._source, self._spare
         wait_caught_up(old, new)
         if not self._mysql:  # sequence numbers may have decreased
-            at = set(executed(old).split(","))
+            at = set(executed_gtids(old).split(","))
             wait_until(
                 lambda: set(text(new.value("SELECT @@gtid_slave_pos")).split(",")) == at, 60, f"{new!r} to be at {at}"
             )
@@ -292,11 +292,11 @@ class History:
                 "POST", "/v1/binlogs/purge", {"to": list(Binlog.of(self._chain.node.port).positions)[-1]}
             )
         self._chain.workload.small(5)
-        wait_until(self._has_all, 60, "the node to have all that was logged", found=self._chain.node.executed)
+        wait_until(self._has_all, 60, "the node to have all that was logged", found=self._chain.node.executed_gtids)
 
     def _has_all(self) -> bool:
         """Return whether the node has everything that the source logged. It cannot know of unlogged GTIDs."""
-        theirs, ours = executed(self._source), self._chain.node.executed()
+        theirs, ours = executed_gtids(self._source), self._chain.node.executed_gtids()
         if self._mysql:
             return GtidSet.parse(theirs) - GtidSet.parse(_ELSEWHERE) == GtidSet.parse(ours)
         return self._chain.is_quiet() and set(theirs.split(",")) <= set(ours.split(","))
@@ -327,7 +327,7 @@ class History:
         if not self._mysql:
             while True:
                 yield mariadb_by_gtid(self._rng, binlog.gtids)
-        everything = GtidSet.parse(executed(self._source))
+        everything = GtidSet.parse(executed_gtids(self._source))
         purged = GtidSet.parse(text(self._source.value("SELECT @@gtid_purged")))
         while True:
             yield mysql_by_gtid(self._rng, everything, purged, {"": [4]})

@@ -39,7 +39,7 @@ def run_round(testbed: FailoverEnv, ledger: Ledger, name: str, rng: random.Rando
     _wait_writing(testbed, ledger)
     took = time.monotonic() - started
     current = testbed.wait_source()
-    missing = ledger.missing(current)
+    missing = ledger.lost_commits(current)
     assert not missing, f"{name}: {'; '.join(missing)}"
     pause, ledger.pause = ledger.pause, _REJOIN_PAUSE
     for server in testbed.servers:
@@ -91,7 +91,7 @@ def main() -> int:
                     took = run_round(testbed, ledger, name, rng)
                     times[name].append(took)
                     log(f"{number + 1:4}  {name:28} {took:5.1f} s until all clients wrote again")
-            missing += len(ledger.missing(testbed.wait_source()))
+            missing += len(ledger.lost_commits(testbed.wait_source()))
             evidence.update(ledger.evidence)
             testbed.close()
     for name, found in times.items():

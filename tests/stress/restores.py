@@ -28,7 +28,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import TableSum, table_sums
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.replication import Upstream, caught_up, executed, replicate, status
+from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 CLIENTS = 4
@@ -44,13 +44,15 @@ class Snapshot(NamedTuple):
 
 def last_gtid(source: Server, later: int = 0) -> str:
     """Return the last GTID of a server that is the only writer, or the one `later` transactions after it."""
-    head, dash, number = executed(source).rpartition("-")
+    head, dash, number = executed_gtids(source).rpartition("-")
     return f"{head}{dash}{int(number) + later}".replace(":1-", ":")
 
 
 def wait_gtids_archived(source: Server, node: NodeProcess) -> None:
     """Wait until the archive has everything that the source has written."""
-    wait_until(lambda: node.executed() == executed(source), 90, "the node to have all", found=node.executed)
+    wait_until(
+        lambda: node.executed_gtids() == executed_gtids(source), 90, "the node to have all", found=node.executed_gtids
+    )
     wait_archived(node)
 
 
@@ -107,7 +109,7 @@ class Restores:
                 replicate(server, Upstream(port))
                 wait_applied(server, gtids)
                 promote(server)
-            assert (executed(server), table_sums(server)) == (gtids, tables)
+            assert (executed_gtids(server), table_sums(server)) == (gtids, tables)
 
     def _write(self, commit: threading.Lock, rng: random.Random) -> None:
         with closing(self._source.connect()) as connection, connection.cursor() as cursor:
@@ -140,7 +142,7 @@ class Restores:
                 if node is not None and source.flavor is Flavor.MARIADB:
                     wait_gtids_archived(source, node)  # MariaDB restores use the cluster's timestamps
                 end = f"--until={datetime.now(UTC).isoformat()}"
-            return Snapshot(end, executed(source), table_sums(source))
+            return Snapshot(end, executed_gtids(source), table_sums(source))
 
 
 def main() -> None:

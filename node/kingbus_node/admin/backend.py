@@ -44,7 +44,7 @@ from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import UsersFileCheck, replication_user
-from kingbus_node.source.settings import ignored
+from kingbus_node.source.settings import override_warnings
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -146,7 +146,7 @@ class NodeBackend:
             awaited_voters=cluster.expected_voters,
             members_change=cluster.is_changing_members,
             last_term=log.last_term,
-            overruled=ignored(config, state.metadata),
+            overruled=override_warnings(config, state.metadata),
             copying=admin_status.copying(cluster),
             certificate_ends=earliest_expiry(filter(None, certificates)),
             protected=self.failover.protection() if cluster.is_leader else None,
@@ -155,7 +155,9 @@ class NodeBackend:
             unreadable=self._archive_read_error(),
             users_error=self.users_file.problem(),
             failover=config.source.failover.mode,
-            query_connections=QueryConnections(self.supervisor.query_connections(), config.serve.max_query_connections),
+            query_connections=QueryConnections(
+                self.supervisor.query_connection_count(), config.serve.max_query_connections
+            ),
         )
 
     def _archive_read_error(self) -> str:
@@ -196,7 +198,7 @@ class NodeBackend:
         return from_rpc(response)
 
     def disconnected_replicas(self) -> list[Replica]:
-        return admin_status.replicas(self.known_replicas.disconnected(), self.reader, self.config.node.name)
+        return admin_status.replicas(self.known_replicas.disconnected_replicas(), self.reader, self.config.node.name)
 
     def counters(self) -> Counters:
         source, supervisor = self.ingest.status(), self.supervisor

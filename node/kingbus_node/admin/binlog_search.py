@@ -244,7 +244,7 @@ def _find_time(reader: LogReader, when: int) -> BinlogPosition:
     if oldest is not None and when < oldest.time and str(state.purged or ""):
         detail = f"{files[0].name} is the oldest file, from {_utc(oldest.time)}"
         raise _not_found(f"{_utc(when)} is before the oldest binlog: {detail}")
-    at = _last_started(reader, files, when)
+    at = _last_archived_before(reader, files, when)
     while at + 1 < len(files) and _time_before(reader, files[at + 1]) < when:
         at += 1
     for records in reader.records(files[at].start_index, state.index):
@@ -257,7 +257,7 @@ def _find_time(reader: LogReader, when: int) -> BinlogPosition:
     raise _not_found(f"there is no transaction from {_utc(when)} or later: {newest}")
 
 
-def _last_started(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
+def _last_archived_before(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
     """Return the index in `files` of the last archive-only file that starts before `when`, or 0, by bisection."""
     low, high = 0, sum(file.start_index < reader.first_local_index for file in files)
     while low < high:

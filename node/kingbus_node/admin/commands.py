@@ -196,14 +196,16 @@ class AdminCommands:
                 "semi-sync on the new source before clients write to it",
             )
         action = "the source settings are being changed"
-        leader_term = self._change_settings(action, lambda metadata: settings.changed(self._config, metadata, changes))
+        leader_term = self._change_settings(
+            action, lambda metadata: settings.with_changes(self._config, metadata, changes)
+        )
         self._await_source(leader_term)
         return self._details()
 
     def _stop_source(self) -> None:
         action = "replication from the source is being stopped"
         leader_term = self._change_settings(
-            action, lambda metadata: settings.stopped(self._config, metadata, value=True)
+            action, lambda metadata: settings.with_stopped(self._config, metadata, value=True)
         )
         with as_rejection():
             if not self._ingest.await_applied(leader_term, COMMIT_TIMEOUT):
@@ -215,7 +217,7 @@ class AdminCommands:
     def _start_source(self) -> None:
         action = "replication from the source is being started"
         leader_term = self._change_settings(
-            action, lambda metadata: settings.stopped(self._config, metadata, value=False)
+            action, lambda metadata: settings.with_stopped(self._config, metadata, value=False)
         )
         self._await_source(leader_term)
 

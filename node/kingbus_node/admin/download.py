@@ -46,7 +46,7 @@ def _chunks(reader: LogReader, file_id: int, start: int, index: int, offset: int
     with contextlib.closing(reader.cursor(index, offset)) as cursor:
         while (block := cursor.read(_CHUNK)) is not None and block.file_id == file_id:
             entries = int(np.searchsorted(block.records["index"], visible, side="right"))
-            chunk = events(block, int(block.bounds[entries]))
+            chunk = strip_framing(block, int(block.bounds[entries]))
             if chunk:
                 yield chunk
             if entries < len(block.records):
@@ -59,10 +59,10 @@ def _first_event(reader: LogReader, start: int) -> bytes:
         block = cursor.read(_CHUNK)
     if block is None:
         return b""
-    return events(block, int(block.packets[1]) if len(block.packets) > 1 else int(block.bounds[-1]))
+    return strip_framing(block, int(block.packets[1]) if len(block.packets) > 1 else int(block.bounds[-1]))
 
 
-def events(block: Block, end: int) -> bytes:
+def strip_framing(block: Block, end: int) -> bytes:
     """Return the first `end` bytes of a block, without packet headers and the 0x00 before each event."""
     packets, continuation = block.packets, block.continuation
     count = int(np.searchsorted(packets, end))

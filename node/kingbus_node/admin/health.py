@@ -32,7 +32,7 @@ def assess(status: Status) -> Health:
     """Return the health of the cluster as one node sees it."""
     waiting = [_from_text(COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED_AFTER else []
     if not status.quorum:
-        reasons = [status.waiting_for] if status.waiting_for else _reasons(status)
+        reasons = [status.waiting_for] if status.waiting_for else _unready_reasons(status)
         summary = "no quorum, not serving replicas"
         findings = [Finding(summary, reason, nodes=[status.node]) for reason in reasons]
         if status.failover != "off" and status.cluster_id and not waiting:
@@ -42,7 +42,7 @@ def assess(status: Status) -> Health:
         return _health("down", [*waiting, *findings])
     if status.leader is None:
         summary = "no leader, so replication from the source has stopped"
-        return _health("down", [*waiting, *(Finding(summary, reason) for reason in _reasons(status))])
+        return _health("down", [*waiting, *(Finding(summary, reason) for reason in _unready_reasons(status))])
     return _health("degraded", [*waiting, *_findings(status)])
 
 
@@ -85,7 +85,7 @@ def _from_text(message: str) -> Finding:
     return Finding(summary, reason)
 
 
-def _reasons(status: Status) -> list[str]:
+def _unready_reasons(status: Status) -> list[str]:
     return [*status.reasons, *filter(None, [status.suspended])] or [""]
 
 
@@ -113,7 +113,7 @@ def _findings(status: Status) -> Iterator[Finding]:
     if status.copying:
         yield Finding(f"copying the log from {status.copying.peer}", nodes=nodes)
     elif not status.ready:
-        yield from (Finding("not serving replicas", reason, nodes=nodes) for reason in _reasons(status))
+        yield from (Finding("not serving replicas", reason, nodes=nodes) for reason in _unready_reasons(status))
 
 
 def _source_findings(status: Status) -> Iterator[Finding]:

@@ -174,7 +174,7 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     if (queries := status.query_connections) is not None:
         yield gauge("query_connections", "Pass-through connections from this node to the source.", queries.open)
         yield gauge("query_connections_limit", "The setting serve.max_query_connections.", queries.limit)
-    yield from _replicas(status.replicas)
+    yield from _replica_metrics(status.replicas)
     text = (
         "Time from a commit on the source until this node had sent it to all replicas that were caught up; one sample "
         "for each batch, from its oldest transaction. Where the source logs no commit time (MariaDB, MySQL before "
@@ -203,7 +203,7 @@ def _histogram(name: str, text: str, latency: LatencyHistogram) -> Metric:
     return HistogramMetricFamily(f"kingbus_{name}", text, buckets=buckets, sum_value=latency.seconds)
 
 
-def _replicas(replicas: Sequence[Replica]) -> Iterator[Metric]:
+def _replica_metrics(replicas: Sequence[Replica]) -> Iterator[Metric]:
     """Yield the per-replica metrics. A reconnecting replica briefly has two connections; the newer one counts."""
     newest = {r.id: r for r in sorted(replicas, key=lambda r: r.connection)}.values()
     text = "Age of the next event to send."

@@ -94,7 +94,7 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
 
 
 @functools.cache
-def _generated(kind: type) -> Mapping[str, object]:
+def _generate_schema(kind: type) -> Mapping[str, object]:
     from kingbus_node.admin.descriptions import SchemaGenerator, describe
 
     schema = adapter(kind).json_schema(ref_template=REFERENCE, schema_generator=SchemaGenerator)
@@ -104,7 +104,7 @@ def _generated(kind: type) -> Mapping[str, object]:
 
 
 def _schema(given: type | Mapping[str, object] | None) -> Mapping[str, object] | None:
-    return given if given is None or isinstance(given, Mapping) else _generated(given)
+    return given if given is None or isinstance(given, Mapping) else _generate_schema(given)
 
 
 def _operation(route: Route, *, secured: bool) -> dict[str, object]:

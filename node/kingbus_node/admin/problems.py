@@ -35,12 +35,12 @@ _DETAILS: Mapping[int, str] = {
 }
 
 
-def problem(status: int, detail: str, *, title: str | None = None, **members: object) -> web.Response:
-    """Return an RFC 9457 error response. ``members`` are extension members for programs."""
+def problem(status: int, detail: str, *, title: str | None = None, **extensions: object) -> web.Response:
+    """Return an RFC 9457 error response. ``extensions`` are extension members for programs."""
     phrase = HTTPStatus(status).phrase
     body: dict[str, object] = {"type": "about:blank", "title": title or phrase, "status": int(status)}
     return web.Response(
-        status=status, body=json.dumps(body | {"detail": detail} | members).encode(), content_type=PROBLEM
+        status=status, body=json.dumps(body | {"detail": detail} | extensions).encode(), content_type=PROBLEM
     )
 
 

@@ -75,7 +75,7 @@ class ServeBackend:
         try:
             response = rpc.call_leader(self._cluster, _STATUS_RPC, None, _STATUS_TIMEOUT)
         except rpc.RpcError as error:
-            return admin_status.source_unknown(local, str(error))
+            return admin_status.status_without_leader(local, str(error))
         return admin_status.merge_leader_fields(local, response)
 
     def _local_status(self) -> dict[str, str | int | None]:

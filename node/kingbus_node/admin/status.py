@@ -96,7 +96,7 @@ def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> 
         files = binlogs(reader, min(report.index for report in reports if report.file))
     elif current is not None:
         files = [binlog(current, 0)]
-    ends = ends_of(files)
+    ends = file_ends(files)
     executed = reader.state().executed if reports else None
     errant = {sent: _errant_gtids(sent, executed) for sent in {report.gtid_sent for report in reports}}
     return [_replica(report, ends, node, positions, errant[report.gtid_sent]) for report in reports]
@@ -145,7 +145,7 @@ def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPo
     )
 
 
-def ends_of(files: Sequence[Binlog]) -> dict[str, tuple[int, int]]:
+def file_ends(files: Sequence[Binlog]) -> dict[str, tuple[int, int]]:
     """Map each file's name to its end position and the total size of all later files."""
     ends: dict[str, tuple[int, int]] = {}
     later = 0
@@ -156,7 +156,7 @@ def ends_of(files: Sequence[Binlog]) -> dict[str, tuple[int, int]]:
 
 
 def bytes_after(name: str, position: int, ends: _Ends) -> int | None:
-    """Return the binlog bytes after a position, given the result of `ends_of`. Return None if the file is gone."""
+    """Return the binlog bytes after a position, given the result of `file_ends`. Return None if the file is gone."""
     found = ends.get(name)
     return None if found is None else max(0, found[0] - position) + found[1]
 
@@ -217,7 +217,7 @@ def merge_leader_fields(local: Mapping[str, str | int | None], response: object)
     return {**local, **{key: known[key] for key in keys if isinstance(known[key], str | int | None)}}
 
 
-def source_unknown(local: Mapping[str, str | int | None], reason: str) -> dict[str, str | int | None]:
+def status_without_leader(local: Mapping[str, str | int | None], reason: str) -> dict[str, str | int | None]:
     """Return `replica_status` for a node that cannot reach the leader, with the I/O thread shown as stopped."""
     return {**local, "io_state": "", "io_running": "No", "error_code": CR_CONN_HOST_ERROR, "error": reason}
 

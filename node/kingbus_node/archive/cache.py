@@ -85,7 +85,7 @@ class ArchiveCache:
         obj = self._find(index, seconds)
         download = self._start_download(obj.first)
         if read_ahead and index == obj.first:  # otherwise this is a lookup, not a sequential read
-            for first in self.catalog.following(obj, min(_READ_AHEAD, self._limit // (4 * MAX_OBJECT_BYTES))):
+            for first in self.catalog.next_objects(obj, min(_READ_AHEAD, self._limit // (4 * MAX_OBJECT_BYTES))):
                 self._start_download(first)
         download.result(max(0.0, deadline - time.monotonic()))
         return obj

@@ -76,7 +76,7 @@ class ArchiveCatalog:
         if number < 0:
             return None
         try:
-            obj = self._cached(number, index)
+            obj = self._cached_object(number, index)
             if obj is None or obj.last < index:
                 first = self._listings[number].up_to(index)
                 obj = None if first is None else self.read(object_name(self.parts[number].name, first))
@@ -104,7 +104,7 @@ class ArchiveCatalog:
             self.clear_cache()  # it may have been deleted and uploaded again
             raise
 
-    def following(self, obj: ObjectMetadata, count: int) -> list[int]:
+    def next_objects(self, obj: ObjectMetadata, count: int) -> list[int]:
         """Return the first indexes of up to `count` objects after `obj`, for read-ahead. Uses cached listings only."""
         number = self._part_of(obj.first)
         known = self._listings[number].cached_from(obj.first)[1 : 1 + count]
@@ -192,7 +192,7 @@ class ArchiveCatalog:
                 self._cache.popitem(last=False)
         return obj
 
-    def _cached(self, number: int, index: int) -> ObjectMetadata | None:
+    def _cached_object(self, number: int, index: int) -> ObjectMetadata | None:
         """Return a part's last object that starts at or before entry `index`, if no listing is needed to find it."""
         part = self.parts[number].name
         if firsts := self._listings[number].cached_from(index):

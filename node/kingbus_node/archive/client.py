@@ -22,7 +22,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, PendingRequests, text_of
+from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, PendingRequests, str_field
 
 logger = logging.getLogger(__name__)
 
@@ -130,7 +130,7 @@ class ArchiveClient:
         response = self._requests.request(what, seconds, index=index, within=seconds, **more)
         if response is None:
             raise RetryLaterError(f"the archive did not respond within {seconds:g} s")
-        if text := text_of(response, "later"):
+        if text := str_field(response, "later"):
             raise RetryLaterError(text)
         return response
 
@@ -190,7 +190,7 @@ class ArchiveClient:
             logger.error("the archive process exited with code %d; restarting it", code)
 
     def _handle(self, message: Message) -> None:
-        match text_of(message, "op"):
+        match str_field(message, "op"):
             case "state":
                 fields = {name: message[name] for name in ArchiveState.__dataclass_fields__}
                 self.state = ArchiveState(**fields)  # type: ignore[arg-type]

@@ -205,7 +205,7 @@ class ArchiveController:
             if self._cluster.is_leader:
                 self._handle_missing(missed)
                 self._purge_before_gap()
-                self._check_current()
+                self._check_active_binlog()
             elif missed is not None:
                 rpc.call_leader(self._cluster, _MISSING_RPC, missed, _TIMEOUT)
 
@@ -224,12 +224,12 @@ class ArchiveController:
         """Return the binlog files before entry `index` to a follower; None if no known file starts there."""
         with contextlib.suppress(StoreError):
             known = CatalogueReader(self._log.directory)
-            file = known.starting_from(index, known.first_id, known.last_id) if isinstance(index, int) else None
+            file = known.first_file_from(index, known.first_id, known.last_id) if isinstance(index, int) else None
             if file is not None and file.start_index == index:
                 return [item.to_row() for item in known.range(file.id - _MAX_FILES, file.id - 1)][::-1]
         return None
 
-    def _check_current(self) -> None:
+    def _check_active_binlog(self) -> None:
         """Report a gap if the bucket has expired the beginning of the active binlog, as with an idle source."""
         file = self._log.state.file
         if file is not None and not self.gap and (self._archive.oldest(file.start_index) or 0) > file.start_index:
@@ -274,7 +274,7 @@ class ArchiveController:
             return
         known = CatalogueReader(self._log.directory)
         local = self._log.first_index  # keep what is on the disks, whatever the bucket has lost
-        file = known.starting_from(min(found, local), oldest, min(state.file_id, known.last_id))
+        file = known.first_file_from(min(found, local), oldest, min(state.file_id, known.last_id))
         if file is None or (file.id == known.first_id and found < min(file.start_index, local)):
             return  # older files may be complete, but not listed yet
         if found == next_stored[first]:

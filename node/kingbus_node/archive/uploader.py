@@ -65,7 +65,7 @@ class CommitTimes:
         self._samples: deque[tuple[int, int]] = deque([(self._seen, 0)])
         self._lock = threading.Lock()
 
-    def within(self, first: int, last: int) -> list[tuple[int, int]]:
+    def samples_between(self, first: int, last: int) -> list[tuple[int, int]]:
         """Return the (index, Unix milliseconds) samples for these entries, ascending. The time is 0 if unknown."""
         with self._lock:
             found = [sample for sample in self._samples if first <= sample[0]]
@@ -258,7 +258,7 @@ class Uploader:
         if state.open_index is not None:
             _, record = self._segments.record(state.index)
             cancelled = bool(record[0]["flags"] & Flag.CANCELLED)
-        times = self._times.within(first, state.index)
+        times = self._times.samples_between(first, state.index)
         size = len(batch.data)
         return ObjectMetadata(first, state.index, size, term, times, snapshot, batch.files, cancelled), batch.data
 

@@ -85,19 +85,19 @@ def format_time(milliseconds: int) -> str:
     return datetime.fromtimestamp(milliseconds / 1000).astimezone().isoformat(" ", "milliseconds")
 
 
-def history_of(state: LogState) -> int:
+def last_reset_file(state: LogState) -> int:
     """Return the id of the binlog file at which the log was last reset; 0 if it never was."""
     reset = state.metadata.get(KEY_RESET)
     return reset if isinstance(reset, int) else 0
 
 
-def break_in(meta: Meta) -> str | None:
+def break_key(meta: Meta) -> str | None:
     """Return `KEY_RESET` if an entry resets the log, `KEY_ACCEPTED_PURGED` if it skips purged GTIDs, else None."""
     metadata = meta.json if isinstance(meta.json, dict) else {}
     return next((key for key in (KEY_RESET, KEY_ACCEPTED_PURGED) if metadata.get(key)), None)
 
 
-def given_up_in(meta: Meta) -> str:
+def abandoned_in(meta: Meta) -> str:
     """Return the GTIDs that an entry abandons by forcing a switch to a source that lacks them; '' for other entries."""
     metadata = meta.json if isinstance(meta.json, dict) else {}
     settings = metadata.get(KEY_SETTINGS)
@@ -106,12 +106,12 @@ def given_up_in(meta: Meta) -> str:
 
 def _describe_break(meta: Meta) -> str:
     """Return what happened if an entry ends a restorable range; else an empty string."""
-    key, given_up = break_in(meta), given_up_in(meta)
+    key, abandoned = break_key(meta), abandoned_in(meta)
     if key == KEY_RESET:
         return "a source switch reset the log"
     causes = ["a source switch skipped transactions that the new source had purged"] if key else []
-    if given_up:
-        causes.append(f"a forced source switch gave up {given_up}, which the new source does not have")
+    if abandoned:
+        causes.append(f"a forced source switch gave up {abandoned}, which the new source does not have")
     return ", and ".join(causes)
 
 
@@ -141,24 +141,26 @@ class Verification:
         until: _Point | None = None
         for found in _walk_past_cold(catalog):
             if isinstance(found, _ColdRun):
-                yield from _restorable(since, until)
+                yield from _describe_restorable(since, until)
                 yield str(found)
                 self.cold += found.objects
                 before = since = until = None
                 continue
             state, problem = (None, found) if isinstance(found, str) else _check_next(before, *found)
             if isinstance(found, str) or state is None:
-                yield from _restorable(since, until)
+                yield from _describe_restorable(since, until)
                 yield f"Problem: {problem}"
                 self.problems += 1
                 before = since = None
                 continue
             obj, entries = found
             if before is None and until is not None:
-                yield _missing(until, _Point(LogState.from_json(obj.snapshot).executed, arrival_time(obj, obj.first)))
+                yield _describe_missing(
+                    until, _Point(LogState.from_json(obj.snapshot).executed, arrival_time(obj, obj.first))
+                )
             for index, breaks in _boundaries(obj, entries):
                 if breaks:
-                    yield from _restorable(since, _point_before(obj, entries, index))
+                    yield from _describe_restorable(since, _point_before(obj, entries, index))
                     yield f"Break: at {format_time(arrival_time(obj, index))} {breaks}"
                 since = None if breaks else since or _point_before(obj, entries, index)
             events = [h.index for h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
@@ -166,7 +168,7 @@ class Verification:
                 until = _Point(None, arrival_time(obj, max(events, default=obj.first)))
             before, until = state, until._replace(executed=state.executed)
             self.read, self.last = self.read + obj.size, obj.last
-        yield from _restorable(since, until)
+        yield from _describe_restorable(since, until)
         if before is None and until is not None:
             yield f"Missing: everything after {until}"
         elif since is None:
@@ -203,13 +205,13 @@ def _point_before(obj: ObjectMetadata, entries: bytes, index: int) -> _Point:
     return _Point(None if state is None else state.executed, arrival_time(obj, index))
 
 
-def _restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:
+def _describe_restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:
     if since is not None:
         backup = f"a backup with {since} or more" if str(since.executed or "") else "any backup"
         yield f"Can be restored: {backup}, up to {until}"
 
 
-def _missing(begin: _Point, end: _Point) -> str:
+def _describe_missing(begin: _Point, end: _Point) -> str:
     if isinstance(begin.executed, GtidSet) and isinstance(end.executed, GtidSet):
         what = str(end.executed - begin.executed) or "no transaction"
         return f"Missing: {what}, between {format_time(begin.at)} and {format_time(end.at)}"

@@ -34,7 +34,7 @@ from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreErr
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util import logging_setup
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, text_of
+from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, int_field, str_field
 
 logger = logging.getLogger("kingbus_node.archive.worker")
 
@@ -116,7 +116,7 @@ class ArchiveWorker:
             return 0
 
     def _handle(self, message: Message) -> None:
-        match text_of(message, "op"):
+        match str_field(message, "op"):
             case "parts":
                 parts = Part.parse_list(message.get("parts"))
                 with self._changed:
@@ -150,10 +150,10 @@ class ArchiveWorker:
     # Requests
 
     def _respond(self, message: Message) -> None:
-        index, within = number_of(message, "index"), message.get("within")
+        index, within = int_field(message, "index"), message.get("within")
         response: Message = {}
         try:
-            match text_of(message, "what"):
+            match str_field(message, "what"):
                 case "fetch":
                     self._open_cache().fetch(index, within if isinstance(within, int | float) else 0.0)
                 case "forget":
@@ -164,7 +164,7 @@ class ArchiveWorker:
                     if response["oldest"] == index == cache.missing:
                         cache.missing = None
                 case "files":
-                    response["files"] = self._files(index, number_of(message, "oldest"))
+                    response["files"] = self._files(index, int_field(message, "oldest"))
                 case "start":
                     if (start := file_start(self._open_cache().catalog, index)) is not None:
                         response["start"] = [start.name, start.time, start.before.to_json()]
@@ -173,7 +173,7 @@ class ArchiveWorker:
         except Exception as error:
             logger.exception("unexpected error while reading the archive")
             response = {"later": repr(error)}
-        self._send({"op": "answer", "n": number_of(message, "n"), **response})
+        self._send({"op": "answer", "n": int_field(message, "n"), **response})
 
     def _files(self, index: int, oldest: int) -> list[Json]:
         """Return a batch of `ArchiveCatalog.files_before`, as far back as the objects are readable."""

@@ -174,7 +174,7 @@ def _read_untagged(
         i = int(np.argmax(bad))
         raise BinlogError(f"expected a GTID number in 1 .. 2**63 - 2, found {int(numbers[i])}", int(start[i]))
     number[rows] = numbers
-    source[rows] = _codes(np.ascontiguousarray(record["uuid"]), known)
+    source[rows] = _uuid_indexes(np.ascontiguousarray(record["uuid"]), known)
 
 
 def mariadb_groups(buf: Buffer, events: Events, checksummed: Bools) -> MariadbGroups:
@@ -195,7 +195,7 @@ def mariadb_groups(buf: Buffer, events: Events, checksummed: Bools) -> MariadbGr
     )
 
 
-def _codes(uuids: npt.NDArray[np.void], known: dict[Source, int]) -> Ints:
+def _uuid_indexes(uuids: npt.NDArray[np.void], known: dict[Source, int]) -> Ints:
     """Add the distinct UUIDs to `known`, and return each row's index in it."""
     halves = uuids.view("<u8").reshape(-1, 2)
     if (halves == halves[0]).all():

@@ -179,17 +179,17 @@ class TransactionTracker:
         else:
             groups = mysql_groups(buf, events, checksummed)
         kinds = self._classify(buf, events, checksummed, groups)
-        groups = _joined(self._carried, groups)
+        groups = _join_groups(self._carried, groups)
         walk = _Walk(self._state, -1 if self._state != _NONE else None)
         rows_can_end = self._state == _SINGLE or bool((kinds == _STANDALONE).any())
         significant = (kinds > (_CONTEXT if rows_can_end else _ROWS)).nonzero()[0]
         walk.run(significant.tolist(), kinds[significant].tolist(), events)
         starts = np.array(walk.starts, dtype=np.int64)
         ends = np.array(walk.ends, dtype=np.int64)
-        inside = _inside(len(events), starts, ends, walk)
+        inside = _in_transaction_mask(len(events), starts, ends, walk)
         misplaced = ~inside & ((kinds == _CONTEXT) | (kinds == _ROWS))
         if misplaced.any():
-            raise _misplaced(events, int(np.argmax(misplaced)))
+            raise _misplaced_error(events, int(np.argmax(misplaced)))
         self._state = walk.state
         self.checksum = checksum
         # A transaction's group is the one whose GTID event is its first event; `groups.index` ascends.
@@ -274,16 +274,16 @@ class _Walk:
                     int(events.start[row]),
                 )
             else:
-                raise _misplaced(events, row)
+                raise _misplaced_error(events, row)
         self.state, self.open = state, start
 
 
-def _misplaced(events: Events, row: int) -> BinlogError:
+def _misplaced_error(events: Events, row: int) -> BinlogError:
     name = type_name(int(events.type[row]))
     return BinlogError(f"expected {name} only within a transaction, found it elsewhere", int(events.start[row]))
 
 
-def _joined(carried: Groups | None, groups: Groups) -> Groups:
+def _join_groups(carried: Groups | None, groups: Groups) -> Groups:
     if isinstance(carried, MysqlGroups) and isinstance(groups, MysqlGroups):
         return groups.prepend(carried)
     if isinstance(carried, MariadbGroups) and isinstance(groups, MariadbGroups):
@@ -291,7 +291,7 @@ def _joined(carried: Groups | None, groups: Groups) -> Groups:
     return groups
 
 
-def _inside(count: int, starts: Ints, ends: Ints, walk: _Walk) -> Bools:
+def _in_transaction_mask(count: int, starts: Ints, ends: Ints, walk: _Walk) -> Bools:
     """Return for each event whether it belongs to a transaction."""
     change = np.zeros(count + 1, dtype=np.int64)
     change[np.maximum(starts, 0)] += 1  # no event begins two transactions, none ends two

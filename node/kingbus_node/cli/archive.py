@@ -33,8 +33,8 @@ def _report(response: object) -> Report:
     return Report().pairs(
         {
             "Archive": text(field(response, "url")),
-            "Oldest binlog": _earliest(response),
-            "Recoverable": recoverable(response),
+            "Oldest binlog": _format_earliest(response),
+            "Recoverable": format_recoverable(response),
             "Size": f"{size(field(response, 'bytes'))} in {text(field(response, 'parcels'))} objects",
             **({"Error": text(field(response, "trouble"))} if field(response, "trouble") else {}),
             **({"Gap": text(field(response, "hole"))} if field(response, "hole") else {}),
@@ -42,7 +42,7 @@ def _report(response: object) -> Report:
     )
 
 
-def _earliest(archived: object) -> str:
+def _format_earliest(archived: object) -> str:
     since = field(archived, "earliest")
     if not isinstance(since, int | float):
         return "not known yet"
@@ -55,7 +55,7 @@ def _local_time(timestamp: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(timestamp))
 
 
-def recoverable(archived: object) -> str:
+def format_recoverable(archived: object) -> str:
     until = field(archived, "recoverable")
     if not isinstance(until, int | float):
         return "not known yet"

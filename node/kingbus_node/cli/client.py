@@ -176,7 +176,7 @@ class AdminClient:
                     self._unreachable[self.url] = error
                     exhausted = last or (attempt == nodes - 1 and not self._stale_nodes)
                     if exhausted or (connected and method != "GET"):
-                        raise self._no_response() from error
+                        raise self._no_response_error() from error
                     self._urls.append(self._urls.pop(0))
                     continue
                 stale = response.headers.get(_STALE, "")
@@ -189,7 +189,9 @@ class AdminClient:
                 if response.status >= 300:
                     failure = NoResponseError if response.status >= 500 else click.ClickException
                     why = (
-                        self._unauthorized() if response.status == HTTPStatus.UNAUTHORIZED else _error_detail(response)
+                        self._unauthorized_message()
+                        if response.status == HTTPStatus.UNAUTHORIZED
+                        else _error_detail(response)
                     )
                     raise failure(f"{self.url}: {why}")
                 yield response
@@ -232,14 +234,14 @@ class AdminClient:
     def _token_origin(self) -> str:
         return "KINGBUS_ADMIN_TOKEN" if self._token_file is None else f"--token-file {self._token_file}"
 
-    def _unauthorized(self) -> str:
+    def _unauthorized_message(self) -> str:
         if self._token:
             return f"the node refused the token from {self._token_origin}: expected the one in its admin.token_file"
         if self._token_file is not None:
             return f"the node requires a token, and {self._token_origin} is empty"
         return "the node requires a token: set KINGBUS_ADMIN_TOKEN or give --token-file"
 
-    def _no_response(self) -> click.ClickException:
+    def _no_response_error(self) -> click.ClickException:
         if any(isinstance(error, ssl.SSLCertVerificationError) for error in self._unreachable.values()):
             return click.ClickException(
                 f"{self.skipped}: expected the cluster's ca.crt as --ca-file or KINGBUS_ADMIN_CA_FILE, and an address "

@@ -115,7 +115,7 @@ def _run(arguments: Sequence[str]) -> int:
     if options.pod not in (None, "leader") and command != "source switch":
         pods: Sequence[str] = [options.pod]
     else:
-        cluster = _find(kubectl, options.cluster)
+        cluster = _find_cluster(kubectl, options.cluster)
         health = cluster.health
         if command == "source switch":
             return _switch(kubectl, cluster, words)
@@ -164,7 +164,7 @@ def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: 
             ca_file.write(begin + certificates)
             ca_file.flush()
             assert forwarding.stdout is not None
-            os.environ["KINGBUS_ADMIN"] = f"https://localhost:{_port(forwarding.stdout)}"
+            os.environ["KINGBUS_ADMIN"] = f"https://localhost:{_forwarded_port(forwarding.stdout)}"
             os.environ["KINGBUS_ADMIN_CA_FILE"] = ca_file.name
             os.environ["KINGBUS_ADMIN_TOKEN"] = token.strip()
             os.environ.pop("KINGBUS_ADMIN_TOKEN_FILE", None)
@@ -173,7 +173,7 @@ def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: 
             forwarding.terminate()
 
 
-def _port(output: IO[str]) -> str:
+def _forwarded_port(output: IO[str]) -> str:
     before = ""
     for line in output:
         if found := re.match(r"Forwarding from 127\.0\.0\.1:(\d+)", line):
@@ -184,7 +184,7 @@ def _port(output: IO[str]) -> str:
     sys.exit(before.strip())
 
 
-def _find(kubectl: Sequence[str], name: str | None) -> _Cluster:
+def _find_cluster(kubectl: Sequence[str], name: str | None) -> _Cluster:
     result = subprocess.run([*kubectl, "get", "binlogclusters", "-o", "json"], stdout=subprocess.PIPE, check=False)
     if result.returncode:
         sys.exit(result.returncode)  # kubectl has printed the error

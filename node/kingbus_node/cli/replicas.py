@@ -55,13 +55,13 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     """
     # Unlike /v1/replicas, the status names the nodes that did not respond.
     response = client.get("/v1/status?all=true" if show_all else "/v1/status")
-    show(items(field(response, "replicas")), form, _all if show_all else _replicas)
+    show(items(field(response, "replicas")), form, _history_report if show_all else _connected_report)
     unreachable = [text(name) for name in items(field(response, "silent"))]
     if unreachable:
         click.echo(f"{', '.join(unreachable)} did not respond: replicas connected there are not shown", err=True)
 
 
-def _replicas(response: object) -> Report:
+def _connected_report(response: object) -> Report:
     return add_connected(Report(), items(response))
 
 
@@ -73,7 +73,7 @@ def add_connected(report: Report, replicas: Sequence[object]) -> Report:
     return report
 
 
-def _all(response: object) -> Report:
+def _history_report(response: object) -> Report:
     return add_replicas(Report(), items(response))
 
 

@@ -122,7 +122,7 @@ def restore(
                         err=True,
                     )
                 if sql is not None:
-                    _publish(sql, statements)
+                    _write_private_file(sql, statements)
                     stack.callback(sql.unlink, missing_ok=True)
                     # the client's `source` command would continue after an error
                     statements = f"  {recovery.state.flavor} < {sql}\n"
@@ -137,7 +137,7 @@ def restore(
         raise click.ClickException(str(error)) from error
 
 
-def _publish(path: Path, text: str) -> None:
+def _write_private_file(path: Path, text: str) -> None:
     """Create a file atomically, readable only by its owner. Raises OSError if it exists."""
     with tempfile.NamedTemporaryFile("w", dir=path.parent) as file:
         file.write(text)

@@ -13,7 +13,7 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 from rich.text import Text
 
-from kingbus_node.cli.archive import recoverable
+from kingbus_node.cli.archive import format_recoverable
 from kingbus_node.cli.client import AdminClient, NoResponseError, with_client
 from kingbus_node.cli.cluster import MEMBER_COLUMNS, member_row
 from kingbus_node.cli.health import Health, break_first_line
@@ -135,19 +135,19 @@ def report(response: object) -> Report:
             **{f"Problem {number}": line for number, line in enumerate(health.details, 1)},
             "Node": "{}, {} in term {}".format(*(text(field(response, name)) for name in ("node", "role", "term"))),
             "Leader": text(field(response, "leader")),
-            "Ready": _ready(response, health),
+            "Ready": _format_ready(response, health),
             **({"Waiting": health.join_unprinted([waiting])} if waiting else {}),
             **({"Cannot lead": health.join_unprinted(str(suspended).split(": ", 1))} if suspended else {}),
-            **({"Copying": _copying(copying)} if copying else {}),
+            **({"Copying": _format_copying(copying)} if copying else {}),
             "Log": "{} of {} entries committed, last entry from term {}".format(
                 *(text(field(response, name)) for name in ("commit_index", "last_index", "last_term"))
             ),
-            "Source": _source(source),
+            "Source": _format_source(source),
             "Error": health.join_unprinted([error]) if (error := field(source, "error")) else "-",
             **{f"Warning {number}": text(item) for number, item in enumerate(items(field(source, "warnings")), 1)},
-            **_protected(field(response, "protected"), health),
-            **({"Archive": recoverable(archived)} if (archived := field(response, "archive")) else {}),
-            **_queries(field(response, "query_connections")),
+            **_protection_rows(field(response, "protected"), health),
+            **({"Archive": format_recoverable(archived)} if (archived := field(response, "archive")) else {}),
+            **_passthrough_rows(field(response, "query_connections")),
             **({"Not in effect": overruled} if overruled else {}),
             "Received": f"{field(source, 'file')}:{text(field(source, 'position'))}" if field(source, "file") else "-",
             "Executed": text(field(response, "gtid", "executed")),
@@ -167,14 +167,14 @@ def report(response: object) -> Report:
         {"No response": f"{', '.join(unreachable)}: replicas connected there are not shown"} if unreachable else {}
     )
     if (
-        missing := _disconnected([replica for replica in replicas if field(replica, "connected") is False])
+        missing := _disconnected_rows([replica for replica in replicas if field(replica, "connected") is False])
         | no_response
     ):
         result.pairs(missing)
     return result
 
 
-def _protected(protected: object, health: Health) -> dict[str, str]:
+def _protection_rows(protected: object, health: Health) -> dict[str, str]:
     state = field(protected, "state")
     if state in (None, "off"):
         return {}
@@ -182,12 +182,12 @@ def _protected(protected: object, health: Health) -> dict[str, str]:
     return {"Protected": "yes" if state == "protected" else f"no: {reasons}"}
 
 
-def _queries(connections: object) -> dict[str, str]:
+def _passthrough_rows(connections: object) -> dict[str, str]:
     count, limit = field(connections, "open"), field(connections, "limit")
     return {"Pass-through": f"{count} of {limit} connections from this node to the source"} if count else {}
 
 
-def _disconnected(replicas: Sequence[object]) -> dict[str, str]:
+def _disconnected_rows(replicas: Sequence[object]) -> dict[str, str]:
     """Summarize the disconnected replicas. A refused one stays stopped until an administrator restarts it."""
     if not replicas:
         return {}
@@ -197,18 +197,18 @@ def _disconnected(replicas: Sequence[object]) -> dict[str, str]:
     return {"Disconnected": f"{count}: see `kingbus replicas list --all`", **errors}
 
 
-def _ready(response: object, health: Health) -> str:
+def _format_ready(response: object, health: Health) -> str:
     reasons = health.join_unprinted(items(field(response, "reasons")))
     return text(field(response, "ready")) + (f" ({reasons})" if reasons else "")
 
 
-def _copying(copying: object) -> str:
+def _format_copying(copying: object) -> str:
     done, total = field(copying, "done_bytes"), field(copying, "total_bytes")
     share = f" ({100 * done // total} %)" if isinstance(done, int) and isinstance(total, int) and total else ""
     return f"{size(done)} of {size(total)}{share} of the log from {text(field(copying, 'peer'))}"
 
 
-def _source(source: object) -> str:
+def _format_source(source: object) -> str:
     version, state, lag = (field(source, name) for name in ("version", "state", "lag_seconds"))
     parts = [text(field(source, "endpoint")) + (f" ({version})" if version else ""), text(state)]
     if state == "connected":  # otherwise "semi-sync off" would suggest that the source's commits do not wait

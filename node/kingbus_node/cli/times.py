@@ -120,7 +120,7 @@ def _date_and_time(text: str, after: float | None) -> datetime:
     day = f"{text[: match.start()]} {text[match.end() :]}".strip(" ,").lower().removesuffix(" at")
     if not day or day.isalpha():
         today = datetime.fromtimestamp(time.time() if after is None else after)
-        return _recent(day, clock, _zone(match, today), after)
+        return _resolve_day(day, clock, _zone(match, today), after)
     found = datetime.combine(_date(day), clock)
     return found.replace(tzinfo=_zone(match, found))
 
@@ -155,7 +155,7 @@ def _zone(match: re.Match[str], near: datetime) -> tzinfo | None:
     raise _AmbiguousError(f"the time zone {name} is unknown or ambiguous. Write UTC, -08:00 or America/Los_Angeles")
 
 
-def _recent(day: str, clock: time_of_day, zone: tzinfo | None, after: float | None) -> datetime:
+def _resolve_day(day: str, clock: time_of_day, zone: tzinfo | None, after: float | None) -> datetime:
     """Return the most recent occurrence of `clock` on `day`, which is a weekday, "today", "yesterday" or empty.
     With `after` and an empty `day`, return the first occurrence after that Unix time instead.
     """

@@ -189,7 +189,7 @@ class Journal:
         if cached is not None and cached[1] == max_bytes and cached[0] <= index < cached[0] + len(cached[2]):
             return cached[2][index - cached[0] :]
         try:
-            entries = _entries(*self._log.locate_entries(index, self.last_index, max_bytes))
+            entries = _to_raft_entries(*self._log.locate_entries(index, self.last_index, max_bytes))
         except CorruptLogError:
             self.on_corruption(index)
             raise
@@ -221,7 +221,7 @@ class Journal:
         """
         before, term = self.last_index, self._log.last_term
         try:
-            self._log.append([_encoded(entry) for entry in entries])
+            self._log.append([_to_stored_entry(entry) for entry in entries])
         except InvalidEntryError as error:
             if all(isinstance(entry, LocalEntry) for entry in entries):
                 raise
@@ -323,7 +323,7 @@ class Journal:
 
     def control_body(self, entry: Entry) -> bytes:
         try:
-            return _encoded(entry).meta.members
+            return _to_stored_entry(entry).meta.members
         except InvalidEntryError as error:
             raise ProtocolError(f"invalid entry {entry.index} from a peer: {error}") from error
 
@@ -351,7 +351,7 @@ class Journal:
         self._last_term_start = self.last_at_most(last, term - 1) + 1 if last >= self.first_index else last
 
 
-def _encoded(entry: Entry) -> Encoded:
+def _to_stored_entry(entry: Entry) -> Encoded:
     """Return the entry in the store's form, verifying it if it came from a peer. Raises InvalidEntryError."""
     if isinstance(entry, LocalEntry):
         return entry.encoded
@@ -374,7 +374,7 @@ def _encoded(entry: Entry) -> Encoded:
     return stored
 
 
-def _entries(file: FileHandle, places: Sequence[EntryLocation]) -> Sequence[Entry]:
+def _to_raft_entries(file: FileHandle, places: Sequence[EntryLocation]) -> Sequence[Entry]:
     """Return Raft entries for stored entries that are contiguous in `file`."""
     start, end = places[0].offset, places[-1].offset + places[-1].size
     if end - start > _MAX_BUFFERED_READ:

@@ -163,7 +163,7 @@ class LeaderTerm:
             except InvalidEntryError:
                 raise
             except StoreError as error:
-                raise self._failed(error) from error
+                raise self._fail_driver(error) from error
             with self._terms.changed:
                 self._proposed.append(_Proposed(index, cost, len(drafts), now))
             return index, index - len(drafts) <= raft.commit_index
@@ -181,7 +181,7 @@ class LeaderTerm:
         if self._leadership.quorum_lacks_space():
             raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
 
-    def _failed(self, error: StoreError) -> ConsensusFailedError:
+    def _fail_driver(self, error: StoreError) -> ConsensusFailedError:
         """Stop the driver after a log failure, so that this node stops leading. Return the error to raise."""
         self._driver.fail(error)
         return ConsensusFailedError(f"this node can no longer commit: {error}")
@@ -275,7 +275,7 @@ class LeaderTerm:
                 except ChangeRefusedError as error:
                     refusal = error
                 except StoreError as error:
-                    raise self._failed(error) from error
+                    raise self._fail_driver(error) from error
             if refusal is not None:
                 self._await_change(version, retry_until if isinstance(refusal, QuorumLossError) else deadline, refusal)
         self._driver.wake()

@@ -39,7 +39,14 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
-from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReader, SegmentReceiver, StagedLog, offers
+from kingbus_node.store.transfer import (
+    CopyError,
+    SegmentOffer,
+    SegmentReader,
+    SegmentReceiver,
+    StagedLog,
+    segment_offers,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -111,9 +118,9 @@ class SegmentServer:
     def _handle(self, connection: socket.socket, request: Json, throttle: Throttle) -> None:
         match request:
             case {"op": "list", **more}:
-                send_json(connection, [offer.to_json(age="ages" in more) for offer in offers(self._log)])
+                send_json(connection, [offer.to_json(age="ages" in more) for offer in segment_offers(self._log)])
             case {"op": "read", "first": int(first), "offset": int(offset)} if first > 0 and offset >= 0:
-                if not any(offer.first_index == first for offer in offers(self._log)):
+                if not any(offer.first_index == first for offer in segment_offers(self._log)):
                     raise ProtocolError(f"no segment starting at entry {first} is available for copying")
                 reader = SegmentReader(self._log.directory, first)
                 offset = min(offset, reader.size)
@@ -240,7 +247,7 @@ class Copier:
                 if message.commit >= self._min_entries:
                     self._start(peer)
             elif self._has_leftovers and message.entries:
-                self._clear()
+                self._delete_leftovers()
         return False
 
     def _interrupt(self) -> None:
@@ -251,7 +258,7 @@ class Copier:
             with contextlib.suppress(OSError):
                 socket.socket.shutdown(connection, socket.SHUT_RDWR)  # SSLSocket.shutdown is not thread-safe
 
-    def _clear(self) -> None:
+    def _delete_leftovers(self) -> None:
         """Delete the files of an incomplete copy. Normal replication has taken over, so they only waste space."""
         directory = self._log.directory / INCOMING
         clearing = threading.Thread(

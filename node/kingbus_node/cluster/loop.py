@@ -60,7 +60,7 @@ _PEER_TIMEOUT: Final = 3.0
 _COMMIT_SLICE: Final = 512
 _INLINE_BYTES: Final = 128 << 10
 """More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
-_REVIEW_SECONDS: Final = 0.01
+_OBSERVE_SECONDS: Final = 0.01
 """While short syncs follow one another, the seconds between updates of the observer and calls of `Log.flush_mark`.
 
 A new term and new commits reach the observer at once.
@@ -173,8 +173,8 @@ class Loop:
         self._notified_term = (0, False)  # (term, is leader) as last reported to listeners
         self._greeted_as = raft.data_dir.label
         self.feed = FeedSlot(self._poll)
-        self._review_due = False  # whether the observer has yet to see the result of the last round
-        self._next_review = 0.0
+        self._observe_due = False  # whether the observer has yet to see the result of the last round
+        self._next_observe = 0.0
         self._thread = threading.Thread(target=self._run, name="raft", daemon=True)
         self._standby = Standby(self._standby_round, self.wake, self.fail, self._ping_interval / 2)
 
@@ -183,7 +183,7 @@ class Loop:
         self.copier = Copier(
             self._log, self._journal, transport.open_stream, self.wake, min_entries=self.options.copy_behind
         )
-        self._syncer = Syncer(self._log, self._synced, self.fail, self._on_sync)
+        self._syncer = Syncer(self._log, self._on_synced, self.fail, self._on_sync)
         self._standby.start()
         self._thread.start()
 
@@ -316,15 +316,15 @@ class Loop:
             link, error = self._broken.popleft()
             if self.links.get(link.address) is link:
                 self._drop(link, error)
-        self._review_due = must_sync or self._last_poll < self._next_review
-        if not self._review_due:
+        self._observe_due = must_sync or self._last_poll < self._next_observe
+        if not self._observe_due:
             with self.lock:
                 self._update_peers()
                 self._observer.changed(self.raft)
             self._observer.notify_listeners()
             self._log.flush_mark()
             if not may_sync:  # the round after a sync
-                self._next_review = self._last_poll + _REVIEW_SECONDS
+                self._next_observe = self._last_poll + _OBSERVE_SECONDS
         return must_sync
 
     def _notify_term_change(self) -> None:
@@ -351,8 +351,8 @@ class Loop:
         if self._unread or self._committed < self.raft.readable_index:
             return 0.0
         now, deadline = time.monotonic(), min(self.raft.deadline, self._next_ping)
-        if self._review_due:
-            deadline = min(deadline, self._next_review)
+        if self._observe_due:
+            deadline = min(deadline, self._next_observe)
         if self.feed.next_entry_due:
             deadline = min(deadline, self.feed.next_entry_due)
         return max(0.0, deadline - now)
@@ -586,7 +586,7 @@ class Loop:
 
     def _claim_sync(self, now: float) -> bool:
         """Register a sync with the core if one is due. Return whether it was due. The caller holds ``lock``."""
-        if not self.raft.unsynced:
+        if not self.raft.needs_sync:
             return False
         self.raft.sync_started()
         self._sync_start = now
@@ -599,7 +599,7 @@ class Loop:
             self.raft.sync_finished(time.monotonic())
         self.feed.acknowledge()
 
-    def _synced(self) -> bool:
+    def _on_synced(self) -> bool:
         """Finish a sync, in the sync thread. Return whether to start the next one at once.
 
         A leader leaves that to the loop: a later sync covers more proposals, and fewer syncs cost less.
@@ -611,7 +611,7 @@ class Loop:
             raft.sync_finished(now)
             is_leader = raft.is_leader
             again = not is_leader and self._claim_sync(now)
-            changed = raft.commit_index != committed or raft.readable_index > self._committed or raft.unsynced
+            changed = raft.commit_index != committed or raft.readable_index > self._committed or raft.needs_sync
         if not is_leader:
             self.push()  # the acknowledgement that was waiting for the sync
         if changed:

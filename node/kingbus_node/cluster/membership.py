@@ -85,13 +85,15 @@ class Membership:
 
         Raises ChangeRefusedError for an unknown member, the last voter, or a removal that would lose the quorum.
         """
-        self._terms.fresh_leader_term().change_members(lambda members: members.without(self._require(name)), deadline)
+        self._terms.fresh_leader_term().change_members(
+            lambda members: members.without(self._require_address(name)), deadline
+        )
 
     def transfer(self, name: str | None, deadline: float) -> str:
         """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
         leader_term, terms = self._terms.fresh_leader_term(), self._terms
         with self._loop.lock:
-            chosen = self._raft.transfer(None if name is None else self._require(name), time.monotonic())
+            chosen = self._raft.transfer(None if name is None else self._require_address(name), time.monotonic())
             terms.refresh()
         self._loop.wake()
 
@@ -118,7 +120,7 @@ class Membership:
                 lambda members: replace(members, expected_voters=voters), deadline
             )
 
-    def _require(self, name: str) -> str:
+    def _require_address(self, name: str) -> str:
         """Return the address of the member with this name or address. The caller holds the loop's lock."""
         address = self._table.find(name)
         if address is None:

@@ -29,7 +29,7 @@ from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
-FILES: Final = 0
+CATALOGUE: Final = 0
 """A pseudo entry index for the list of source files, which is repaired by rebuilding it from the log."""
 _MAX_ENTRIES: Final = HEADER_SIZE + MAX_META + 2 * MAX_PAYLOAD
 """The size of the largest entry in bytes, with a packet table as long as its payload."""
@@ -113,9 +113,9 @@ class Repairer:
             return sum(suspect.corrupt for suspect in self._suspects.values())
 
     def report(self, entry: int, *, known: bool = False) -> None:
-        """Queue the segment that holds `entry` (or `FILES`) for repair, without blocking. `known`: it is corrupt."""
+        """Queue the segment that holds `entry` (or `CATALOGUE`) for repair, without blocking. `known`: it is corrupt."""
         try:
-            first = self._first_of(entry)
+            first = self._segment_start(entry)
         except PurgedError:
             return
         with self._changed:
@@ -126,7 +126,7 @@ class Repairer:
         """Like `report`, but wait until the segment is intact. Return False if the repair fails or times out."""
         self.report(entry)
         try:
-            first = self._first_of(entry)
+            first = self._segment_start(entry)
         except PurgedError:
             return False
         with self._changed:
@@ -199,11 +199,11 @@ class Repairer:
         except RuntimeError as error:  # thread limit; the peer will detect the corruption by itself
             logger.info("cannot notify %s that its entry %d is corrupt: %s", address, entry, error)
 
-    def _first_of(self, entry: int) -> int:
-        return FILES if entry == FILES else self._log.segment_of(entry)
+    def _segment_start(self, entry: int) -> int:
+        return CATALOGUE if entry == CATALOGUE else self._log.segment_of(entry)
 
     def _run(self) -> None:
-        while (first := self._next()) is not None:
+        while (first := self._wait_for_suspect()) is not None:
             suspect = self._suspects[first]
             try:
                 last_error = self._repair(first, suspect)
@@ -212,7 +212,7 @@ class Repairer:
             except (OSError, RaftError, StoreError) as error:
                 last_error = str(error)
             if last_error and last_error != suspect.last_error:
-                what = "the list of source files" if first == FILES else f"{first:020d}.log"
+                what = "the list of source files" if first == CATALOGUE else f"{first:020d}.log"
                 logger.error("cannot repair %s yet, and its corrupt data is not served: %s", what, last_error)
             with self._changed:
                 suspect.last_error, suspect.due = last_error, time.monotonic() + suspect.backoff.next()
@@ -220,7 +220,7 @@ class Repairer:
                     del self._suspects[first]
                 self._changed.notify_all()
 
-    def _next(self) -> int | None:
+    def _wait_for_suspect(self) -> int | None:
         """Wait for the next segment that is due, and return its first index; None when closing."""
         with self._changed:
             while not self._closing:
@@ -233,7 +233,7 @@ class Repairer:
 
     def _repair(self, first: int, suspect: _Suspect) -> str:
         """Verify a segment, and repair it if necessary. Return why it is still corrupt, or an empty string."""
-        if first == FILES:
+        if first == CATALOGUE:
             self._log.rebuild_catalogue()
             return ""
         if first != self._log.segment_of(first):

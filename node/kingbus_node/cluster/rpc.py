@@ -46,7 +46,7 @@ def call(
     is_cancelled: Callable[[], bool] = lambda: False,
 ) -> object:
     """Send `request` to `member`, and return the response. Raises RpcError, also on `timeout` or `is_cancelled`."""
-    line = _line(request)
+    line = _json_line(request)
     if len(line) > _MAX_REQUEST:
         raise UnsupportedRequestError(f"the request is too large: {len(line)} bytes")
     try:
@@ -112,12 +112,12 @@ def register(cluster: Cluster, kind: str, handler: Callable[[object], object]) -
             with connection.makefile("rb") as lines:
                 line = lines.readline(_MAX_REQUEST)
             if line.endswith(b"\n"):  # otherwise the caller was cut off, and assumes that nothing arrived
-                connection.sendall(_line(handler(json.loads(line))))
+                connection.sendall(_json_line(handler(json.loads(line))))
         except (OSError, ValueError, RecursionError) as error:  # RecursionError: deeply nested JSON
             logger.debug("cannot respond to the %s request from %s: %s", kind, peer.name, error)
 
     cluster.serve_streams(kind, serve)
 
 
-def _line(value: object) -> bytes:
+def _json_line(value: object) -> bytes:
     return json.dumps(value).encode() + b"\n"

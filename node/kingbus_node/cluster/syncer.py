@@ -1,6 +1,6 @@
 """The thread that syncs the log for bulk writes and slow disks. The Raft loop does short syncs itself.
 
-The loop requests a sync whenever ``Raft.unsynced`` is true, and continues. One fsync covers everything appended before
+The loop requests a sync whenever ``Raft.needs_sync`` is true, and continues. One fsync covers everything appended before
 it starts (group commit), so batches grow on a slow disk. The follow-up work (``done``) runs in this thread, because
 every thread that has to be woken adds to the latency of a small entry.
 

@@ -125,7 +125,7 @@ def _validate(
     try:
         return model.model_validate(overridden, context={"base": base})
     except ValidationError as error:
-        problems = [_problem(details, names) for details in error.errors(include_url=False)]
+        problems = [_format_error(details, names) for details in error.errors(include_url=False)]
         raise ConfigError(where, "\n".join(problems).split("\n")) from None  # conflicts arrive as one multi-line error
 
 
@@ -142,7 +142,7 @@ def with_source(config: Config, changes: Mapping[str, object]) -> SourceSettings
     try:
         return Config.model_validate({**dict(config), "source": source}).source
     except ValidationError as error:
-        problems = [_problem(details, {}) for details in error.errors(include_url=False)]
+        problems = [_format_error(details, {}) for details in error.errors(include_url=False)]
         raise ConfigError("source settings", "\n".join(problems).split("\n")) from None
 
 
@@ -182,7 +182,7 @@ def _environment_value(text: str) -> object:
     return text or None
 
 
-def _problem(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str:
+def _format_error(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str:
     kind, location = details["type"], details["loc"]
     path = ".".join(str(part) for part in location)
     name = names.get(tuple(str(part) for part in location))
@@ -190,7 +190,7 @@ def _problem(details: ErrorDetails, names: Mapping[tuple[str, ...], str]) -> str
     if kind == CONFLICT:
         return details["msg"]
     if kind == "extra_forbidden":
-        return f"{at}: unknown key; {_known_keys(location)}"  # without its value, which may be a misplaced password
+        return f"{at}: unknown key; {_suggest_keys(location)}"  # without its value, which may be a misplaced password
     if kind == "missing":
         return f"{at}: missing; expected a value"
     if kind == "model_type":
@@ -210,7 +210,7 @@ def _may_show(location: tuple[int | str, ...], value: object) -> bool:
     return not named and re.search(r":.*@", str(value), re.DOTALL) is None
 
 
-def _known_keys(location: tuple[int | str, ...]) -> str:
+def _suggest_keys(location: tuple[int | str, ...]) -> str:
     model: type[BaseModel] = Config
     for part in location[:-1]:
         annotation = model.model_fields[str(part)].annotation

@@ -20,7 +20,7 @@ _ARCHIVE = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[^\s?#]*)?|file:/
 MARIADB_POSITION = re.compile(r"\d+-\d+-\d+(?:,\d+-\d+-\d+)*")
 
 
-def _expected(what: str) -> PydanticCustomError:
+def _expected_error(what: str) -> PydanticCustomError:
     return PydanticCustomError("kingbus_expected", "expected {what}", {"what": what})
 
 
@@ -28,7 +28,7 @@ def parse_size(value: object) -> int:
     try:
         return units.parse_size(str(value) if isinstance(value, int | str) else "")
     except units.UnitError as error:
-        raise _expected(error.expected) from None
+        raise _expected_error(error.expected) from None
 
 
 def parse_duration(value: object) -> float:
@@ -37,7 +37,7 @@ def parse_duration(value: object) -> float:
     try:
         return units.parse_duration(str(value) if isinstance(value, int | str) else "")
     except units.UnitError as error:
-        raise _expected(error.expected) from None
+        raise _expected_error(error.expected) from None
 
 
 def parse_address(value: object, default_port: int | None) -> Address:
@@ -46,7 +46,7 @@ def parse_address(value: object, default_port: int | None) -> Address:
     try:
         return Address.parse(value if isinstance(value, str) else "", default_port)
     except ValueError as error:
-        raise _expected("an address as host:port or [ipv6]:port") from error
+        raise _expected_error("an address as host:port or [ipv6]:port") from error
 
 
 def with_default_port(port: int) -> BeforeValidator:
@@ -55,7 +55,7 @@ def with_default_port(port: int) -> BeforeValidator:
 
 def require_port(value: Address) -> Address:
     if value.port == 0:
-        raise _expected("an address with a port from 1 to 65535")
+        raise _expected_error("an address with a port from 1 to 65535")
     return value
 
 
@@ -69,7 +69,7 @@ def _integer(value: object) -> object:
         return value
     if isinstance(value, str) and re.fullmatch(r"[+-]?\d+", value.strip()):
         return int(value)
-    raise _expected("a whole number")
+    raise _expected_error("a whole number")
 
 
 def _relative_to_file(value: Path, info: ValidationInfo) -> Path:
@@ -85,21 +85,21 @@ def _log_level(value: object) -> object:
     return "warning" if _keyword(value) == "warn" else _keyword(value)
 
 
-def _start(value: object) -> str:
+def _parse_start(value: object) -> str:
     if isinstance(value, str):
         text = normalize_gtids(value)
         if text.lower() in ("earliest", "current"):
             return text.lower()
         if MYSQL_GTID_SET.fullmatch(text) or MARIADB_POSITION.fullmatch(text):
             return text
-    raise _expected("earliest, current, a GTID set (uuid:1-5,...) or a MariaDB GTID position (0-1-5,...)")
+    raise _expected_error("earliest, current, a GTID set (uuid:1-5,...) or a MariaDB GTID position (0-1-5,...)")
 
 
-def _workers(value: object) -> object:
+def _parse_workers(value: object) -> object:
     text = str(value).strip().lower() if isinstance(value, int | str) and not isinstance(value, bool) else ""
     if text == "auto" or (text.isdecimal() and 1 <= int(text) <= 64):
         return text if text == "auto" else int(text)
-    raise _expected("auto or a whole number from 1 to 64")
+    raise _expected_error("auto or a whole number from 1 to 64")
 
 
 def _failover_mode(value: object) -> object:
@@ -112,9 +112,9 @@ def _interval(value: object) -> float | None:
     return None if value is None or value is False or _keyword(value) == "off" else parse_duration(value)
 
 
-def _archive(value: str) -> str:
+def _parse_archive_url(value: str) -> str:
     if not _ARCHIVE.fullmatch(value):
-        raise _expected("s3://BUCKET/PREFIX, or file:///DIRECTORY on a file system that all nodes share")
+        raise _expected_error("s3://BUCKET/PREFIX, or file:///DIRECTORY on a file system that all nodes share")
     return value.rstrip("/")
 
 
@@ -128,9 +128,9 @@ Keyword = BeforeValidator(_keyword)
 Endpoints = Annotated[tuple[Endpoint, ...], BeforeValidator(_split_commas)]
 _Algorithm = Annotated[Literal["zlib", "zstd", "uncompressed"], Keyword]
 Compression = Annotated[tuple[_Algorithm, ...], BeforeValidator(_split_commas), Field(min_length=1)]
-Workers = Annotated[Literal["auto"] | int, BeforeValidator(_workers)]
+Workers = Annotated[Literal["auto"] | int, BeforeValidator(_parse_workers)]
 FailoverMode = Annotated[Literal["off", "manual", "automatic"], BeforeValidator(_failover_mode)]
-StartPosition = Annotated[str, BeforeValidator(_start)]
+StartPosition = Annotated[str, BeforeValidator(_parse_start)]
 Interval = Annotated[Annotated[float, Field(gt=0)] | None, BeforeValidator(_interval)]
-ArchiveUrl = Annotated[str, AfterValidator(_archive)]
+ArchiveUrl = Annotated[str, AfterValidator(_parse_archive_url)]
 LogLevel = Annotated[Literal["debug", "info", "warning", "error"], BeforeValidator(_log_level)]

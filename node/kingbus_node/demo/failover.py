@@ -81,7 +81,7 @@ class _Demo:
                 "bold green",
             )
             time.sleep(self._seconds)
-        missing = ledger.missing(replica)
+        missing = ledger.lost_commits(replica)
         summary = ", ".join(f"{count} {_EVIDENCE[kind]}" for kind, count in sorted(ledger.evidence.items()))
         self._report(f"checked the new source against what the clients saw: {summary}")
         source.start()

@@ -34,7 +34,7 @@ from kingbus_node.demo.servers.releases import ServerMissing, ensure
 from kingbus_node.demo.servers.replication import (
     ReplicationBroken,
     Upstream,
-    executed,
+    executed_gtids,
     replicate,
     status,
     wait_caught_up,
@@ -154,7 +154,7 @@ class _Demo:
     def _kill_leader(self) -> NodeProcess:
         """Kill the leader, and report how long the election took and when the replica received new data."""
         leader = self._cluster.wait_leader()
-        before = self._pulse() or 0.0
+        before = self._replicated_timestamp() or 0.0
         leader.kill()
         started, killed_at = time.monotonic(), time.time()
         self._view.event(f"killed {leader.name}, the leader (SIGKILL)", "bold red")
@@ -162,7 +162,7 @@ class _Demo:
         elected = time.monotonic() - started
 
         def has_new_data() -> bool:
-            pulse = self._pulse() or 0.0
+            pulse = self._replicated_timestamp() or 0.0
             return pulse > max(before, killed_at)
 
         wait_until(has_new_data, _START_SECONDS, "the replica to receive a new transaction", interval=0.02)
@@ -191,7 +191,7 @@ class _Demo:
             replica = Host(
                 "replica", self._replica.port, "", current.gtids.replace("\n", "") if current is not None else None
             )
-            pulse = self._pulse()
+            pulse = self._replicated_timestamp()
             lag = None if not pulse else time.time() - pulse
         states = self._cluster.states()
         nodes = [
@@ -206,13 +206,13 @@ class _Demo:
             rows=self._workload.rows,
             rows_per_second=self._workload.rows / max(elapsed, 0.1),
             transactions=self._workload.transactions,
-            source=Host("source", self._source.port, "", executed(self._source)),
+            source=Host("source", self._source.port, "", executed_gtids(self._source)),
             nodes=nodes,
             replica=replica,
             lag=lag,
         )
 
-    def _pulse(self) -> float | None:
+    def _replicated_timestamp(self) -> float | None:
         """Return the newest time that the workload wrote on the source and that has reached the replica, or None."""
         if not self._replica.value("SELECT COUNT(*) FROM information_schema.tables WHERE table_schema = 'shop'"):
             return None
@@ -229,7 +229,7 @@ class _Demo:
         sums = table_sums(self._replica)
         rows = sum(table.rows for table in sums.values())
         self._view.event(f"compared {len(sums)} tables ({rows} rows) on source and replica by checksum")
-        wanted = executed(self._source)
+        wanted = executed_gtids(self._source)
         self._view.event(f"GTIDs on source: {wanted}")
         for node in self._cluster.nodes:
             actual = self._wait_for_gtids(node, wanted)
@@ -243,8 +243,8 @@ class _Demo:
     def _wait_for_gtids(self, node: NodeProcess, wanted: str) -> str:
         """Return a node's GTID set once it equals `wanted`, or after a timeout."""
         with suppress(Timeout):
-            wait_until(lambda: node.executed() == wanted, _START_SECONDS, f"{node.name} to catch up")
-        return node.executed()
+            wait_until(lambda: node.executed_gtids() == wanted, _START_SECONDS, f"{node.name} to catch up")
+        return node.executed_gtids()
 
 
 @contextmanager

@@ -81,7 +81,7 @@ class View:
         table.add_column("executed GTIDs", min_width=40, overflow="fold")
         for host in (state.source, *state.nodes, state.replica):
             gtids = host.executed
-            shown = Text("not responding", style="bold red") if gtids is None else Text(_short(gtids))
+            shown = Text("not responding", style="bold red") if gtids is None else Text(_shorten_uuids(gtids))
             style = "red" if gtids is None else "green" if gtids == state.source.executed else "yellow"
             role = Text(host.role, style="bold" if host.role == "leader" else "")
             table.add_row(Text(host.name, style=style), str(host.port), role, shown)
@@ -113,6 +113,6 @@ def _format_lag(seconds: float | None) -> str:
     return "no lag data yet" if seconds is None else f"lag {max(0.0, seconds):.2f} s"
 
 
-def _short(gtids: str) -> str:
+def _shorten_uuids(gtids: str) -> str:
     """Return a GTID set with each UUID shortened to its first four digits."""
     return _UUID.sub(r"\1…", gtids) or "empty"

@@ -255,7 +255,7 @@ class FailoverController:
             if Promotion.current(self._topology.state.metadata) is not None:
                 raise CommandRejected(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
             try:
-                with self._topology.changing(endpoint) as server:
+                with self._topology.connect_for_changes(endpoint) as server:
                     rejoin_server(self._topology, leader_term, endpoint, server)
             except DeadlineMissedError as error:
                 raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error

@@ -95,7 +95,7 @@ class PromotionRunner:
         source = progress.old_source = self._topology.source()
         with (
             self._switcher.lock.hold(f"{target} is being promoted to replace {source}"),
-            self._topology.changing(target) as server,
+            self._topology.connect_for_changes(target) as server,
         ):
             status = server.poll()
             if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
@@ -119,7 +119,7 @@ class PromotionRunner:
         poll = self._topology.polls.get(source)
         if poll is not None and not poll.failed:  # do not wait again for an unreachable source
             try:
-                with self._topology.changing(source) as old:
+                with self._topology.connect_for_changes(source) as old:
                     with progress.step(f"wait for {request.to} to catch up"):
                         self._await_applied(leader_term, request, server, _CATCH_UP_TIMEOUT)
                     return self._stop_writes(leader_term, request, source, old, progress)
@@ -151,13 +151,13 @@ class PromotionRunner:
             status = server.poll()
             if status.upstream is None or status.upstream.problem:
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
-                lacks = f" lacks {missing}, and" if (missing := status.unapplied(log_gtids)) else ":"
+                lacks = f" lacks {missing}, and" if (missing := status.unapplied_gtids(log_gtids)) else ":"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{request.to}{lacks} {why}")
             recovered = None if failed is None else self._topology.status(failed)
-            if recovered is not None and not recovered.lost(log_gtids):
+            if recovered is not None and not recovered.lost_gtids(log_gtids):
                 timeout = _CATCH_UP_TIMEOUT
             if timeout is not None and time.monotonic() - started > timeout:
-                text = f"{request.to} is too far behind for a switchover: it lacks {status.unapplied(log_gtids)}"
+                text = f"{request.to} is too far behind for a switchover: it lacks {status.unapplied_gtids(log_gtids)}"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
 
     def _stop_writes(
@@ -187,7 +187,7 @@ class PromotionRunner:
         with progress.step("wait for its last transactions to reach the cluster"):
             deadline = time.monotonic() + _CATCH_UP_TIMEOUT
             while (
-                (missing := self._topology.errant(final))
+                (missing := self._topology.errant_gtids(final))
                 and self._topology.is_acknowledging(source)
                 and time.monotonic() < deadline
             ):
@@ -202,7 +202,7 @@ class PromotionRunner:
 
     def _switch_to(self, leader_term: LeaderTerm, target: Address, server: ManagedServer, progress: Progress) -> None:
         status = server.poll()
-        errant, lost = self._topology.errant(status), why_not_replica(status, self._topology.state)
+        errant, lost = self._topology.errant_gtids(status), why_not_replica(status, self._topology.state)
         reasons = [
             *status.blockers,
             *status.other_readers,
@@ -232,7 +232,7 @@ class PromotionRunner:
         self, leader_term: LeaderTerm, target: Address, progress: Progress, request: Promotion | None = None
     ) -> None:
         """Make `target`, which the metadata names as the source, writable once the cluster acknowledges its commits."""
-        with self._topology.changing(target) as server:
+        with self._topology.connect_for_changes(target) as server:
             status = server.poll()
             if status.upstream is not None:
                 server.reset_replication(self._topology.deadline())
@@ -266,7 +266,7 @@ class PromotionRunner:
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
         deadline, reconnected = time.monotonic() + _SEMI_SYNC_TIMEOUT, False
-        while not self._topology.is_acknowledging(target) or self._topology.errant(server.poll()):
+        while not self._topology.is_acknowledging(target) or self._topology.errant_gtids(server.poll()):
             leader_term.check()
             status = self._ingest.status()
             if status.state is SourceState.CONNECTED and not status.semi_sync and not reconnected:
@@ -289,7 +289,7 @@ class PromotionRunner:
             with (
                 self._switcher.lock.hold(f"{old} is being made a replica"),
                 progress.step(f"make {old} a replica of the cluster", str(old)),
-                self._topology.changing(old) as server,
+                self._topology.connect_for_changes(old) as server,
             ):
                 if old != self._topology.source():
                     rejoin_server(self._topology, leader_term, old, server)

@@ -90,16 +90,16 @@ def candidate_problems(
     if lost := why_not_replica(status, state):
         yield lost
         return
-    if status.upstream is not None or (state.executed is not None and status.unapplied(state.executed)):
+    if status.upstream is not None or (state.executed is not None and status.unapplied_gtids(state.executed)):
         yield from _replication_problems(status, state, server_id)
     if status.access_mode is AccessMode.READ_WRITE:
         yield WRITABLE
     log_gtids = state.executed
     if log_gtids is None:
         return
-    if errant := status.errant(log_gtids, unlogged_gtids(state)):
+    if errant := status.errant_gtids(log_gtids, unlogged_gtids(state)):
         yield f"has errant transactions: {errant}"
-    elif earlier and status.unapplied(earlier):
+    elif earlier and status.unapplied_gtids(earlier):
         yield "is behind the cluster by more than 10 s"
 
 

@@ -73,10 +73,10 @@ class TopologyReconciler:
             text = f"applications are not routed to {source} while replication from it is stopped"
             raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
         was_writable = writable == {"server": str(source)}  # and not marked as closing by a switchover
-        if lost := self._lost_by(source, status):
+        if lost := self._lost_gtids(source, status):
             if status.access_mode is not AccessMode.FENCED:
                 self._topology.record(leader_term, {KEY_WRITABLE: False})
-                with self._topology.changing(source) as connection:
+                with self._topology.connect_for_changes(source) as connection:
                     connection.fence(self._topology.deadline())
                     connection.stop_writes(self._topology.deadline())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
@@ -86,10 +86,10 @@ class TopologyReconciler:
             self._topology.record(leader_term, changes | event_metadata(status))
             if not status.semi_sync_enforced and self._ingest.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
-                others: list[Json] = [name for name in self._topology.protected() if name != str(source)]
+                others: list[Json] = [name for name in self._topology.protected_servers() if name != str(source)]
                 unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
                 self._topology.record(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
-                with self._topology.changing(source) as connection:
+                with self._topology.connect_for_changes(source) as connection:
                     connection.enable_semi_sync(self._topology.deadline())
                 self._ingest.resume()  # reconnect as a semi-sync replica
         elif status.upstream is not None and str(source) not in stored_list(self._topology.state, KEY_NEXT_SOURCES):
@@ -104,14 +104,14 @@ class TopologyReconciler:
             logger.info("%s is not writable; making it writable once the cluster has all its transactions", source)
             self._runner.make_writable(leader_term, source, Progress())
 
-    def _lost_by(self, source: Address, status: ServerStatus) -> str:
+    def _lost_gtids(self, source: Address, status: ServerStatus) -> str:
         """Return the GTIDs that the source has lost, as text: those it lacks that the log had before its last poll."""
         poll = self._topology.polls.get(source)
         log_gtids = None if poll is None else self._topology.gtids_before(poll.at)
         accepted = accepted_missing(self._topology.state.metadata)
         if log_gtids is None or accepted:  # an administrator has accepted the missing transactions
             return ""
-        return status.lost(log_gtids)
+        return status.lost_gtids(log_gtids)
 
     def reconcile_replicas(self, leader_term: LeaderTerm) -> None:
         """Keep the other servers read-only, and fence former sources that are not consistent replicas."""
@@ -120,14 +120,14 @@ class TopologyReconciler:
             status = poll.current
             if endpoint != source and status is not None and not self._has_correct_mode(endpoint, status):
                 try:
-                    self._fence_or_restore(leader_term, endpoint)
+                    self._correct_access_mode(leader_term, endpoint)
                 except SourceError as error:  # continue with the remaining servers
                     problems.append(f"{endpoint}: {error}")
         if problems:
             raise CommandRejected(HTTPStatus.CONFLICT, "; ".join(problems))
 
-    def _fence_or_restore(self, leader_term: LeaderTerm, endpoint: Address) -> None:
-        with self._topology.changing(endpoint) as server:
+    def _correct_access_mode(self, leader_term: LeaderTerm, endpoint: Address) -> None:
+        with self._topology.connect_for_changes(endpoint) as server:
             status = server.poll()
             self._topology.record_startup(leader_term, endpoint, status)
             time.sleep(_COMMIT_DELAY)  # a replica may have a transaction that is about to commit here
@@ -137,7 +137,7 @@ class TopologyReconciler:
             if self._is_left_over(endpoint, status):
                 logger.info("restoring %s as a replica after an unfinished promotion", endpoint)
                 server.disable_semi_sync(self._topology.deadline())
-                if str(endpoint) in self._topology.protected():
+                if str(endpoint) in self._topology.protected_servers():
                     server.start_replication(self._topology.deadline())
             if self._topology.needs_fencing(endpoint, status):
                 if status.access_mode is not AccessMode.FENCED or endpoint in self._fencing:
@@ -173,7 +173,7 @@ class TopologyReconciler:
         """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""
         if status.upstream is None:
             return False
-        return status.semi_sync or (not status.upstream.running and str(endpoint) in self._topology.protected())
+        return status.semi_sync or (not status.upstream.running and str(endpoint) in self._topology.protected_servers())
 
     def record_polls(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata what later polls may not show, such as a server's startup settings."""
@@ -200,7 +200,7 @@ class TopologyReconciler:
     def record_protection(self, leader_term: LeaderTerm) -> None:
         source = self._topology.source()
         status = self._topology.status(source)
-        protected = self._topology.protected()
+        protected = self._topology.protected_servers()
         if status is None:
             return  # keep the state from when it was last reachable
         last_source, last_count = self._unacknowledged
@@ -211,7 +211,7 @@ class TopologyReconciler:
         safe = (
             not status.risks
             and not unfenced
-            and (was_protected or (self._topology.is_acknowledging(source) and not self._topology.errant(status)))
+            and (was_protected or (self._topology.is_acknowledging(source) and not self._topology.errant_gtids(status)))
         )
         kept = [name for name in protected if name != str(source) and self._is_stopped(Address.parse(name))]
         self._topology.record(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})

@@ -9,7 +9,7 @@ from kingbus_node.failover.protection import why_not_replica
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.server.status import ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
-from kingbus_node.serve.users import clear_password
+from kingbus_node.serve.users import plaintext_password
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
@@ -53,7 +53,7 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
 def _refuse_errant(topology: Topology, endpoint: Address, status: ServerStatus) -> None:
     if lost := why_not_replica(status, topology.state):
         raise _conflict(f"{endpoint} {lost}")
-    if errant := topology.errant(status):
+    if errant := topology.errant_gtids(status):
         raise CommandRejected(
             HTTPStatus.CONFLICT,
             f"{endpoint} has errant transactions: {errant}. If it was a protected source, no client saw "
@@ -67,7 +67,7 @@ def _upstream(topology: Topology, endpoint: Address) -> tuple[Upstream, str]:
     upstream = topology.upstream()
     if upstream is None:
         missing = "no candidate has replicated from this cluster yet, so its address is unknown"
-    elif (password := clear_password(topology.config.serve.users_file, upstream.user)) is None:
+    elif (password := plaintext_password(topology.config.serve.users_file, upstream.user)) is None:
         missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
     else:
         return upstream, password

@@ -33,7 +33,7 @@ from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.source.reader import SourceState
-from kingbus_node.source.settings import first_endpoint, managed
+from kingbus_node.source.settings import first_endpoint, managed_settings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, LogState
@@ -95,7 +95,7 @@ class Topology:
         return first_endpoint(self.config, self.state.metadata)
 
     def settings(self) -> SourceSettings:
-        return managed(self.config, self.state.metadata)
+        return managed_settings(self.config, self.state.metadata)
 
     def uuid(self) -> str:
         """Return the UUID under which the servers know this cluster; empty until it is in the log."""
@@ -106,7 +106,7 @@ class Topology:
         return connect_admin(endpoint, self.settings(), self.uuid())
 
     @contextlib.contextmanager
-    def changing(self, endpoint: Address) -> Iterator[ManagedServer]:
+    def connect_for_changes(self, endpoint: Address) -> Iterator[ManagedServer]:
         """Open an admin connection for changes, and mark that server's last poll as stale afterwards. Polls of other
         servers stay valid, because a server that cannot be changed is retried continuously.
         """
@@ -139,10 +139,10 @@ class Topology:
         poll = self.polls.get(endpoint)
         return None if poll is None or self._is_stale(endpoint, poll) else poll.current
 
-    def errant(self, status: ServerStatus) -> str:
+    def errant_gtids(self, status: ServerStatus) -> str:
         """Return the server's errant transactions: those that are not in the log, as text."""
         state = self.state
-        return "" if state.executed is None else status.errant(state.executed, unlogged_gtids(state))
+        return "" if state.executed is None else status.errant_gtids(state.executed, unlogged_gtids(state))
 
     def is_acknowledging(self, source: Address) -> bool:
         status = self._ingest.status()
@@ -192,7 +192,7 @@ class Topology:
         ]
 
     def is_detached(self, status: ServerStatus) -> bool:
-        return status.upstream is None or bool(self.errant(status))
+        return status.upstream is None or bool(self.errant_gtids(status))
 
     def needs_fencing(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether a server is an old source that has not become a consistent replica."""
@@ -254,14 +254,14 @@ class Topology:
                 return
             time.sleep(_POLL_INTERVAL)
 
-    def protected(self) -> list[str]:
+    def protected_servers(self) -> list[str]:
         return stored_list(self.state, KEY_PROTECTED)
 
     def protected_with(self, server: Address) -> list[Json]:
-        return [*dict.fromkeys([*self.protected(), str(server)])]
+        return [*dict.fromkeys([*self.protected_servers(), str(server)])]
 
     def is_protected(self) -> bool:
-        return str(self.source()) in self.protected()
+        return str(self.source()) in self.protected_servers()
 
     def possible_loss(self, source: Address) -> str | None:
         """Describe what replacing this source now could lose; None if all commits that clients saw are safe."""

@@ -48,7 +48,15 @@ from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor
 from kingbus_node.source.metadata import KEY_SEMI_SYNC, source_identity
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
-from kingbus_node.source.settings import Switch, effective, first_endpoint, ignored, is_seeded, is_stopped, seed
+from kingbus_node.source.settings import (
+    Switch,
+    effective_settings,
+    first_endpoint,
+    is_seeded,
+    is_stopped,
+    override_warnings,
+    seed,
+)
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Json, Kind
 from kingbus_node.store.readable import ReadableLog
@@ -108,7 +116,7 @@ class IngestManager:
         self._on_ack = on_ack
         self._lend = lend
         self._has_quorum = has_quorum
-        self._monitor = CommitMonitor(self._monitored)
+        self._monitor = CommitMonitor(self._source_to_monitor)
         self.metadata = Metadata(log)
         self._config = config
         self._log = log
@@ -261,7 +269,7 @@ class IngestManager:
         leader_term, probe = running
         if query == "level":
             return probe.source_catch_up_index(seconds)
-        unlogged = probe.unlogged_gtids_index(seconds)
+        unlogged = probe.unlogged_changes(seconds)
         if unlogged is None:
             return None
 
@@ -316,7 +324,7 @@ class IngestManager:
             return at_login
         return (*(text for text in at_login if "binlog_format" not in text), *row_logging_warnings(variables))
 
-    def _monitored(self) -> SourceSettings | None:
+    def _source_to_monitor(self) -> SourceSettings | None:
         """Return how to reach the source, if this node is to watch it for waiting commits.
         The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
         """
@@ -327,7 +335,7 @@ class IngestManager:
             self._saw_semi_sync = True
         if not self._saw_semi_sync and metadata.get(KEY_SEMI_SYNC) is not True:
             return None
-        return effective(self._config, metadata).model_copy(update={"endpoints": (status.endpoint,)})
+        return effective_settings(self._config, metadata).model_copy(update={"endpoints": (status.endpoint,)})
 
     # The thread
 
@@ -383,7 +391,7 @@ class IngestManager:
             logger.info("replication from the source is stopped: %s", reason)
             self._wait(leader_term)
             return self._restart
-        settings = effective(self._config, metadata)
+        settings = effective_settings(self._config, metadata)
         identity = ReplicaIdentity(settings.server_id, uuid, port=self._config.serve.listen.port)
         refresher = VariableRefresher(
             settings, lambda: self._log.state.metadata, partial(self.metadata.update, leader_term)
@@ -449,7 +457,7 @@ class IngestManager:
         metadata = self._log.state.metadata
         if not self._warned:
             self._warned = True
-            for warning in ignored(self._config, metadata):
+            for warning in override_warnings(self._config, metadata):
                 logger.warning("%s", warning)
         while self._missing_metadata(metadata):
             with contextlib.suppress(DeadlineError):  # retry for as long as the term lasts

@@ -72,7 +72,7 @@ def run_preflight(
             continue
         if log_gtids is None:
             return Preflight(endpoint, info, "", "")
-        purged = _purged(log_gtids, info, unlogged or GtidSet())
+        purged = _purged_gtids(log_gtids, info, unlogged or GtidSet())
         missing = missing_gtids(log_gtids, info, deleted=deleted)
         return Preflight(endpoint, info, missing, purged, position_in(log_gtids, info), without_gtid)
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
@@ -84,10 +84,10 @@ def _query_server(
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
         info = with_purged(connection, check_and_register(connection, settings, replica, _HEARTBEAT, flavor))
         same = end is not None and info.flavor is Flavor.MYSQL and info.identity == end.identity
-        return info, _without_gtid(connection, end) if end is not None and same else ""
+        return info, _find_anonymous_transaction(connection, end) if end is not None and same else ""
 
 
-def _without_gtid(connection: SourceConnection, end: LogEnd) -> str:
+def _find_anonymous_transaction(connection: SourceConnection, end: LogEnd) -> str:
     """Return ``file:position`` of the first transaction without a GTID after `end`, which a switch would skip, or ''.
     Only the start of each file is checked, because a change of gtid_mode starts a new file.
     """
@@ -116,7 +116,7 @@ def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: Replic
         return ""
 
 
-def _purged(log_gtids: ExecutedSet, info: SourceInfo, unlogged: GtidSet) -> str:
+def _purged_gtids(log_gtids: ExecutedSet, info: SourceInfo, unlogged: GtidSet) -> str:
     if isinstance(log_gtids, GtidSet) and isinstance(info.purged, GtidSet):
         return str(info.purged - log_gtids - unlogged)
     if isinstance(log_gtids, MariadbState) and isinstance(info.purged, MariadbState):

@@ -102,7 +102,7 @@ class SourceProbe:
             time.sleep(_POLL_INTERVAL)
         return None
 
-    def unlogged_gtids_index(self, seconds: float) -> Json:
+    def unlogged_changes(self, seconds: float) -> Json:
         """Return the source's GTID changes that are in no binlog, as the value for `KEY_UNLOGGED`; None if unknown.
 
         MySQL: the executed GTIDs that are in no binlog, as text. MariaDB: a list for each domain that the log has and
@@ -141,7 +141,7 @@ class SourceProbe:
         return self._query_mysql_unlogged(status, deadline)
 
     def _query_mysql_unlogged(self, status: SourceStatus, deadline: float) -> str | None:
-        purged = self._query(status, _purged, deadline - time.monotonic())
+        purged = self._query(status, _gtid_purged, deadline - time.monotonic())
         if purged is None:
             return None
         if self._not_in_log(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
@@ -161,12 +161,12 @@ class SourceProbe:
         try:
             timer.start()
             try:
-                return query(self._connected(status))
+                return query(self._ensure_connection(status))
             except SourceError:
                 if not reused or time.monotonic() >= deadline:
                     raise
                 self._disconnect()  # the source may have closed an idle connection
-                return query(self._connected(status))
+                return query(self._ensure_connection(status))
         except Exception as error:  # noqa: BLE001 - dumps can start without the result
             logger.debug("cannot query the source on the second connection: %s", error)
             self._disconnect()
@@ -176,7 +176,7 @@ class SourceProbe:
             self._lock.release()
             self._disconnect_if_closed()
 
-    def _connected(self, status: SourceStatus) -> SourceConnection:
+    def _ensure_connection(self, status: SourceStatus) -> SourceConnection:
         """Return the connection, opening it if needed. Raises SourceError, also if a different server responds."""
         server = status.endpoint, status.identity
         if self._connection is None or self._server != server:
@@ -212,7 +212,7 @@ def _binlog_end(connection: SourceConnection) -> BinlogPosition:
     return str(name), int(position or 0)
 
 
-def _purged(connection: SourceConnection) -> GtidSet:
+def _gtid_purged(connection: SourceConnection) -> GtidSet:
     return GtidSet.parse(connection.query("SELECT @@GLOBAL.gtid_purged")[0][0] or "")
 
 

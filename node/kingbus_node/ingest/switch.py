@@ -131,8 +131,8 @@ class SourceSwitcher:
         if configured.failover.mode == "off" or (metadata.get(KEY_WRITABLE) is False and settings.is_stopped(metadata)):
             return
         current = settings.first_endpoint(self._config, metadata)
-        switched = settings.switched(self._config, metadata, changes)
-        wanted = settings.effective(self._config, {KEY_SETTINGS: switched}).endpoints
+        switched = settings.after_switch(self._config, metadata, changes)
+        wanted = settings.effective_settings(self._config, {KEY_SETTINGS: switched}).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
             raise CommandRejected(
                 HTTPStatus.CONFLICT,
@@ -165,7 +165,7 @@ class SourceSwitcher:
         """Check the new source and start reading from it. Call this inside `paused`."""
         result = self._check_source(changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         state = self._log.state
-        wanted = settings.switched(self._config, state.metadata, changes, result.missing)
+        wanted = settings.after_switch(self._config, state.metadata, changes, result.missing)
         if reset_log:
             wanted.pop(settings.KEY_ABANDONED, None)
         elif result.missing and isinstance(state.executed, MariadbState):
@@ -185,8 +185,8 @@ class SourceSwitcher:
     ) -> Preflight:
         """Check the new source, or raise `CommandRejected`. The result lists missing GTIDs only with `force`."""
         state = self._log.state
-        stored = settings.switched(self._config, state.metadata, changes)
-        wanted = settings.effective(self._config, {KEY_SETTINGS: stored})
+        stored = settings.after_switch(self._config, state.metadata, changes)
+        wanted = settings.effective_settings(self._config, {KEY_SETTINGS: stored})
         uuid = state.metadata.get(KEY_CLUSTER_UUID)
         replica = ReplicaIdentity(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
         deleted, unlogged = deleted_domains(self._log), unlogged_gtids(state)

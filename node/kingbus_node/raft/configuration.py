@@ -100,7 +100,7 @@ class Configuration:
         """Return whether this incarnation is the voter at `address`, or is retired."""
         return incarnation in self.retired or (self.is_voter(address) and self.has_incarnation(address, incarnation))
 
-    def majority(self, values: Sequence[float]) -> float:
+    def majority_value(self, values: Sequence[float]) -> float:
         """Return the greatest value that a majority has reached, given one value per voter."""
         return sorted(values, reverse=True)[self.quorum - 1]
 

@@ -3,11 +3,11 @@
 The rules, with their sections in Ongaro's dissertation and the code that enforces them:
 
 1. A node votes once per term, and only for a log that is at least as up-to-date as its own (3.4, 3.6.1): ``_on_vote``,
-   ``_up_to_date``.
+   ``_is_up_to_date``.
 2. The term and vote are persisted before any message reveals them (3.8): ``_enter_term``.
 3. A follower deletes only entries that conflict with the leader's, and never committed ones (3.5): ``_accept``,
    ``_from_first_conflict``.
-4. A follower acknowledges only entries that match the leader's log *and* are durable (3.8, 10.2.1): ``_acknowledged``.
+4. A follower acknowledges only entries that match the leader's log *and* are durable (3.8, 10.2.1): ``_index_to_acknowledge``.
 5. A leader commits only entries of its own term by counting replicas, and counts itself only once its own copy is
    durable (3.6.2): ``Leadership``.
 6. A node runs a Pre-Vote before it increments its term (9.6), and ignores vote requests while it hears from a leader
@@ -418,11 +418,11 @@ class Raft:
         self.durable_index = reached
         if self.leadership is not None:
             self.leadership.maybe_commit()
-        elif self.leader is not None and self._acknowledged() > self._reported:
+        elif self.leader is not None and self._index_to_acknowledge() > self._reported:
             self._reply(self.leader)
 
     @property
-    def unsynced(self) -> bool:
+    def needs_sync(self) -> bool:
         """Whether there are entries to sync, and no sync is running."""
         return self._syncing is None and self.storage.last_index > self.durable_index
 
@@ -686,7 +686,7 @@ class Raft:
             return not self.leadership.quorum_lost()
         return self.now - self._leader_contact < self.settings.election_timeout
 
-    def _up_to_date(self, last_index: int, last_term: int) -> bool:
+    def _is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """Return whether a candidate's log is at least as up-to-date as this node's (3.6.1).
 
         Simulation: ``vote-for-any-log``, seed 1.
@@ -699,7 +699,7 @@ class Raft:
             message.term > self.term
             and self._may_vote
             and not self._has_leader()
-            and self._up_to_date(message.last_index, message.last_term)
+            and self._is_up_to_date(message.last_index, message.last_term)
         )
         self.send(peer, PreVoteReply(message.term if granted else self.term, granted))
 
@@ -709,7 +709,7 @@ class Raft:
             and self.vote in (None, peer)
             and self.leader is None
             and self._may_vote
-            and self._up_to_date(message.last_index, message.last_term)
+            and self._is_up_to_date(message.last_index, message.last_term)
         )
         if granted:
             self._enter_term(self.term, peer)
@@ -894,7 +894,7 @@ class Raft:
         self.storage.append(entries)
         self._apply_configurations(entries)
 
-    def _acknowledged(self) -> int:
+    def _index_to_acknowledge(self) -> int:
         """Return the index to acknowledge: the last entry that matches the leader's log and is durable (3.8).
 
         Otherwise a power failure could remove committed entries. Simulation: ``acknowledge-unsynced``, seed 0.
@@ -903,7 +903,7 @@ class Raft:
 
     def _reply(self, leader: str, rejected: int = 0, rejected_term: int = 0) -> None:
         hint = self.storage.last_at_most(rejected, rejected_term) if rejected else 0
-        self._reported = self._acknowledged()
+        self._reported = self._index_to_acknowledge()
         identity = self.data_dir.identity
         reply = AppendReply(
             term=self.term,

@@ -191,9 +191,9 @@ class Leadership:
     def _majority_contact(self) -> float:
         """Return the last quorum contact, or the election time if later: a new leader gets a full election timeout."""
         configuration = self._raft.configuration
-        return configuration.majority([self._contact(v) for v in configuration.voters])
+        return configuration.majority_value([self._last_contact(v) for v in configuration.voters])
 
-    def _contact(self, voter: str) -> float:
+    def _last_contact(self, voter: str) -> float:
         return self._raft.now if voter == self._raft.address else self.progress[voter].contact
 
     # Timers
@@ -232,7 +232,7 @@ class Leadership:
         """Commit the last entry that is durable on a majority, if it is of this term (3.6.2, figure 3.7)."""
         raft = self._raft
         configuration = raft.configuration
-        index = int(configuration.majority([self._match(v) for v in configuration.voters]))
+        index = int(configuration.majority_value([self._match_index(v) for v in configuration.voters]))
         if index > raft.commit_index and self._is_of_this_term(index):
             raft.commit_to(index)
             self.committed = index
@@ -243,7 +243,7 @@ class Leadership:
         """Return whether counting replicas may commit `index`. Simulation: ``commit-older-terms``, case older-term."""
         return self._storage.term_at(index) == self._raft.term
 
-    def _match(self, voter: str) -> int:
+    def _match_index(self, voter: str) -> int:
         """Return the matchIndex of `voter`: the last entry of this leader's log that is durable there.
 
         The leader writes in parallel with its followers, so it counts itself only once its own write is durable
@@ -280,7 +280,8 @@ class Leadership:
                 return
             progress.probe_sent = True
             raft.send(
-                progress.address, Append(raft.term, self._clock(), progress.next - 1, prev_term, raft.commit_index)
+                progress.address,
+                Append(raft.term, self._clock_micros(), progress.next - 1, prev_term, raft.commit_index),
             )
             progress.commit_sent = raft.commit_index
         last = storage.last_index if not raft.has_unsynced_growth else raft.configuration_index - 1
@@ -304,7 +305,7 @@ class Leadership:
                 return
             raft.send(
                 progress.address,
-                Append(raft.term, self._clock(), progress.next - 1, prev_term, raft.commit_index, entries),
+                Append(raft.term, self._clock_micros(), progress.next - 1, prev_term, raft.commit_index, entries),
             )
             size = sum([entry.size for entry in entries])
             if progress.in_flight_bytes + size <= _PROMPT_BYTES:
@@ -321,7 +322,7 @@ class Leadership:
         only if it is as far along as the majority. An entry that it refused is retried after an election timeout.
         """
         raft = self._raft
-        majority = raft.configuration.majority([self._match(voter) for voter in raft.configuration.voters])
+        majority = raft.configuration.majority_value([self._match_index(voter) for voter in raft.configuration.voters])
         if progress.match < majority or not self.quorum_lacks_space():
             return True
         if progress.mode is Mode.REPLICATE and progress.received < progress.next - 1:
@@ -347,7 +348,9 @@ class Leadership:
         progress.sent_snapshot()
         raft.send(
             progress.address,
-            Install(raft.term, self._clock(), snapshot.index, snapshot.term, configuration.encode(), snapshot.state),
+            Install(
+                raft.term, self._clock_micros(), snapshot.index, snapshot.term, configuration.encode(), snapshot.state
+            ),
         )
         logger.info("%s needs purged entries: sent it a snapshot at entry %d", progress.address, snapshot.index)
 
@@ -372,7 +375,7 @@ class Leadership:
         if progress.last_response is not None and self.ready:
             arrived, sent = progress.last_response
             contact = sent - max(0.0, arrived - self.quorum_contact())
-        self._send_empty_append(progress, self._clock(), max(1, int(contact * 1e6)))
+        self._send_empty_append(progress, self._clock_micros(), max(1, int(contact * 1e6)))
 
     def _send_empty_append(self, progress: Progress, clock: int, contact: int = 0) -> None:
         raft = self._raft
@@ -610,5 +613,5 @@ class Leadership:
         if self._raft.suspended is not None or not self._storage.writable:
             raise ChangeRefusedError(f"the leader cannot write: {self._raft.suspended or 'its disk is full'}")
 
-    def _clock(self) -> int:
+    def _clock_micros(self) -> int:
         return int(self._raft.now * 1e6)

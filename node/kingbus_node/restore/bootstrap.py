@@ -135,7 +135,7 @@ class Bootstrap:
         self._staging.mkdir()
         unpack(self._staging, first, entries)
         with closing(Log.open(self._staging, segment_bytes=config.storage.segment_bytes)) as log:
-            end = _fill(log, catalog, newest.last, report)
+            end = _download_into(log, catalog, newest.last, report)
             own = (
                 Entry(Kind.STATE, meta=Meta(json=_new_metadata(config, end, cluster_id, catalog))),
                 Entry(Kind.CONFIGURATION, meta=Meta(members=Configuration((only,), request.voters).encode())),
@@ -202,7 +202,7 @@ def _file_start(newest: ObjectMetadata, entries: bytes) -> int:
     return newest.first if begins or file is None else file.start_index
 
 
-def _fill(log: Log, catalog: ArchiveCatalog, last: int, report: Callable[[int], None]) -> LogState:
+def _download_into(log: Log, catalog: ArchiveCatalog, last: int, report: Callable[[int], None]) -> LogState:
     """Download complete transactions up to entry `last` into `log`, and return its state. `report` gets progress."""
     while log.last_index < last:
         report(log.last_index)
@@ -234,7 +234,7 @@ def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveC
     }
     promotes = config.source.failover.mode != "off" or KEY_WRITABLE in end.metadata
     if promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:
-        metadata |= {KEY_SETTINGS: settings.stopped(config, end.metadata, True), KEY_WRITABLE: False}
+        metadata |= {KEY_SETTINGS: settings.with_stopped(config, end.metadata, True), KEY_WRITABLE: False}
     return metadata
 
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.serve.dump.mysql_start import writers
+from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.source.settings import abandoned_gtids, accepted_missing
 from kingbus_node.store.entry import Json
@@ -94,7 +94,7 @@ _MARIADB: Final = """\
   DELIMITER ;
 """
 # A backup whose position lacks a deleted domain was taken either before the domain's first use or after its deletion.
-_DELETED: Final = """
+_DELETED_DOMAIN_CHECK: Final = """
     IF @@gtid_slave_pos NOT REGEXP '(^|,){last.domain}-' THEN
       IF {beyond} THEN
         SET GLOBAL gtid_slave_pos = CONCAT(@@gtid_slave_pos, ',{last}');
@@ -103,19 +103,19 @@ _DELETED: Final = """
       END IF;
     END IF;"""
 # A source that was loaded from a dump has the rows of older domains, but lists a domain only once it writes to it.
-_UNNAMED: Final = """
+_UNLISTED_DOMAIN_CHECK: Final = """
     IF @@gtid_slave_pos NOT REGEXP '(^|,){domain}-' AND {beyond} THEN
       SIGNAL SQLSTATE '45000'
         SET MESSAGE_TEXT = 'The backup position lacks the older domain {domain}: add its GTID to gtid_slave_pos';
     END IF;"""
 # A backup from after the switch has a GTID in that domain that the log did not have at the time of the switch.
-_GIVEN_UP: Final = """
+_ABANDONED_CHECK: Final = """
     IF NOT {at} AND (@@gtid_slave_pos NOT REGEXP '(^|,){last.domain}-' OR {had} > 0) THEN
       SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'A forced source switch gave up GTIDs up to {last}: skip them';
     END IF;"""
 
 
-def statements(restore: Restore, host: str, port: int, user: str, password: str) -> str:
+def restore_script(restore: Restore, host: str, port: int, user: str, password: str) -> str:
     """Return the SQL script that replays the restore on a server, up to the target. Call this before `restore` starts
     serving. Raises StoreError.
     """
@@ -125,7 +125,7 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
     common = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
     common |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
-        uuids, unlogged = ",".join(sorted(writers(state))), unlogged_gtids(state)
+        uuids, unlogged = ",".join(sorted(writer_uuids(state))), unlogged_gtids(state)
         missing = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
         sets = {"end": end, "untold": unlogged, "purged": state.purged or "", "given_up": missing}
         common["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
@@ -136,8 +136,11 @@ def statements(restore: Restore, host: str, port: int, user: str, password: str)
     deleted = ""
     for last, before in dropped:
         named = (gtid for gtid in before.position().values() if gtid.domain not in unnamed)
-        deleted += _DELETED.format(last=last, beyond=_is_beyond(before), at=_is_at(named))
-    deleted += "".join(_UNNAMED.format(domain=domain, beyond=_is_beyond(then)) for domain, then in restore.domains())
+        deleted += _DELETED_DOMAIN_CHECK.format(last=last, beyond=_is_beyond(before), at=_is_at(named))
+    deleted += "".join(
+        _UNLISTED_DOMAIN_CHECK.format(domain=domain, beyond=_is_beyond(then))
+        for domain, then in restore.domain_starts()
+    )
     deleted += "".join(_forced_switch_checks(state.metadata))
     at = _is_at(end.position().values())
     return _MARIADB.format(**common, ids=",".join(sorted(ids)), beyond=_is_beyond(end), at=at, deleted=deleted)
@@ -153,7 +156,7 @@ def _forced_switch_checks(metadata: Mapping[str, Json]) -> Iterator[str]:
         missing, then = (MariadbState.parse(str(text)) for text in switch)
         for last in missing.position().values():
             had = _count_included(gtid for gtid in then if gtid.domain == last.domain)
-            yield _GIVEN_UP.format(last=last, at=_is_at([last]), had=had)
+            yield _ABANDONED_CHECK.format(last=last, at=_is_at([last]), had=had)
 
 
 def _is_beyond(state: MariadbState) -> str:

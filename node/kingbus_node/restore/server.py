@@ -21,14 +21,14 @@ from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
-from kingbus_node.archive.verify import arrival_time, format_time, history_of, replay
+from kingbus_node.archive.verify import arrival_time, format_time, last_reset_file, replay
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.restore.script import statements
+from kingbus_node.restore.script import restore_script
 from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPosition, TargetResolver
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writers
+from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writer_uuids
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import replication_user
@@ -97,7 +97,7 @@ class Restore:
 
     def readers(self) -> list[ReplicaReport]:
         supervisor = self._supervisor
-        return [] if supervisor is None else [*supervisor.replicas(), *supervisor.disconnected()]
+        return [] if supervisor is None else [*supervisor.replicas(), *supervisor.disconnected_replicas()]
 
     def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState]]:
         """Yield, for each domain that MariaDB had deleted by the end, its last GTID and the GTID state before the first
@@ -124,7 +124,7 @@ class Restore:
                     first = bisect_left(files, True, key=lambda file: bool(without(last, file)))
                     yield last, without(last, files[first]) or newest
 
-    def domains(self) -> Iterator[tuple[int, MariadbState]]:
+    def domain_starts(self) -> Iterator[tuple[int, MariadbState]]:
         """Yield each MariaDB domain, if there are several, with the GTID state at its first use. Raises StoreError."""
 
         def has(domain: int, executed: ExecutedSet) -> bool:
@@ -168,7 +168,7 @@ class Restore:
                 raise
             with self._lock:
                 state = self._log.state
-                file = CatalogueReader(self._log.directory).starting_from(index + 1, state.oldest_file, state.file_id)
+                file = CatalogueReader(self._log.directory).first_file_from(index + 1, state.oldest_file, state.file_id)
                 if file is None:
                     self.last_error = f"{error}. No server can reach the restore target: run `kingbus archive verify`"
                     raise
@@ -186,7 +186,7 @@ class Restore:
                 raise
         if state.flavor is None:
             raise RestoreError("the archive holds no binlog yet")
-        self.end = TargetResolver(self._catalog, state.flavor, newest.last, history_of(state)).find(target)
+        self.end = TargetResolver(self._catalog, state.flavor, newest.last, last_reset_file(state)).find(target)
         index, rest = self.end or (state.visible_index + 1, None)
         found = self._catalog.entries(index if rest is not None else index - 1)
         if found is None:
@@ -200,7 +200,7 @@ class Restore:
         try:
             if rest is not None:
                 _append(log, rest)
-            _append(log, Entry(Kind.STATE, meta=Meta(json={KEY_WRITERS: [*sorted(writers(state))]})))
+            _append(log, Entry(Kind.STATE, meta=Meta(json={KEY_WRITERS: [*sorted(writer_uuids(state))]})))
             self._choose_start(log)
         except BaseException:
             log.close()
@@ -218,7 +218,7 @@ class Restore:
         """Make `log` start at the oldest binlog file since the last log reset whose beginning is readable."""
         log.set_remote(self._cache)
         state = log.state
-        first = history_of(state) or 1
+        first = last_reset_file(state) or 1
 
         def before(index: int, _: int) -> Iterator[FileInfo]:
             try:
@@ -258,7 +258,7 @@ def start_serving(
         (users / user).write_text(password)
     tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
     host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = statements(restore, host, address.port, user, password)
+    text = restore_script(restore, host, address.port, user, password)
     restore.serve(
         ServeOptions(
             log_dir=directory,

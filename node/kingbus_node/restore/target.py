@@ -19,7 +19,7 @@ import numpy as np
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
-from kingbus_node.archive.verify import break_in, format_time, given_up_in, history_of, walk
+from kingbus_node.archive.verify import abandoned_in, break_key, format_time, last_reset_file, walk
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import Gtid, gtid_text
@@ -159,7 +159,7 @@ class TargetResolver:
                     f"the archive begins after that time, with {txn.gtid} at {format_time(txn.time // 1000)}"
                 )
             else:
-                return self._cut(txn, txn.row)
+                return self._stop_before(txn, txn.row)
         else:
             if self._last < self._archive_end:
                 raise _LaterError
@@ -242,8 +242,8 @@ class TargetResolver:
             raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
         (txn,) = found
         if before:
-            return self._cut(txn, txn.row)
-        return self._cut(txn, txn.following) if txn.following else StopPosition(txn.last + 1, None)
+            return self._stop_before(txn, txn.row)
+        return self._stop_before(txn, txn.following) if txn.following else StopPosition(txn.last + 1, None)
 
     def _candidates(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
         """Yield the objects that may hold a GTID, which can recur after a log reset: each object with a reset, and
@@ -252,12 +252,12 @@ class TargetResolver:
         history, high = self._history, self._last
 
         def is_older(obj: ObjectMetadata) -> bool:
-            return history_of(LogState.from_json(obj.snapshot)) < history
+            return last_reset_file(LogState.from_json(obj.snapshot)) < history
 
         while history and (begins := self._last_where(is_older, self._first, high)) is not None:
             yield begins
             yield self._last_where(lacks, begins.last + 1, high)
-            history, high = history_of(LogState.from_json(begins.snapshot)), begins.last
+            history, high = last_reset_file(LogState.from_json(begins.snapshot)), begins.last
         yield self._last_where(lacks, self._first, high)
 
     def _last_where(self, fits: Callable[[ObjectMetadata], bool], low: int, high: int) -> ObjectMetadata | None:
@@ -300,10 +300,10 @@ class TargetResolver:
             for _ in range(obj.first, obj.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
-                broken = break_in(entry.meta) if entry.index >= index else None
+                broken = break_key(entry.meta) if entry.index >= index else None
                 if broken == KEY_ACCEPTED_PURGED:
                     yield "a source switch skipped transactions that the new source had purged"
-                elif broken == KEY_RESET or (entry.index >= index and given_up_in(entry.meta)):
+                elif broken == KEY_RESET or (entry.index >= index and abandoned_in(entry.meta)):
                     yield _Transaction(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
@@ -342,7 +342,7 @@ class TargetResolver:
             self._untimed = (entry.index, *(end or (self._last, _NEVER)))
         return self._untimed[2], "no time was recorded for it, as archiving was not set up yet or a node was restarting"
 
-    def _cut(self, txn: _Transaction, row: int) -> StopPosition:
+    def _stop_before(self, txn: _Transaction, row: int) -> StopPosition:
         """Return the stop position before event `row` of the entry in which a transaction starts."""
         entry = txn.entry
         if not row:

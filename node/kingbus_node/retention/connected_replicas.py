@@ -14,7 +14,7 @@ from kingbus_node.cluster.members import MemberStatus
 
 logger = logging.getLogger(__name__)
 
-STREAM: Final = "replica-floors"
+_RPC: Final = "replica-floors"
 EVERYTHING: Final = 0
 _TIMEOUT: Final = 5.0
 
@@ -25,7 +25,7 @@ class RequiredIndexes:
     def __init__(self, cluster: Cluster, own: Callable[[], Iterable[int]]) -> None:
         self._cluster = cluster
         self._own = own
-        rpc.register(cluster, STREAM, lambda _: min(self._own(), default=None))
+        rpc.register(cluster, _RPC, lambda _: min(self._own(), default=None))
 
     def __call__(self) -> list[int]:
         """Return the log indexes that replicas need, waiting a few seconds at most for each other node's response."""
@@ -37,7 +37,7 @@ class RequiredIndexes:
 
     def _ask(self, member: MemberStatus) -> list[int]:
         try:
-            response = rpc.call(self._cluster, member, STREAM, None, _TIMEOUT)
+            response = rpc.call(self._cluster, member, _RPC, None, _TIMEOUT)
         except rpc.RpcError as error:
             logger.info("not purging, because node %s did not report its replicas' positions: %s", member.name, error)
             return [EVERYTHING]

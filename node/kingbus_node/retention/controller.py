@@ -138,7 +138,9 @@ class RetentionController:
             self._track_segments(segments)
             archived = self._archived()
             self.at_risk = (
-                disconnected_replicas.at_risk(self._disconnected(), segments, policy) if archived == NO_ARCHIVE else []
+                disconnected_replicas.readers_at_risk(self._disconnected(), segments, policy)
+                if archived == NO_ARCHIVE
+                else []
             )
             if archived is not None:
                 self._progress_at = time.monotonic()
@@ -215,7 +217,7 @@ class RetentionController:
     def purge_lost(self, name: str) -> None:
         """Purge the files before `name`, which the archive has lost, even if readers need them. Raises like `purge`."""
         leader_term = self._catch_up()
-        plan = PurgePlanner(self._log).to_file(name)
+        plan = PurgePlanner(self._log).plan_to_file(name)
         with self._lock:
             if isinstance(plan, PurgePlan) and plan.oldest.id > self._log.state.oldest_file:
                 self._commit_purge(leader_term, plan, "they are no longer in the archive")
@@ -239,9 +241,9 @@ class RetentionController:
         with self._lock:
             positions = self._required()
             found = (
-                self._planner.to_file(to, positions)
+                self._planner.plan_to_file(to, positions)
                 if to is not None
-                else self._planner.before(before or 0.0, positions)
+                else self._planner.plan_before(before or 0.0, positions)
             )
             return self._run_requested(leader_term, found, dry_run=dry_run)
 
@@ -251,7 +253,7 @@ class RetentionController:
         """
         self._catch_up()
         with self._lock:
-            plan = self._planner.to_file(to) if to is not None else self._planner.before(before or 0.0)
+            plan = self._planner.plan_to_file(to) if to is not None else self._planner.plan_before(before or 0.0)
             first, archived = self._log.retained_index, self._archived() or 0
             if not isinstance(plan, PurgePlan) or plan.oldest.start_index <= first:
                 return 0
@@ -302,7 +304,7 @@ class RetentionController:
         if self._max_log_size(segments, self._space.free_bytes()) < sum(seg.bytes for seg in segments):
             return
         known = CatalogueReader(self._log.directory)
-        whole = known.starting_from(self._log.first_index, self._log.state.oldest_file, oldest.id - 1)
+        whole = known.first_file_from(self._log.first_index, self._log.state.oldest_file, oldest.id - 1)
         if archived or whole:
             what = f"a file before {oldest.name}" if archived or whole is None else f"{whole.name} or a later file"
             raise PurgeUnfinishedError(f"{what} is not in the archive yet: see `kingbus archive status`")

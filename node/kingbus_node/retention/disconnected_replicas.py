@@ -66,7 +66,7 @@ def required_indexes(
     return [position]
 
 
-def at_risk(
+def readers_at_risk(
     readers: Iterable[DisconnectedReader], segments: Sequence[SegmentUse], policy: RetentionPolicy
 ) -> list[ReaderAtRisk]:
     """Return the readers whose binlogs will be purged within a day at the current write rate, soonest first."""

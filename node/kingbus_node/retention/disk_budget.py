@@ -12,7 +12,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.retention.controller import LOW_SPACE_FACTOR
 from kingbus_node.store.log import Log
 
-_STREAM: Final = "room"
+_RPC: Final = "room"
 _TIMEOUT: Final = 2.0
 
 
@@ -23,18 +23,18 @@ class ClusterCapacity:
         self._cluster = cluster
         self._log = log
         self._spare = int(LOW_SPACE_FACTOR * min_free_bytes)
-        rpc.register(cluster, _STREAM, lambda _: self._own())
+        rpc.register(cluster, _RPC, lambda _: self._own_capacity())
 
     def __call__(self) -> int | None:
         voters = [item for item in self._cluster.members() if item.role != "learner"]
-        responses: list[object] = [self._own()]
+        responses: list[object] = [self._own_capacity()]
         for member in voters:
             if member.address != self._cluster.address and member.reachable:
                 with contextlib.suppress(rpc.RpcError):
-                    responses.append(rpc.call(self._cluster, member, _STREAM, None, _TIMEOUT))
+                    responses.append(rpc.call(self._cluster, member, _RPC, None, _TIMEOUT))
         sizes = sorted((item for item in responses if isinstance(item, int)), reverse=True)
         return next(iter(sizes[len(voters) // 2 :]), None)
 
-    def _own(self) -> int:
+    def _own_capacity(self) -> int:
         stats = self._log.stats()
         return stats.bytes + stats.free_bytes - self._spare

@@ -30,15 +30,15 @@ class KnownReplicas:
         self.file = ReplicaHistory(path, supervisor, self._fetch_from_peers)
         rpc.register(cluster, _RPC, lambda _: self.file.export())
 
-    def disconnected(self) -> list[ReplicaReport]:
+    def disconnected_replicas(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""
         source = (source_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
-        return [replica for replica in self._supervisor.disconnected() if replica.identity != source]
+        return [replica for replica in self._supervisor.disconnected_replicas() if replica.identity != source]
 
-    def resumable(self) -> list[DisconnectedReader]:
+    def resumable_readers(self) -> list[DisconnectedReader]:
         """Return the disconnected readers that could resume from this log."""
         return resumable_readers(
-            self.disconnected(), self._supervisor.replicas(), self._log.state.first_index, time.time()
+            self.disconnected_replicas(), self._supervisor.replicas(), self._log.state.first_index, time.time()
         )
 
     def _fetch_from_peers(self) -> Iterator[object]:

@@ -82,7 +82,7 @@ class PurgePlanner:
         catalogue, newest = self._catalogue(state)
         if newest < state.oldest_file:
             return None
-        file = catalogue.starting_from(first, state.oldest_file, newest)
+        file = catalogue.first_file_from(first, state.oldest_file, newest)
         return None if file is None or (last is not None and file.start_index > last) else file.start_index
 
     @retry_after_repair
@@ -91,13 +91,13 @@ class PurgePlanner:
         state, file = self._log.state, None
         catalogue, newest = self._catalogue(state)
         if state.oldest_file <= newest:
-            file = catalogue.starting_from(index, state.oldest_file, newest)
+            file = catalogue.first_file_from(index, state.oldest_file, newest)
         if file is None or file.start_index != index:
             raise StoreError(f"no binlog file begins at entry {index}")
         return self._plan(state, file)
 
     @retry_after_repair
-    def to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | PurgeBlocked | None:
+    def plan_to_file(self, name: str, replicas: Iterable[int] = ()) -> PurgePlan | PurgeBlocked | None:
         """Plan a purge up to the named file, or up to an older one that a replica needs; None if it is the oldest.
         `replicas` has the oldest entry that each connected replica needs. Raises UnknownFileNameError.
         """
@@ -106,10 +106,10 @@ class PurgePlanner:
         file = next((info for info in catalogue.range(state.oldest_file, newest) if info.name == name), None)
         if file is None:
             raise UnknownFileNameError(f"there is no binlog {name}")
-        return self._up_to(state, file.id, replicas)
+        return self._plan_up_to(state, file.id, replicas)
 
     @retry_after_repair
-    def before(self, timestamp: float, replicas: Iterable[int] = ()) -> PurgePlan | PurgeBlocked | None:
+    def plan_before(self, timestamp: float, replicas: Iterable[int] = ()) -> PurgePlan | PurgeBlocked | None:
         """Plan a purge of the oldest files that ended before `timestamp` (Unix seconds); None if there are none.
 
         Clients control event timestamps, so an event counts as no older than those before it. Files that are only in
@@ -127,9 +127,9 @@ class PurgePlanner:
             written = max(written, self._newest_event(start, following.start_index - 1))
             if written >= timestamp:
                 is_first = start == local and catalogue.get(older).start_index < local
-                return None if is_first else self._up_to(state, following.id - 1, replicas)
+                return None if is_first else self._plan_up_to(state, following.id - 1, replicas)
             start = following.start_index
-        return self._up_to(state, newest, replicas)
+        return self._plan_up_to(state, newest, replicas)
 
     def _newest_event(self, first: int, last: int) -> int:
         """Return the newest event time in entries `first` to `last`, ignoring any over a day ahead (SET TIMESTAMP)."""
@@ -140,12 +140,12 @@ class PurgePlanner:
             first += len(stamps)
         return found
 
-    def _up_to(self, state: LogState, file_id: int, replicas: Iterable[int]) -> PurgePlan | PurgeBlocked | None:
+    def _plan_up_to(self, state: LogState, file_id: int, replicas: Iterable[int]) -> PurgePlan | PurgeBlocked | None:
         positions = sorted(replicas)
         wanted, readers = file_id, 0
         catalogue, newest = self._catalogue(state)
         if positions:
-            after = catalogue.starting_from(positions[0] + 1, state.oldest_file, newest)
+            after = catalogue.first_file_from(positions[0] + 1, state.oldest_file, newest)
             file_id = min(file_id, (newest if after is None else after.id - 1))
             readers = sum(after is None or position + 1 < after.start_index for position in positions)
         held = wanted - file_id

@@ -59,7 +59,7 @@ def decide(
     """Decide what to purge. `segments` are oldest first, and end with the one being written. `replicas` has the oldest
     entry that each connected replica still needs.
     """
-    aged, sized = _aged(segments, policy.max_age), _oversized(segments, policy.max_bytes)
+    aged, sized = _expired_by_age(segments, policy.max_age), _expired_by_size(segments, policy.max_bytes)
     expired = max(aged, sized)
     if not expired:
         return NOTHING
@@ -81,7 +81,7 @@ def decide(
     )
 
 
-def _aged(segments: Sequence[SegmentUse], max_age: float | None) -> int:
+def _expired_by_age(segments: Sequence[SegmentUse], max_age: float | None) -> int:
     """Return how many segments have expired by age, together with the files that begin in them."""
     if max_age is None:
         return 0
@@ -96,7 +96,7 @@ def _aged(segments: Sequence[SegmentUse], max_age: float | None) -> int:
     return best
 
 
-def _oversized(segments: Sequence[SegmentUse], max_bytes: int | None) -> int:
+def _expired_by_size(segments: Sequence[SegmentUse], max_bytes: int | None) -> int:
     """Return how many segments must be purged for the rest to fit, or as many as possible if that is not enough."""
     if max_bytes is None:
         return 0

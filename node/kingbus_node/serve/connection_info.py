@@ -38,7 +38,7 @@ class ConnectionInfo:
     read_timeout: int | None = None  # net_read_timeout in seconds, if the session has set it
     write_timeout: int | None = None  # net_write_timeout, likewise
 
-    def text(self, *names: str) -> str | None:
+    def text_variable(self, *names: str) -> str | None:
         """Return the first non-NULL of the user variables `names` (new name before old) as text, or None."""
         for name in names:
             value = self.user_variables.get(name)
@@ -46,7 +46,7 @@ class ConnectionInfo:
                 return value.decode("utf-8", "replace") if isinstance(value, bytes) else str(value)
         return None
 
-    def number(self, *names: str) -> int | None:
+    def int_variable(self, *names: str) -> int | None:
         """Return the first of the user variables `names` that is not NULL, cast to an integer as in SQL, or None."""
         for name in names:
             value = self.user_variables.get(name)
@@ -61,5 +61,5 @@ class ConnectionInfo:
     @property
     def replica_uuid(self) -> str | None:
         """The server_uuid that a MySQL replica SETs before it registers: lower case, cut to `limits.CLIENT_TEXT`."""
-        uuid = self.text("replica_uuid", "slave_uuid")
+        uuid = self.text_variable("replica_uuid", "slave_uuid")
         return uuid.lower()[: limits.CLIENT_TEXT] if uuid else None

@@ -13,7 +13,7 @@ from typing import Final
 
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.sql.view import ConnectedReplica, Process
-from kingbus_node.util.control import Json, Message, number_of, text_of
+from kingbus_node.util.control import Json, Message, int_field, str_field
 from kingbus_node.util.eviction import choose_eviction
 from kingbus_node.wire import limits
 
@@ -142,7 +142,7 @@ class ConnectionTable:
         self._evicted[conn_id] = self._unauthenticated.pop(conn_id)
         return conn_id
 
-    def least_loaded(self, workers: Iterable[int]) -> int:
+    def least_loaded_worker(self, workers: Iterable[int]) -> int:
         """Return the worker with the fewest dumps, and among those the fewest connections."""
         dumps: Counter[int] = Counter()
         connections: Counter[int] = Counter()
@@ -167,28 +167,28 @@ class ConnectionTable:
 
     def apply_message(self, worker: int, message: Message) -> None:
         """Apply a worker's message about one of its connections."""
-        conn_id = number_of(message, "id")
+        conn_id = int_field(message, "id")
         connection = self._connections.get(conn_id)
         if connection is None or connection.worker != worker:
             return
-        match text_of(message, "op"):
+        match str_field(message, "op"):
             case "login":
                 self._unauthenticated.pop(conn_id, None)
-                connection.user = text_of(message, "user")
-                connection.database = text_of(message, "database") or None
+                connection.user = str_field(message, "user")
+                connection.database = str_field(message, "database") or None
             case "dump":
                 connection.dump = message
                 connection.progress = {}
             case "progress":
                 connection.progress |= message
             case "undump":
-                code = number_of(message, "code")
+                code = int_field(message, "code")
                 if code:
                     self.dump_errors[code] += 1
                 if connection.dump is None:
-                    self.sent_bytes_ended += number_of(message, "sent")
+                    self.sent_bytes_ended += int_field(message, "sent")
                 else:
-                    self._end_dump(connection, connection.dump, number_of(message, "sent"), text_of(message, "error"))
+                    self._end_dump(connection, connection.dump, int_field(message, "sent"), str_field(message, "error"))
                 connection.dump = None
             case "query_closed":
                 self.query_routes.pop(conn_id, None)
@@ -201,7 +201,7 @@ class ConnectionTable:
         self._evicted.pop(conn_id, None)
         self.query_routes.pop(conn_id, None)
         if connection.dump is not None:
-            self._end_dump(connection, connection.dump, number_of(connection.progress, "sent"))
+            self._end_dump(connection, connection.dump, int_field(connection.progress, "sent"))
 
     def _end_dump(self, connection: _Connection, dump: Message, sent: int, error: str = "") -> None:
         self.sent_bytes_ended += sent
@@ -242,7 +242,7 @@ class ConnectionTable:
             if report.identity not in connected and (known is None or known.last_seen < report.last_seen):
                 self.record_disconnected(report)
 
-    def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
+    def disconnected_replicas(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the disconnected replicas, most recent last. With `forgotten`, include those hidden by `forget`."""
         connected, since = {report.identity for report in self.reports()}, time.time() - _DISCONNECTED_TTL
         recent = (
@@ -254,7 +254,7 @@ class ConnectionTable:
 
     def forget(self, identity: str) -> bool:
         """Hide a disconnected replica from the status, at an administrator's request. Return False if it is unknown."""
-        known = next((report for report in self.disconnected() if report.identity == identity), None)
+        known = next((report for report in self.disconnected_replicas() if report.identity == identity), None)
         if known is not None:
             self._disconnected[identity] = replace(known, forgotten=True, last_seen=time.time())
         return known is not None
@@ -262,7 +262,7 @@ class ConnectionTable:
     def sent_bytes(self) -> int:
         """Return the bytes sent by all dumps, including those that have ended."""
         streaming = (conn.progress for conn in self._connections.values() if conn.dump is not None)
-        return self.sent_bytes_ended + sum(number_of(progress, "sent") for progress in streaming)
+        return self.sent_bytes_ended + sum(int_field(progress, "sent") for progress in streaming)
 
     def workers_with_replica(self, uuid: str, server_id: int, except_id: int) -> set[int]:
         """Return the workers that have a dump for this replica on a connection other than `except_id`."""
@@ -271,9 +271,9 @@ class ConnectionTable:
             dump = connection.dump
             if dump is None or connection.id == except_id:
                 continue
-            other = text_of(dump, "uuid")
+            other = str_field(dump, "uuid")
             if (uuid and other == uuid) or (
-                not uuid and server_id and not other and number_of(dump, "server_id") == server_id
+                not uuid and server_id and not other and int_field(dump, "server_id") == server_id
             ):
                 workers.add(connection.worker)
         return workers
@@ -313,29 +313,29 @@ def _build_report(
     table: ProgressTable | None = None,
 ) -> ReplicaReport:
     progress = connection.progress
-    previous = disconnected.get(identity_of(text_of(dump, "uuid"), number_of(dump, "server_id")))
+    previous = disconnected.get(identity_of(str_field(dump, "uuid"), int_field(dump, "server_id")))
     started, slot = dump.get("started"), dump.get("slot")
     return ReplicaReport(
         connection_id=connection.id,
-        server_id=number_of(dump, "server_id"),
-        uuid=text_of(dump, "uuid"),
+        server_id=int_field(dump, "server_id"),
+        uuid=str_field(dump, "uuid"),
         host=connection.host,
         port=connection.port,
         user=connection.user,
-        version=text_of(dump, "version"),
+        version=str_field(dump, "version"),
         registered=bool(dump.get("registered")),
-        report_host=text_of(dump, "report_host"),
-        report_port=number_of(dump, "report_port"),
-        file=text_of(progress, "file"),
-        position=number_of(progress, "position"),
-        index=number_of(progress, "index"),
-        timestamp=number_of(progress, "timestamp"),
-        gtid_sent=text_of(progress, "gtid_sent"),
-        sent_bytes=number_of(progress, "sent"),
+        report_host=str_field(dump, "report_host"),
+        report_port=int_field(dump, "report_port"),
+        file=str_field(progress, "file"),
+        position=int_field(progress, "position"),
+        index=int_field(progress, "index"),
+        timestamp=int_field(progress, "timestamp"),
+        gtid_sent=str_field(progress, "gtid_sent"),
+        sent_bytes=int_field(progress, "sent"),
         semi_sync=bool(progress.get("semi_sync")),
-        acks=number_of(progress, "acks"),
-        acked_file=text_of(progress, "acked_file"),
-        acked_position=number_of(progress, "acked_position"),
+        acks=int_field(progress, "acks"),
+        acked_file=str_field(progress, "acked_file"),
+        acked_position=int_field(progress, "acked_position"),
         once=bool(dump.get("once")),
         by_gtid=bool(dump.get("by_gtid", True)),
         started=float(started) if isinstance(started, int | float) else connection.since,

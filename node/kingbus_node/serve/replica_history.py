@@ -33,7 +33,7 @@ class Replicas(Protocol):
     def replicas(self) -> list[ReplicaReport]:
         """Return the connected replicas."""
 
-    def disconnected(self, *, forgotten: bool) -> list[ReplicaReport]:
+    def disconnected_replicas(self, *, forgotten: bool) -> list[ReplicaReport]:
         """Return the disconnected replicas."""
 
     def merge_disconnected(self, replicas: Iterable[ReplicaReport], /) -> None:
@@ -102,7 +102,7 @@ class ReplicaHistory:
 
     def _all_replicas(self) -> list[ReplicaReport]:
         now = time.time()
-        return self._replicas.disconnected(forgotten=True) + [
+        return self._replicas.disconnected_replicas(forgotten=True) + [
             replace(report, last_seen=now) for report in self._replicas.replicas()
         ]
 

@@ -117,7 +117,7 @@ class _QuitError(Exception):
 
 
 class Session:
-    """A client connection. `run` is for its own thread; `process`, `interrupt` and `abort` are thread-safe."""
+    """A client connection. `run` is for its own thread; `processlist_row`, `interrupt` and `abort` are thread-safe."""
 
     def __init__(self, sock: socket.socket, peer: tuple[str, int], connection_id: int, server: WorkerContext) -> None:
         self.info = ConnectionInfo(connection_id, host=peer[0], port=peer[1])
@@ -136,7 +136,7 @@ class Session:
 
     # -- for other threads
 
-    def process(self) -> Process:
+    def processlist_row(self) -> Process:
         """Return this connection's row for SHOW PROCESSLIST."""
         return Process(
             self.info.connection_id,

@@ -42,7 +42,7 @@ from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import load_users
 from kingbus_node.store.errors import StoreError, UnknownFileNameError
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, owner_in, text_of
+from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, int_field, owner_in, str_field
 from kingbus_node.wire.errors import too_many_connections
 from kingbus_node.wire.packet import frame
 from kingbus_node.wire.resultset import err_packet
@@ -178,10 +178,10 @@ class Supervisor:
         """Return the histogram of times from a commit until it was sent to all caught-up replicas; a second old."""
         return self._send_latency
 
-    def disconnected(self, *, forgotten: bool = False) -> list[ReplicaReport]:
+    def disconnected_replicas(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the last known state of the disconnected replicas."""
         with self._lock:
-            return self._table.disconnected(forgotten=forgotten)
+            return self._table.disconnected_replicas(forgotten=forgotten)
 
     def merge_disconnected(self, replicas: Iterable[ReplicaReport]) -> None:
         """Merge records of replicas from before a restart or from another node."""
@@ -193,11 +193,11 @@ class Supervisor:
         with self._lock:
             return self._table.forget(identity)
 
-    def connections(self) -> int:
+    def connection_count(self) -> int:
         with self._lock:
             return len(self._table)
 
-    def query_connections(self) -> int:
+    def query_connection_count(self) -> int:
         with self._lock:
             return len(self._table.query_routes)
 
@@ -275,7 +275,7 @@ class Supervisor:
 
     def _supervise(self) -> None:
         while True:
-            self._start_due()
+            self._start_due_workers()
             self._update_accepting()
             for key, events in self._selector.select(self._timeout()):
                 if key.fileobj is self._listener:
@@ -285,7 +285,7 @@ class Supervisor:
                 else:
                     self._handle_io(key.data, events)
             self._check_workers()
-            if self._stop_deadline is not None and self._stopped(self._stop_deadline):
+            if self._stop_deadline is not None and self._all_exited(self._stop_deadline):
                 return
 
     def _check_workers(self) -> None:
@@ -349,7 +349,7 @@ class Supervisor:
         while self._calls:
             self._calls.popleft()()
 
-    def _stopped(self, deadline: float) -> bool:
+    def _all_exited(self, deadline: float) -> bool:
         """Return whether all workers have exited. After the deadline, kill the remaining ones."""
         running = [worker.process for worker in self._workers if worker.process is not None]
         if running and not self._killed and time.monotonic() >= deadline:
@@ -405,7 +405,7 @@ class Supervisor:
                 continue
             sock.setblocking(True)
             with self._lock:
-                slot = self._table.least_loaded(worker.slot for worker in ready)
+                slot = self._table.least_loaded_worker(worker.slot for worker in ready)
                 conn_id = self._table.open(slot, host, port)
             self._send(self._workers[slot], {"op": "accept", "id": conn_id, "host": host, "port": port}, sock)
 
@@ -430,7 +430,7 @@ class Supervisor:
 
     # -- workers
 
-    def _start_due(self) -> None:
+    def _start_due_workers(self) -> None:
         for worker in self._workers:
             if worker.process is None and worker.restart_at <= time.monotonic() and self._stop_deadline is None:
                 self._spawn(worker)
@@ -485,7 +485,7 @@ class Supervisor:
 
     def _handle_message(self, worker: _Worker, message: Message) -> None:
         worker.missed = 0
-        match text_of(message, "op"):
+        match str_field(message, "op"):
             case "alive":
                 pass
             case "latency":
@@ -496,21 +496,21 @@ class Supervisor:
                 if self._stop_deadline is not None:
                     self._send(worker, {"op": "stop"})
             case "ask":
-                kind = text_of(message, "what")
+                kind = str_field(message, "what")
                 if kind in _BLOCKING:
                     arguments = (worker, kind, message)
                     try:
                         threading.Thread(target=self._handle_blocking, args=arguments, name=kind, daemon=True).start()
                     except RuntimeError as exc:  # thread limit: fail the request, not the node
                         logger.warning("cannot handle a client's request (%s): %s", kind, exc)
-                        self._send(worker, {"op": "answer", "n": number_of(message, "n"), "problem": str(exc)})
+                        self._send(worker, {"op": "answer", "n": int_field(message, "n"), "problem": str(exc)})
                     return
                 self._send(
-                    worker, {"op": "answer", "n": number_of(message, "n"), **self._handle_request(kind, message)}
+                    worker, {"op": "answer", "n": int_field(message, "n"), **self._handle_request(kind, message)}
                 )
             case "dump":
-                uuid, server_id = text_of(message, "uuid"), number_of(message, "server_id")
-                conn_id = number_of(message, "id")
+                uuid, server_id = str_field(message, "uuid"), int_field(message, "server_id")
+                conn_id = int_field(message, "id")
                 with self._lock:
                     self._table.apply_message(worker.slot, message)
                     others = self._table.workers_with_replica(uuid, server_id, conn_id)
@@ -525,7 +525,7 @@ class Supervisor:
         response = self._handle_request(kind, message)
         with self._wake_lock:  # excludes `stop`, as in `wake`
             if self._wake_fds:
-                self._call_soon(lambda: self._send(worker, {"op": "answer", "n": number_of(message, "n"), **response}))
+                self._call_soon(lambda: self._send(worker, {"op": "answer", "n": int_field(message, "n"), **response}))
 
     def _handle_purge(self, message: Message) -> Message:
         to, before = message.get("to"), message.get("before")
@@ -564,10 +564,10 @@ class Supervisor:
                 with self._lock:
                     return {"rows": [process_to_json(process) for process in self._table.processes()]}
             case "kill":
-                conn_id, query_only = number_of(message, "id"), bool(message.get("query"))
+                conn_id, query_only = int_field(message, "id"), bool(message.get("query"))
                 return {"end": self._kill_connection(conn_id, owner_in(message), query_only=query_only)}
             case "query":
-                return self._admit_query(number_of(message, "id"))
+                return self._admit_query(int_field(message, "id"))
             case "purge":
                 return self._handle_purge(message)
             case "source":
@@ -578,7 +578,7 @@ class Supervisor:
                     return {}
                 return {"index": self._ask_source(kind, seconds)}
             case "mend":
-                return {"mended": self._wait_repaired(number_of(message, "entry"), _timeout_of(message))}
+                return {"mended": self._wait_repaired(int_field(message, "entry"), _timeout_of(message))}
             case "fetch":
                 return self._handle_fetch(message)
             case _:
@@ -586,7 +586,7 @@ class Supervisor:
 
     def _handle_fetch(self, message: Message) -> Message:
         try:
-            self._fetch(number_of(message, "entry"), _timeout_of(message))
+            self._fetch(int_field(message, "entry"), _timeout_of(message))
         except StoreError as exc:
             return {"later": str(exc)}
         return {}

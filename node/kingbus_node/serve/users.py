@@ -141,7 +141,7 @@ def replication_user(path: Path) -> str | None:
     return next((name for name, user in accounts.items() if Privilege.REPLICATION_SLAVE in user.privileges), None)
 
 
-def clear_password(path: Path, user: str) -> str | None:
+def plaintext_password(path: Path, user: str) -> str | None:
     """Return a user's plaintext password, or None if the users file does not have it."""
     file = path / _LIST if path.is_dir() else path
     try:
@@ -165,7 +165,7 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
         raise UsersError(f"{path}: is empty. List the users, or write [] to give every user all privileges")
     items = [] if document.value is None else document.value
     if not isinstance(items, list):
-        raise UsersError(f"{path}: expected a list of users, found {_kind(items)}")
+        raise UsersError(f"{path}: expected a list of users, found {_describe_type(items)}")
 
     def place(number: int, key: str) -> str:
         line = document.line(number, key)
@@ -176,7 +176,7 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
     for number, item in enumerate(items):
         where = functools.partial(place, number)
         try:
-            account, extra = _account(where, item, path.parent)
+            account, extra = _parse_user(where, item, path.parent)
         except _NoPasswordError as problem:
             if missing is None:
                 raise
@@ -212,18 +212,18 @@ def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]
     return accounts | listed, (directory, *files, *excluded)
 
 
-def _kind(value: object) -> str:
+def _describe_type(value: object) -> str:
     kinds = {dict: "a mapping", list: "a list", str: "a string", bool: "true or false", type(None): "nothing"}
     return kinds.get(type(value), "a number")
 
 
-def _account(where: Callable[[str], str], item: object, directory: Path) -> tuple[User, list[Path]]:
+def _parse_user(where: Callable[[str], str], item: object, directory: Path) -> tuple[User, list[Path]]:
     """Parse one item of the users list. Return the user and the password files that the item names.
 
     `where` returns a key's location for error messages, or the item's location for "".
     """
     if not isinstance(item, Mapping):
-        raise UsersError(f"{where('')}: expected a mapping with user and password, found {_kind(item)}")
+        raise UsersError(f"{where('')}: expected a mapping with user and password, found {_describe_type(item)}")
     for key in item:
         if key not in _KEYS:
             # Without a value it may be a password, or the rest of one: {password:secret} and {password: with, comma}.
@@ -232,7 +232,7 @@ def _account(where: Callable[[str], str], item: object, directory: Path) -> tupl
     user = item.get("user")
     if not isinstance(user, str) or not 1 <= len(user) <= _MAX_USER_CHARACTERS:
         raise UsersError(
-            f"{where('user')}: expected a name of 1 to {_MAX_USER_CHARACTERS} characters, found {_kind(user)}"
+            f"{where('user')}: expected a name of 1 to {_MAX_USER_CHARACTERS} characters, found {_describe_type(user)}"
         )
     given = [name for name in _CREDENTIAL_KEYS if item.get(name) is not None]
     if len(given) != 1:
@@ -240,15 +240,17 @@ def _account(where: Callable[[str], str], item: object, directory: Path) -> tupl
         raise UsersError(f"{where('')} ({user}): expected one of {', '.join(_CREDENTIAL_KEYS)}, found {found}")
     kind, credential = given[0], item[given[0]]
     if not isinstance(credential, str):
-        raise UsersError(f"{where(kind)} ({user}): expected a string (put it in quotes), found {_kind(credential)}")
+        raise UsersError(
+            f"{where(kind)} ({user}): expected a string (put it in quotes), found {_describe_type(credential)}"
+        )
     # A key whose items are commented out is null. It must not count as absent, which allows everything.
-    plugins = _plugins(where("plugins"), user, item["plugins"]) if "plugins" in item else None
+    plugins = _parse_plugins(where("plugins"), user, item["plugins"]) if "plugins" in item else None
     account = _with_credential(where(kind), user, kind, credential, plugins, directory)
     if plugins is not None and plugins != account.plugins:
         raise UsersError(f"{where('plugins')} ({user}): this auth_string is for {account.plugins[0]} only")
     if "privileges" in item:
-        account.privileges = _privileges(where("privileges"), user, item["privileges"])
-    account.require_tls = _boolean(where("require_tls"), user, item.get("require_tls", False))
+        account.privileges = _parse_privileges(where("privileges"), user, item["privileges"])
+    account.require_tls = _parse_boolean(where("require_tls"), user, item.get("require_tls", False))
     if "query_as" in item:
         account.query_as = _query_account(f"{where('query_as')} ({user})", user, item["query_as"], directory)
     return account, _password_files(item, directory)
@@ -265,7 +267,7 @@ def _query_account(where: str, user: str, given: object, directory: Path) -> Que
         raise UsersError(f"{where}: expected a mapping with user and either password or password_file")
     for key, value in given.items():
         if not isinstance(value, str):
-            raise UsersError(f"{where}: {key} must be a string (put it in quotes), found {_kind(value)}")
+            raise UsersError(f"{where}: {key} must be a string (put it in quotes), found {_describe_type(value)}")
     if not 1 <= len(given["user"]) <= _MAX_USER_CHARACTERS:
         raise UsersError(f"{where}: expected a user name of 1 to {_MAX_USER_CHARACTERS} characters")
     if "password" in given:
@@ -292,25 +294,25 @@ def _password_file(file: Path, user: str) -> bytes:
         raise
 
 
-def _privileges(where: str, user: str, given: object) -> Privileges:
+def _parse_privileges(where: str, user: str, given: object) -> Privileges:
     if given is None:
         raise UsersError(f"{where} ({user}): has no items. List the privileges, or write [] for none or [ALL] for all")
     names = ", ".join(Privilege)
     if not isinstance(given, list) or any(not isinstance(name, str) for name in given):
-        raise UsersError(f"{where} ({user}): expected a list of {names} or ALL, found {_kind(given)}")
+        raise UsersError(f"{where} ({user}): expected a list of {names} or ALL, found {_describe_type(given)}")
     try:
         return privileges_of(given)
     except ValueError as unknown:
         raise UsersError(f"{where} ({user}): unknown privilege {str(unknown)!r}: expected {names} or ALL") from None
 
 
-def _boolean(where: str, user: str, given: object) -> bool:
+def _parse_boolean(where: str, user: str, given: object) -> bool:
     if not isinstance(given, bool):
-        raise UsersError(f"{where} ({user}): expected true or false, found {_kind(given)}")
+        raise UsersError(f"{where} ({user}): expected true or false, found {_describe_type(given)}")
     return given
 
 
-def _plugins(where: str, user: str, given: object) -> tuple[Plugin, ...]:
+def _parse_plugins(where: str, user: str, given: object) -> tuple[Plugin, ...]:
     names = [str(plugin) for plugin in Plugin]
     if not isinstance(given, list) or not given or any(name not in names for name in given):
         raise UsersError(f"{where} ({user}): expected a list of {' and '.join(names)}")

@@ -54,9 +54,9 @@ from kingbus_node.util.control import (
     Json,
     Message,
     PendingRequests,
-    number_of,
+    int_field,
     owner_in,
-    text_of,
+    str_field,
 )
 from kingbus_node.util.limits import raise_open_file_limit
 from kingbus_node.wire.commands import DumpRequest
@@ -169,7 +169,7 @@ class Worker:
                     self._reader.close_purged()
                     last_heartbeat = time.monotonic()
                 self._enforce_lease()
-                if self._stop_deadline is not None and self._drained(self._stop_deadline):
+                if self._stop_deadline is not None and self._drain_sessions(self._stop_deadline):
                     return 0
         except ControlClosedError as exc:
             logger.warning("the core process is gone; this serve process is exiting: %s", exc)
@@ -180,17 +180,17 @@ class Worker:
         if received is None:
             return
         message, sock = received
-        match text_of(message, "op"):
+        match str_field(message, "op"):
             case "accept":
-                self._accept(number_of(message, "id"), text_of(message, "host"), number_of(message, "port"), sock)
+                self._accept(int_field(message, "id"), str_field(message, "host"), int_field(message, "port"), sock)
             case "evict":
-                except_id = number_of(message, "besides")
-                uuid, server_id = text_of(message, "uuid"), number_of(message, "server_id")
+                except_id = int_field(message, "besides")
+                uuid, server_id = str_field(message, "uuid"), int_field(message, "server_id")
                 for dump in self._registry.dumps():
                     if dump.id != except_id and dump.is_same_replica(uuid or None, server_id):
                         dump.request_stop(StopReason.DUPLICATE)
             case "kill":
-                self.kill_local(number_of(message, "id"), owner_in(message), query_only=bool(message.get("query")))
+                self.kill_local(int_field(message, "id"), owner_in(message), query_only=bool(message.get("query")))
             case "serving":
                 self._not_serving = None
             case "answer":
@@ -207,7 +207,7 @@ class Worker:
             self._not_serving = "stopping"
             self._registry.stop_all(StopReason.SHUTDOWN, closing=True)
 
-    def _drained(self, deadline: float) -> bool:
+    def _drain_sessions(self, deadline: float) -> bool:
         with self._sessions_lock:
             sessions = list(self._sessions.values())
         expired = time.monotonic() >= deadline
@@ -308,7 +308,7 @@ class Worker:
         """Return the process list rows of this worker, by connection id."""
         with self._sessions_lock:
             sessions = list(self._sessions.values())
-        return {session.info.connection_id: session.process() for session in sessions}
+        return {session.info.connection_id: session.processlist_row() for session in sessions}
 
     # -- dumps
 
@@ -333,7 +333,7 @@ class Worker:
     def source_catch_up_index(self, seconds: float) -> int | None:
         return self._ask_source("level", seconds)
 
-    def unlogged_gtids_index(self, seconds: float) -> int | None:
+    def unlogged_changes(self, seconds: float) -> int | None:
         return self._ask_source("untold", seconds)
 
     def _ask_source(self, kind: str, seconds: float) -> int | None:
@@ -491,7 +491,7 @@ class _ArchiveFetcher:
             response = self._worker.request("fetch", _FETCH_SECONDS, entry=index, within=_FETCH_SECONDS)
         except MySQLError as exc:
             raise RetryLaterError(str(exc)) from exc
-        if text := text_of(response, "later"):
+        if text := str_field(response, "later"):
             raise RetryLaterError(text)
 
 
@@ -520,7 +520,7 @@ class _NodeServices:
         if outcome is KillOutcome.UNKNOWN:
             advice = "the connection may still be ended"
             response = self._worker.request("kill", advice=advice, id=connection_id, owner=owner, query=query_only)
-            outcome = KillOutcome(text_of(response, "end"))
+            outcome = KillOutcome(str_field(response, "end"))
         return outcome
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
@@ -528,7 +528,7 @@ class _NodeServices:
         response = self._worker.request("purge", _PURGE_SECONDS, advice=advice, to=to_file, before=before)
         if response.get("unknown"):
             raise error(ErrorCode.UNKNOWN_TARGET_BINLOG, "Target log not found in binlog index")
-        if problem := text_of(response, "problem"):
+        if problem := str_field(response, "problem"):
             raise error(ErrorCode.UNKNOWN_ERROR, problem)
         match response.get("done"):
             case [str(oldest), int(purged), int(held), int(readers)]:
@@ -538,7 +538,7 @@ class _NodeServices:
 
     def source_status(self) -> dict[str, str | int | None]:
         response = self._worker.request("source")
-        if problem := text_of(response, "problem"):
+        if problem := str_field(response, "problem"):
             raise error(ErrorCode.UNKNOWN_ERROR, problem)
         status = response.get("status")
         if not isinstance(status, dict):

@@ -256,7 +256,7 @@ class Batcher:
         at = 0
         for i in np.flatnonzero(special[:good]).tolist():
             self._process(block, at, i)
-            self._special(block, i, bool(has_checksum[i]))
+            self._process_special(block, i, bool(has_checksum[i]))
             at = i + 1
         self._process(block, at, good)
         if wrong is not None:
@@ -375,7 +375,7 @@ class Batcher:
         if self._repeated is None and np.isin(events.type[low:high], GTID_EVENTS).any():
             raise self._diverged("the source sends new transactions at positions where the log has others")
         self._compare(block.buffer[block.start_of(low) : block.start_of(high)])
-        acked = block.acked(block.packet_of(low), block.packet_of(high)) is not None
+        acked = block.last_ack_packet(block.packet_of(low), block.packet_of(high)) is not None
         if block.is_partial(high):
             self._unfinished = _Unfinished(repeated=True, position=end_pos - block.missing, ack=acked)
         elif acked:
@@ -422,7 +422,7 @@ class Batcher:
         if cut:
             completes = len(found) > 0 and int(found.ends[-1]) == high - low - 1
             delta = found.delta(len(found) - 1, len(found)) if completes else b""
-            acked = block.acked(block.packet_of(high - 1), block.packet_of(high)) is not None
+            acked = block.last_ack_packet(block.packet_of(high - 1), block.packet_of(high)) is not None
             ended = bool(safe[-1])
             self._unfinished = _Unfinished(False, int(ends[-1]) - block.missing, acked, ended, int(completes), delta)
             safe = safe.copy()
@@ -432,7 +432,7 @@ class Batcher:
         if len(stops) and self._builder.fragmented:
             at = int(stops[0]) + 1
             done = int(np.searchsorted(found.ends, at))
-            self._builder.add_open(block.pending(low, low + at, ends[:at], found.delta(0, done), done))
+            self._builder.add_open(block.pending_entry(low, low + at, ends[:at], found.delta(0, done), done))
             self._builder.close_open(last=True)
         elif len(stops):
             self._builder.complete()
@@ -443,7 +443,7 @@ class Batcher:
             stop = int(stops[min(full, len(stops) - 1)]) + 1
             known = int(np.searchsorted(found.ends, stop))
             delta = found.delta(done, known) if known > done else b""
-            self._builder.add_whole(block.pending(low + at, low + stop, ends[at:stop], delta, known - done))
+            self._builder.add_whole(block.pending_entry(low + at, low + stop, ends[at:stop], delta, known - done))
             if full < len(stops):
                 self._builder.close_whole()
             at, done = stop, known
@@ -474,7 +474,7 @@ class Batcher:
             start = self._builder.open.start if self._builder.open is not None else block.start_of(low + at)
             stop = min(int(np.searchsorted(limits, start + _FRAGMENTS * self._target)) + 1, len(ends))
             stop = max(stop, at + 1)
-            self._builder.add_open(block.pending(low + at, low + stop, ends[at:stop]))
+            self._builder.add_open(block.pending_entry(low + at, low + stop, ends[at:stop]))
             self._builder.fragment_if_big()
             at = stop
 
@@ -528,7 +528,7 @@ class Batcher:
 
     # Special events
 
-    def _special(self, block: FrameEvents, i: int, has_checksum: bool) -> None:
+    def _process_special(self, block: FrameEvents, i: int, has_checksum: bool) -> None:
         events = block.events
         kind, log_pos = int(events.type[i]), int(events.log_pos[i])
         artificial = bool(events.flags[i] & EventFlag.ARTIFICIAL)
@@ -540,9 +540,9 @@ class Batcher:
             self._announce(Rotate.parse(event, has_checksum))
             self._drop(block, i)
         elif kind == EventType.FORMAT_DESCRIPTION:
-            self._format(block, i, bytes(event))
+            self._process_format(block, i, bytes(event))
         elif kind in _HEARTBEATS:
-            self._heartbeat(Heartbeat.parse(event, has_checksum))
+            self._process_heartbeat(Heartbeat.parse(event, has_checksum))
             self._drop(block, i)
         elif artificial or (kind == EventType.START_ENCRYPTION and not log_pos):
             self._drop(block, i)
@@ -565,7 +565,7 @@ class Batcher:
             raise StreamError(f"{rotate.name}: expected a position of at least 4, found {rotate.position}")
         self._announced = (rotate.name, rotate.position)
 
-    def _format(self, block: FrameEvents, i: int, event: bytes) -> None:
+    def _process_format(self, block: FrameEvents, i: int, event: bytes) -> None:
         """Process a FORMAT_DESCRIPTION, which starts a new file or repeats the start of the log's last one."""
         if self._announced is None:
             raise StreamError(f"expected events of {self._file}, found another FORMAT_DESCRIPTION at {self._pos}")
@@ -606,7 +606,7 @@ class Batcher:
         self._served = served_name(name, self._served)
         self._log_end, self._closed, self._repeated, self._skip_to = 0, False, None, None
         self._tracker.feed(block.buffer, block.slice(i, i + 1))
-        pending = block.pending(i, i + 1, np.array([head]))
+        pending = block.pending_entry(i, i + 1, np.array([head]))
         pending.flags, pending.file = Flag.FILE_START, SourceFile(self._served, name)
         self._builder.add_whole(pending)
         self._pos = head
@@ -621,7 +621,7 @@ class Batcher:
         start = int(block.events.start[i])
         block.buffer[start : start + len(head)] = head
 
-    def _heartbeat(self, heartbeat: Heartbeat) -> None:
+    def _process_heartbeat(self, heartbeat: Heartbeat) -> None:
         """Process a heartbeat: the source is idle, or has skipped transactions up to a position."""
         self._positioned = True
         if heartbeat.name == self._file and heartbeat.position > self._pos:

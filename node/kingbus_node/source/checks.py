@@ -152,7 +152,7 @@ def with_purged(connection: SourceConnection, info: SourceInfo) -> SourceInfo:
     if info.flavor is Flavor.MYSQL:
         return info
     with _refusing_bad_replies(connection):
-        purged, first = _mariadb_oldest(connection)
+        purged, first = _oldest_file_gtids(connection)
     return replace(info, purged=purged, first=first)
 
 
@@ -184,7 +184,7 @@ def _check_and_register(
             f"the source at {connection.endpoint} has binlog_storage_engine = {engine}, which is not supported: "
             "Kingbus needs binlog files in the traditional format. Remove that option and restart the server"
         )
-    clusters = _clusters(connection, replica)
+    clusters = _check_cluster_chain(connection, replica)
     replicates = _refuse_replica(connection, flavor, replica)
     query = _query_mysql if flavor is Flavor.MYSQL else _query_mariadb
     info = query(connection, settings, replica, int(heartbeat * 1e9), version, server_id, clock_offset)
@@ -223,7 +223,7 @@ def _running_channels(connection: SourceConnection, flavor: Flavor) -> Sequence[
         return ()
 
 
-def _clusters(connection: SourceConnection, replica: ReplicaIdentity) -> str:
+def _check_cluster_chain(connection: SourceConnection, replica: ReplicaIdentity) -> str:
     """Return the chain of Kingbus clusters that feed the source, or ''. Raises Refused if it includes this cluster."""
     clusters = _variable(connection, "kingbus_clusters") or ""
     if not clusters:
@@ -373,7 +373,7 @@ def _escaped(file: str) -> str:
     return file.replace("\\", "\\\\").replace("'", "\\'")
 
 
-def _mariadb_oldest(connection: SourceConnection) -> tuple[MariadbState, MariadbGtid | None]:
+def _oldest_file_gtids(connection: SourceConnection) -> tuple[MariadbState, MariadbGtid | None]:
     """Return the GTID position before the oldest binlog file, and that file's first GTID.
     Returns an empty state and None if the account lacks the privilege, or the file was just purged.
     """

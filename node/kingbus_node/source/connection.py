@@ -427,7 +427,7 @@ class SourceConnection:
             hint = text_files.password_hint(password)
             if _code(error) == ER.ACCESS_DENIED_ERROR and hint and login is None and settings.password_file is not None:
                 what += f" (the password in {settings.password_file} {hint})"
-            raise _translated(error, what) from error
+            raise _translate_error(error, what) from error
         except BaseException as error:
             sock.close()
             if isinstance(error, Exception) and not isinstance(error, SourceError):
@@ -473,7 +473,7 @@ class SourceConnection:
             with self._client.cursor() as cursor:
                 yield cursor
         except pymysql.err.MySQLError as error:
-            translated = _translated(error, "a statement failed")
+            translated = _translate_error(error, "a statement failed")
             if isinstance(translated, Refused | QueryError) or not self._client.open:
                 raise translated from error
             raise QueryError(_code(error), _text(error)) from error
@@ -486,7 +486,7 @@ class SourceConnection:
             what = "a command failed"
             if command[0] == COMMAND.COM_REGISTER_SLAVE:
                 what = "cannot register as a replica (source.user needs the REPLICATION SLAVE privilege)"
-            raise _translated(error, what) from error
+            raise _translate_error(error, what) from error
 
     def detach(self, wakeup: Wakeup) -> DumpSocket:
         """Hand the socket to the caller, which speaks the protocol itself from here on."""
@@ -625,7 +625,7 @@ def _text(error: pymysql.err.MySQLError) -> str:
     return str(error.args[-1]) if error.args else type(error).__name__
 
 
-def _translated(error: pymysql.err.MySQLError, what: str) -> SourceError:
+def _translate_error(error: pymysql.err.MySQLError, what: str) -> SourceError:
     """Translate a PyMySQL error: Refused if an administrator must act, Disconnected if a retry may help."""
     code, text = _code(error), _text(error)
     cause = getattr(error, "original_exception", None)

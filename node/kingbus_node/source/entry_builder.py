@@ -127,12 +127,12 @@ class FrameEvents:
     def is_partial(self, high: int) -> bool:
         return high == len(self.events) and self.missing != COMPLETE
 
-    def acked(self, low_packet: int, high_packet: int) -> int | None:
+    def last_ack_packet(self, low_packet: int, high_packet: int) -> int | None:
         """Return the last packet from `low_packet` to `high_packet - 1` that needs an acknowledgement, or None."""
         at = bisect_left(self._acks, high_packet)
         return self._acks[at - 1] if at and self._acks[at - 1] >= low_packet else None
 
-    def pending(self, low: int, high: int, ends: Ints, delta: bytes = b"", transactions: int = 0) -> PendingEntry:
+    def pending_entry(self, low: int, high: int, ends: Ints, delta: bytes = b"", transactions: int = 0) -> PendingEntry:
         """Return events `low` to `high - 1` as a pending entry. `ends`: their end positions in the source's file."""
         events = self.events
         begin, end = self.packet_of(low), self.packet_of(high)
@@ -140,7 +140,7 @@ class FrameEvents:
         if self.is_partial(high):
             end_pos -= self.missing
             whole = self.packet_of(high - 1)  # an incomplete event cannot be acknowledged yet
-        acked = self.acked(begin, whole)
+        acked = self.last_ack_packet(begin, whole)
         ack = None if acked is None else int(ends[int(np.searchsorted(events.packet[low:high], acked))])
         return PendingEntry(
             start=self.start_of(low),

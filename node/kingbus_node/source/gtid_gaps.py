@@ -132,7 +132,7 @@ def domains_behind(log_gtids: MariadbState, info: SourceInfo, deleted: Collectio
     """
     source_gtids, position = info.executed, log_gtids.position()
     assert isinstance(source_gtids, MariadbState)
-    lost = [gtid for gtid in position.values() if not source_gtids.has(gtid) and not _applied(gtid, info)]
+    lost = [gtid for gtid in position.values() if not source_gtids.has(gtid) and not _has_applied(gtid, info)]
     if len(lost) == len(position):
         return lost  # an empty server knows no domain at all
     return [
@@ -142,7 +142,7 @@ def domains_behind(log_gtids: MariadbState, info: SourceInfo, deleted: Collectio
     ]
 
 
-def _applied(gtid: MariadbGtid, info: SourceInfo) -> bool:
+def _has_applied(gtid: MariadbGtid, info: SourceInfo) -> bool:
     """Return whether a MariaDB server has applied a GTID as a replica, even if it did not log it."""
     newest = info.applied.newest(gtid.domain)
     return newest is not None and newest.sequence >= gtid.sequence

@@ -77,7 +77,7 @@ def refuse_reused_gtid(
     `head`: the FORMAT_DESCRIPTION event of the log's last file.
     """
     has_checksum = format_checksum(head) is ChecksumAlgorithm.CRC32
-    known, before = _newest(log, has_checksum)
+    known, before = _newest_transaction(log, has_checksum)
     request = None if known is None else _dump_request(known.gtid, before, info, log, server_id)
     if known is None or request is None:
         return
@@ -103,7 +103,7 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_du
     """Return a GTID that was reused by a MySQL server that lacks part of the log; '' if none is found.
     This must be checked before the missing transactions are replayed to the server, which would hide the reuse.
     """
-    newest = _first_missing(log, info)
+    newest = _first_missing_index(log, info)
     for index in range(newest, max(log.first_index, newest - _MAX_ENTRIES) - 1, -1):
         entry = log.read(index)
         events = [
@@ -122,7 +122,7 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_du
     return ""
 
 
-def _first_missing(log: ReadableLog, info: SourceInfo) -> int:
+def _first_missing_index(log: ReadableLog, info: SourceInfo) -> int:
     low, high = log.first_index, log.state.index
     while low < high:
         middle = (low + high) // 2
@@ -142,11 +142,11 @@ def _has_checksums(log: ReadableLog, index: int) -> bool:
     return head[4] == EventType.FORMAT_DESCRIPTION and format_checksum(head) is ChecksumAlgorithm.CRC32
 
 
-def _newest(log: ReadableLog, has_checksum: bool) -> tuple[_Transaction | None, MariadbGtid | None]:
+def _newest_transaction(log: ReadableLog, has_checksum: bool) -> tuple[_Transaction | None, MariadbGtid | None]:
     """Return the log's newest transaction and, for MariaDB, the preceding GTID in the same domain."""
     known: _Transaction | None = None
     latest, view_change = 0, False
-    for event in _backwards(log):
+    for event in _events_newest_first(log):
         header = EventHeader.parse(event)
         latest = max(latest, header.timestamp)
         view_change = view_change or header.type == EventType.VIEW_CHANGE
@@ -165,7 +165,7 @@ def _newest(log: ReadableLog, has_checksum: bool) -> tuple[_Transaction | None, 
     return known, None
 
 
-def _backwards(log: ReadableLog) -> Iterator[memoryview]:
+def _events_newest_first(log: ReadableLog) -> Iterator[memoryview]:
     for _, entry in itertools.islice(data_entries(log, log.state), _MAX_ENTRIES):
         view = memoryview(entry.payload)
         for packet in reversed(entry.packets.tolist()):

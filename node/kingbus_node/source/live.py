@@ -93,7 +93,7 @@ class LiveIngest:
             if index is None:
                 return False
             self.unproposed = None
-            self._queue.proposed(batch, index)
+            self._queue.record_proposal(batch, index)
             self._on_batch()
         return True
 

@@ -96,7 +96,7 @@ class _FullAuthPlugin:
             return client.exchange(self.scramble_response())
         data: bytes = packet.get_all_data()[1:]  # type: ignore[no-untyped-call]
         if self._key_requested:
-            return client.exchange(self._encrypted(data))
+            return client.exchange(self._encrypt_password(data))
         if data == bytes((FAST_AUTH_OK,)):
             if not self._trusts():
                 client.warnings = (f"{client.host} {_CACHED_WARNING} {_KEY_ADVICE}",)
@@ -124,7 +124,7 @@ class _FullAuthPlugin:
         settings = self._client.settings
         return settings.public_key_file is not None or settings.get_public_key
 
-    def _encrypted(self, pem: bytes) -> bytes:
+    def _encrypt_password(self, pem: bytes) -> bytes:
         """Encrypt the password for the server's key `pem`: append NUL, XOR with the scramble, then RSA-OAEP."""
         client = self._client
         file = client.settings.public_key_file

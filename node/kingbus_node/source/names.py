@@ -16,7 +16,7 @@ def split(name: str) -> tuple[str, int | None]:
     return (match["base"], int(match["number"])) if match else (name, None)
 
 
-def following(name: str, count: int) -> Iterator[str]:
+def next_file_names(name: str, count: int) -> Iterator[str]:
     """Yield the `count` file names that follow `name`, or nothing if it has no number."""
     base, number = split(name)
     if number is not None:

@@ -75,7 +75,7 @@ class ProposalQueue:
         self._thread: threading.Thread | None = None
         self._last = consensus.last_index
         self.committed_at = 0.0
-        """When the source committed the position that `committed` returned last, in Unix seconds."""
+        """When the source committed the position that `take_ack_position` returned last, in Unix seconds."""
         self._acks: deque[Acknowledgement] = deque()
 
     def __enter__(self) -> Self:
@@ -136,7 +136,7 @@ class ProposalQueue:
             self._changed.wait_for(lambda: self._failure or not self._waiting)
             self.check()
 
-    def committed(self, index: int) -> tuple[str, int] | None:
+    def take_ack_position(self, index: int) -> tuple[str, int] | None:
         """Return the last new position, if any, to acknowledge now that entries up to `index` are committed."""
         due = None
         while self._acks and self._acks[0].index <= index:
@@ -147,9 +147,9 @@ class ProposalQueue:
         return due.position
 
     def _propose(self, batch: Batch) -> None:
-        self.proposed(batch, self._consensus.propose(batch.entries))
+        self.record_proposal(batch, self._consensus.propose(batch.entries))
 
-    def proposed(self, batch: Batch, last: int) -> None:
+    def record_proposal(self, batch: Batch, last: int) -> None:
         """Record that `batch` is in the log up to index `last`. From outside the queue, call it only while `empty`."""
         self._last = last
         if batch.ack_position is not None:

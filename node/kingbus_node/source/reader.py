@@ -62,7 +62,7 @@ from kingbus_node.source.gtid_reuse import refuse_reused_gtid
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.metadata import KEY_SEMI_SYNC, source_identity, source_metadata, unlogged_after_switch
-from kingbus_node.source.names import following
+from kingbus_node.source.names import next_file_names
 from kingbus_node.source.proposal_queue import ProposalQueue, Proposer
 from kingbus_node.source.refusals import classify
 from kingbus_node.source.requests import semi_sync_ack
@@ -594,7 +594,7 @@ class SourceReader:
         after_gap = state.flavor is not None and file_id + 1 in accepted_purged(state.flavor, state.metadata)
         if served is not None and (plan.base is not None or plan.last_file is None or after_gap):
             # A replica that got the last ROTATE will ask for the next name. Skip it: the new file does not follow on.
-            served = next(following(served, 1), served)
+            served = next(next_file_names(served, 1), served)
         batcher = Batcher(
             framer,
             info,
@@ -605,7 +605,7 @@ class SourceReader:
             counters=self._counters,
             target=self._entry_bytes,
         )
-        changes = _changes(state, info, plan, self._pending_switch())
+        changes = _metadata_changes(state, info, plan, self._pending_switch())
         if variables is not None and (KEY_SOURCE in changes or variables != stored_variables(state.metadata)):
             changes[KEY_VARIABLES] = variables.to_metadata(info.identity)
         self._batcher = batcher
@@ -617,10 +617,10 @@ class SourceReader:
             except DumpError as end:
                 self._propose(batcher, queue, changes, everything=True)
                 queue.drain()
-                by_position = _unconfirmed(plan, batcher)
-                raise classify(end, by_position=by_position, purged=_purged(state, info, plan)) from end
+                by_position = _is_start_unconfirmed(plan, batcher)
+                raise classify(end, by_position=by_position, purged=_describe_purged_gap(state, info, plan)) from end
             except StreamError as error:
-                if plan.last_file is None or not _unconfirmed(plan, batcher):
+                if plan.last_file is None or not _is_start_unconfirmed(plan, batcher):
                     raise
                 raise Diverged(
                     f"the log has an event at position {plan.position} of {plan.last_file.file.source_name}, but the "
@@ -716,7 +716,7 @@ class SourceReader:
         """
 
         def acknowledge(index: int) -> None:
-            position = queue.committed(index)
+            position = queue.take_ack_position(index)
             if position is not None:
                 link.send_nowait(semi_sync_ack(*position))
                 self._acks += 1
@@ -812,7 +812,7 @@ class SourceReader:
 
     def _acknowledge(self, link: DumpSocket, batcher: Batcher, queue: ProposalQueue) -> None:
         """Acknowledge events that are now committed, or that the log already had."""
-        repeated, committed = batcher.take_pending_ack(), queue.committed(self._commit_index)
+        repeated, committed = batcher.take_pending_ack(), queue.take_ack_position(self._commit_index)
         if (position := committed or repeated) is not None:
             link.send(semi_sync_ack(*position))
             self._acks += 1
@@ -820,19 +820,19 @@ class SourceReader:
             self._on_ack(time.time() - queue.committed_at)
 
 
-def _unconfirmed(plan: Plan, batcher: Batcher) -> bool:
+def _is_start_unconfirmed(plan: Plan, batcher: Batcher) -> bool:
     """Return whether a dump by position has yet to deliver an event that confirms its start position."""
     return plan.position is not None and not batcher.positioned and batcher.position[1] <= plan.position
 
 
-def _purged(state: LogState, info: SourceInfo, plan: Plan) -> str:
+def _describe_purged_gap(state: LogState, info: SourceInfo, plan: Plan) -> str:
     log_gtids = state.executed if state.file is not None else plan.base
     if not isinstance(info.purged, MariadbState):
         return ""
     return describe_purged(log_gtids if isinstance(log_gtids, MariadbState) else MariadbState(), info.purged)
 
 
-def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | None) -> dict[str, Json]:
+def _metadata_changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | None) -> dict[str, Json]:
     """Return the changes to the cluster metadata that describe this source."""
     changes: dict[str, Json] = {}
     if state.flavor is None:
@@ -851,7 +851,7 @@ def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | Non
         elif isinstance(unlogged, dict) and (left := unlogged_after_switch(unlogged, info)) != unlogged:
             changes[KEY_UNLOGGED] = dict(left) or None
     if switch is not None and (switch.reset_log or KEY_DISCARDED in state.metadata):
-        changes[KEY_DISCARDED] = _abandoned_gtids(state, info, switch)
+        changes[KEY_DISCARDED] = _discarded_gtids(state, info, switch)
     if reset_log:
         logger.warning("resetting the log, as requested with --reset-log: all its transactions are discarded")
         changes |= {KEY_RESET: state.file_id + 1, KEY_ACCEPTED_PURGED: None, KEY_UNLOGGED: None}
@@ -863,7 +863,7 @@ def _changes(state: LogState, info: SourceInfo, plan: Plan, switch: Switch | Non
     return changes
 
 
-def _abandoned_gtids(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
+def _discarded_gtids(state: LogState, info: SourceInfo, switch: Switch) -> str | None:
     """Return the GTIDs that log resets discarded and the source lacks. None for MariaDB, which needs no such record."""
     if not isinstance(state.executed, GtidSet) or not isinstance(info.executed, GtidSet):
         return None

@@ -46,7 +46,7 @@ from kingbus_node.source.gtid_gaps import (
 )
 from kingbus_node.source.gtid_reuse import find_reuse_risk, reappeared_error
 from kingbus_node.source.metadata import inherited_state, source_identity, unlogged_gtids
-from kingbus_node.source.names import following
+from kingbus_node.source.names import next_file_names
 from kingbus_node.source.settings import Switch, accepted_missing
 from kingbus_node.store.entry import Flag, Json
 from kingbus_node.store.readable import ReadableLog, data_entries
@@ -290,8 +290,8 @@ def _is_confirmed(
     at_end = gtid_position(file.source_name, file.end_pos)
     source_gtids = info.executed
     assert isinstance(source_gtids, MariadbState)
-    known = _of_domains(log_gtids, source_gtids)
-    if at_end is not None and _of_domains(at_end, source_gtids) == known and (known or not log_gtids):
+    known = _position_without_deleted(log_gtids, source_gtids)
+    if at_end is not None and _position_without_deleted(at_end, source_gtids) == known and (known or not log_gtids):
         return True
     if gtid_position(file.source_name, FIRST_POSITION) is None:
         return False  # the source has purged the file
@@ -304,7 +304,7 @@ def _is_confirmed(
     )
 
 
-def _of_domains(state: MariadbState, source_gtids: MariadbState) -> dict[int, MariadbGtid]:
+def _position_without_deleted(state: MariadbState, source_gtids: MariadbState) -> dict[int, MariadbGtid]:
     """Return the newest GTIDs of `state`, without the deleted domains that the source's older files still list."""
     return {domain: gtid for domain, gtid in state.position().items() if source_gtids.newest(domain) is not None}
 
@@ -317,7 +317,7 @@ def _next_file(
     """
     if gtid_position(file.source_name, FIRST_POSITION) is not None:
         return None
-    for name in following(file.source_name, _PURGED_FILES):
+    for name in next_file_names(file.source_name, _PURGED_FILES):
         before = gtid_position(name, FIRST_POSITION)
         if before is not None:
             return name if before.position() == log_gtids.position() else None

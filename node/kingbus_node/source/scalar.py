@@ -127,7 +127,7 @@ class ScalarParser:
             if checksums and crc32(event) != VALID_CRC:
                 return None
             if state == _BETWEEN:
-                if not self._begins(kind, event, trailer):
+                if not self._begins_transaction(kind, event, trailer):
                     return None
                 state, first, first_server = _IN_BODY if self._mariadb else _AFTER_GTID, event, server
             elif kind in BODY_EVENTS:
@@ -159,7 +159,7 @@ class ScalarParser:
         payload = b"".join(parts[: 2 * events])
         return Transactions(consumed, payload, packets[:events], gtids, transactions, end_pos, timestamp, ack)
 
-    def _begins(self, kind: int, event: bytes, trailer: int) -> bool:
+    def _begins_transaction(self, kind: int, event: bytes, trailer: int) -> bool:
         """Return whether `event` is a GTID event of a transaction that this parser can follow."""
         body = len(event) - HEADER_LENGTH - trailer
         if self._mariadb:

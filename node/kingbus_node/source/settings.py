@@ -1,9 +1,9 @@
 """The source settings in the cluster metadata: the same on every node, and without secrets.
 
 1. The ``source`` section of the first leader's configuration file initializes them (`seed`). After that, the same keys
-   in a node's file are ignored (`ignored` lists the differences).
+   in a node's file are ignored (`override_warnings` lists the differences).
 2. They are stored under ``source_settings``: the keys in `KEYS`, `KEY_ABANDONED`, and three more that no file has:
-   ``stopped``: an administrator has stopped replication; this survives restarts and leader changes.
+   ``with_stopped``: an administrator has stopped replication; this survives restarts and leader changes.
    ``accept_missing``: the GTIDs that a forced switch allows the source to lack.
    ``switches``: the number of switches, which makes each one distinct, even to the same server.
 3. File names stay in each node's configuration: ``user_file``, ``password_file``, ``public_key_file`` and the TLS
@@ -42,7 +42,7 @@ class Switch:
     """A pending source switch, committed together with the first data from the new source.
 
     So the metadata never names a source that has not responded, and an interrupted switch is atomic.
-    `settings`: the new value from `switched`. `endpoint`: the one that responded; it is tried first, to avoid timeouts.
+    `settings`: the new value from `after_switch`. `endpoint`: the one that responded; it is tried first, to avoid timeouts.
     `accept_purged`: GTIDs that the source has purged and the log lacks count as executed and purged.
     `reset_log`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
     """
@@ -71,7 +71,7 @@ def first_endpoint(config: Config, metadata: Metadata) -> Address:
     return _stored_settings(config, metadata).endpoints[0]
 
 
-def effective(config: Config, metadata: Metadata) -> SourceSettings:
+def effective_settings(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings in effect: the cluster metadata, if it has any, combined with this node's configuration.
 
     In the result, ``get_public_key`` says whether the server may receive the password: its endpoint is in this node's
@@ -89,9 +89,9 @@ def effective(config: Config, metadata: Metadata) -> SourceSettings:
     return stored.model_copy(update=update)
 
 
-def managed(config: Config, metadata: Metadata) -> SourceSettings:
+def managed_settings(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings for all managed servers: those in this node's file, and the current source."""
-    current = effective(config, metadata)
+    current = effective_settings(config, metadata)
     return current.model_copy(
         update={"endpoints": tuple(dict.fromkeys((*config.source.endpoints, *current.endpoints)))}
     )
@@ -111,7 +111,7 @@ def accepted_missing(metadata: Metadata) -> str:
     return value if isinstance(value, str) else ""
 
 
-def changed(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> dict[str, Json]:
+def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> dict[str, Json]:
     """Return the stored settings with `changes` applied; new endpoints clear ``accept_missing``. Raises ConfigError for
     an unknown key or an invalid value.
     """
@@ -123,7 +123,7 @@ def changed(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> 
         raise ConfigError("source settings", ["tls: expected only mode; its files are in each node's configuration"])
     known = _stored(metadata)
     base: dict[str, Json] = {key: known[key] for key in KEYS if key in known}
-    settings = with_source(config, {**base, **_merged(base, changes)})
+    settings = with_source(config, {**base, **_merge_changes(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
         problem = (
             f"tls.mode: {settings.tls.mode}: expected {config.source.tls.mode} or stricter, as in the configuration"
@@ -133,12 +133,16 @@ def changed(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> 
     return _to_stored(settings, metadata) | {"accept_missing": kept}
 
 
-def switched(
+def after_switch(
     config: Config, metadata: Metadata, changes: Mapping[str, Json], accept_missing: str = ""
 ) -> dict[str, Json]:
-    """Return the stored settings after a source switch, which also resumes replication. Raises like `changed`."""
-    update: dict[str, Json] = {"stopped": False, "accept_missing": accept_missing, "switches": _switches(metadata) + 1}
-    return changed(config, metadata, changes) | update
+    """Return the stored settings after a source switch, which also resumes replication. Raises like `with_changes`."""
+    update: dict[str, Json] = {
+        "stopped": False,
+        "accept_missing": accept_missing,
+        "switches": _switch_count(metadata) + 1,
+    }
+    return with_changes(config, metadata, changes) | update
 
 
 def abandoned_gtids(metadata: Metadata) -> list[Json]:
@@ -149,11 +153,11 @@ def abandoned_gtids(metadata: Metadata) -> list[Json]:
     return value if isinstance(value, list) else []
 
 
-def stopped(config: Config, metadata: Metadata, value: bool) -> dict[str, Json]:
+def with_stopped(config: Config, metadata: Metadata, value: bool) -> dict[str, Json]:
     return _to_stored(_stored_settings(config, metadata), metadata) | {"stopped": value}
 
 
-def ignored(config: Config, metadata: Metadata) -> list[str]:
+def override_warnings(config: Config, metadata: Metadata) -> list[str]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
     if not is_seeded(metadata):
         return []
@@ -177,10 +181,10 @@ def _was_promoted(config: Config, endpoints: Json) -> bool:
 
 
 def for_display(config: Config, metadata: Metadata) -> dict[str, Json]:
-    return _to_stored(effective(config, metadata), metadata)
+    return _to_stored(effective_settings(config, metadata), metadata)
 
 
-def _switches(metadata: Metadata) -> int:
+def _switch_count(metadata: Metadata) -> int:
     value = _stored(metadata).get("switches")
     return value if isinstance(value, int) else 0
 
@@ -200,7 +204,7 @@ def _stored(metadata: Metadata) -> dict[str, Json]:
     return value if isinstance(value, dict) else {}
 
 
-def _merged(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dict[str, Json]:
+def _merge_changes(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dict[str, Json]:
     """Merge nested keys, so that ``retry: {max: …}`` keeps ``retry.initial``."""
     merged: dict[str, Json] = {}
     for key, value in changes.items():
@@ -224,7 +228,7 @@ def _to_stored(settings: SourceSettings, before: Metadata) -> dict[str, Json]:
         "stopped": is_stopped(before),
         "accept_missing": accepted_missing(before),
         **({KEY_ABANDONED: abandoned_gtids(before)} if abandoned_gtids(before) else {}),
-        "switches": _switches(before),
+        "switches": _switch_count(before),
     }
 
 

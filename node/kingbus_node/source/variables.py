@@ -53,7 +53,9 @@ def read_variables(connection: SourceConnection, listing: Listing) -> SourceVari
     """Return the source's variables as the log stores them. `listing`: from `list_globals`. Raises SourceError."""
     session_only = {name: text for name, text in _list(connection, "SESSION").items() if name not in listing}
     return SourceVariables(
-        _typed(connection, "GLOBAL", listing), _typed(connection, "SESSION", session_only), utc_offset(connection)
+        _typed_values(connection, "GLOBAL", listing),
+        _typed_values(connection, "SESSION", session_only),
+        utc_offset(connection),
     )
 
 
@@ -91,7 +93,7 @@ def _list(connection: SourceConnection, scope: str) -> Listing:
     return {name: text for name, text in listing.items() if _NAME.fullmatch(name)}
 
 
-def _typed(connection: SourceConnection, scope: str, listing: Listing) -> dict[str, VariableValue]:
+def _typed_values(connection: SourceConnection, scope: str, listing: Listing) -> dict[str, VariableValue]:
     """Convert a listing to typed values. SHOW cannot tell NULL from '' or a Boolean from an enumeration; SELECT can."""
     kept = {name: text for name, text in listing.items() if not is_withheld(name, text)}
     selected = _select(connection, scope, [name for name, text in kept.items() if text in ("", *_SWITCH)])

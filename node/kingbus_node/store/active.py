@@ -18,7 +18,7 @@ from typing import Final
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.store import durable
 from kingbus_node.store.durable import FileHandle, write_at, write_atomically
-from kingbus_node.store.index import RECORD_SIZE, end_of, pack_record, read_records
+from kingbus_node.store.index import RECORD_SIZE, end_offset, pack_record, read_records
 from kingbus_node.store.recovery import rewrite_entries
 from kingbus_node.store.segment import SegmentHeader, index_path, log_path, read_header
 
@@ -137,7 +137,7 @@ class ActiveSegment:
 
     def end_and_term_of(self, index: int) -> tuple[int, int]:
         record = read_records(self.index, index - self.first_index, 1)
-        return end_of(record), int(record[0]["term"])
+        return end_offset(record), int(record[0]["term"])
 
     def _check_usable(self) -> None:
         if self._failure is not None:

@@ -110,7 +110,7 @@ class CatalogueReader:
             return info
         raise KeyError(file_id)
 
-    def starting_from(self, index: int, first: int, last: int) -> FileInfo | None:
+    def first_file_from(self, index: int, first: int, last: int) -> FileInfo | None:
         """Return the oldest file with an id from `first` to `last` that starts at or after entry `index`, or None."""
         low = max(first, self.first_id)
         low += bisect_left(range(low, last + 1), index, key=lambda file_id: self.get(file_id).start_index)
@@ -199,7 +199,7 @@ def scan_files(segments: Segments, state: LogState) -> tuple[int, Sequence[FileI
     total = file_start = 0  # event bytes so far, and before the last file
     index = segments.oldest
     while index <= state.index:
-        segment = segments.open(segments.containing(index))
+        segment = segments.open(segments.segment_of(index))
         records = segments.records(segment, index, 4096, state.index)
         live = (records["kind"] == Kind.DATA) & (records["flags"] & Flag.CANCELLED == 0)
         sizes = np.where(live, records["end_pos"] - records["start_pos"], 0).astype(np.int64)

@@ -112,7 +112,7 @@ class CommitApplier:
         """Flag the index records of entries `first` to `last` as cancelled. A copied log may lack the purged ones."""
         index = max(first, self._segments.oldest)
         while index <= last:
-            segment = self._segments.open(self._segments.containing(index))
+            segment = self._segments.open(self._segments.segment_of(index))
             following = self._segments.after(segment.first_index)
             stop = last if following is None else min(last, following - 1)
             records = self._segments.records(segment, index, min(4096, stop - index + 1), stop).copy()

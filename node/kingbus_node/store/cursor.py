@@ -99,12 +99,12 @@ class _Prefetched:
         self._stops = np.flatnonzero(stops)
         self._ends = np.cumsum(records["payload_len"], dtype=np.int64)
 
-    def skipped(self, at: int) -> int:
+    def count_to_skip(self, at: int) -> int:
         """Return the number of consecutive records from `at` that hold no events."""
         found = int(np.searchsorted(self._events, at))
         return (int(self._events[found]) if found < len(self._events) else len(self.records)) - at
 
-    def run(self, at: int, max_bytes: int) -> Records:
+    def block_records(self, at: int, max_bytes: int) -> Records:
         """Return the records of the block that starts at record `at`, which must hold events."""
         found = int(np.searchsorted(self._stops, at, side="right"))
         end = int(self._stops[found]) if found < len(self._stops) else len(self.records)
@@ -188,9 +188,9 @@ class Cursor:
                 ahead = self._read_ahead()
                 if ahead is None:
                     return None
-            skipped = ahead.skipped(self._at)
+            skipped = ahead.count_to_skip(self._at)
             if not skipped:
-                return ahead.run(self._at, max_bytes)
+                return ahead.block_records(self._at, max_bytes)
             self._advance(skipped)
 
     def _advance(self, count: int) -> None:

@@ -39,7 +39,7 @@ class FileHandle:
     def size(self) -> int:
         return os.fstat(self.fd).st_size
 
-    def links(self) -> int:
+    def link_count(self) -> int:
         """Return the file's link count: 0 once it is deleted."""
         return os.fstat(self.fd).st_nlink
 
@@ -96,7 +96,7 @@ class FileSlice:
         rest = FileSlice(self._file, self._offset + count, self._size - count)
         return FileSlice(self._file, self._offset, count), rest
 
-    def joined(self, other: FileSlice) -> FileSlice | None:
+    def try_join(self, other: FileSlice) -> FileSlice | None:
         """Return one slice that covers both, or None unless `other` directly follows in the same file."""
         if other._file is not self._file or other._offset != self._offset + self._size:
             return None

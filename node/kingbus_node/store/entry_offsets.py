@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from kingbus_node.store.entry import Header, Meta
-from kingbus_node.store.index import end_of, entry_sizes
+from kingbus_node.store.index import end_offset, entry_sizes
 from kingbus_node.store.segments import Segment, Segments
 
 _CAPACITY = 1024  # size of the cache, in entries
@@ -83,7 +83,7 @@ def locate_in_index(segments: Segments, first: int, last: int, max_bytes: int) -
     records = segments.records(segment, first, min(last - first + 1, 4096), last)
     start = int(record[0]["offset"])
     count = int(np.searchsorted(records["offset"], np.uint64(start + max_bytes)))
-    while count > 1 and end_of(records[:count]) - start > max_bytes:
+    while count > 1 and end_offset(records[:count]) - start > max_bytes:
         count -= 1
     records = records[: max(1, count)]
     columns = (records["index"], records["term"], records["kind"], records["offset"], entry_sizes(records))

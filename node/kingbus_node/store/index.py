@@ -50,7 +50,7 @@ _ROW = Struct("<QQQIIIIQQIBBH")
 _WORDS = Struct("<31H2x")
 
 
-def checks(records: Records) -> npt.NDArray[np.uint16]:
+def compute_checks(records: Records) -> npt.NDArray[np.uint16]:
     """Return each record's check word: 1 + (its other 31 little-endian words, weighted 1, 3, 5 …) modulo 65535.
 
     The check detects lost pages and stray writes. It is never 0, so a zeroed range fails it.
@@ -61,7 +61,7 @@ def checks(records: Records) -> npt.NDArray[np.uint16]:
 
 def set_checks(records: Records) -> Records:
     """Set the check words in place."""
-    records["check"] = checks(records)
+    records["check"] = compute_checks(records)
     return records
 
 
@@ -77,7 +77,7 @@ def is_intact(records: Records, first_index: int) -> bool:
     if not len(records):
         return True
     expected = np.arange(first_index, first_index + len(records), dtype=np.uint64)
-    return bool((records["index"] == expected).all() and (records["check"] == checks(records)).all())
+    return bool((records["index"] == expected).all() and (records["check"] == compute_checks(records)).all())
 
 
 def from_bytes(data: Buffer) -> Records:
@@ -98,6 +98,6 @@ def entry_sizes(records: Records) -> npt.NDArray[np.int64]:
     return sizes
 
 
-def end_of(records: Records) -> int:
+def end_offset(records: Records) -> int:
     """Return the byte offset just after the last record's entry."""
     return int(records[-1]["offset"]) + int(entry_sizes(records[-1:])[0])

@@ -638,7 +638,7 @@ class Log:
 
     def segment_of(self, index: int) -> int:
         """Return the first index of the segment that holds entry `index`. Raises PurgedError."""
-        return self._segments.containing(index)
+        return self._segments.segment_of(index)
 
     # Retention
 

@@ -132,7 +132,7 @@ class LogReader:
 
     def current_file(self) -> FileInfo | None:
         """Return the visible part of the newest source file, or None if there is none yet."""
-        return _current(self.state())
+        return _current_file(self.state())
 
     def file(self, file_id: int) -> FileInfo:
         """Return a source file by id. Raises PurgedError if it is too old, UnknownFileError if it is too new."""
@@ -197,7 +197,7 @@ class LogReader:
         That allows a binary search over the segments, followed by a scan of one segment.
         """
         state = self.state()
-        if state.flavor is None or _current(state) is None:
+        if state.flavor is None or _current_file(state) is None:
             return None
         oldest = state.first_index if self.has_remote_entries else self._file(state, state.oldest_file).start_index
         # Every file that starts before this segment is accepted; those inside it are tested one by one.
@@ -314,13 +314,13 @@ class LogReader:
             return index + 1, 0
         if position > end:
             raise PositionSkippedError(info.name, position, end)
-        starts, offsets = self._events_of(index)
+        starts, offsets = self._event_positions(index)
         at = int(np.searchsorted(starts, position, side="right")) - 1
         if at >= 0 and int(starts[at]) == position:
             return index, int(offsets[at])
         while at < 0:  # the enclosing event has several packets and begins in an earlier entry
             index = self._entry_at(info.start_index, index, position)
-            starts, _ = self._events_of(index)
+            starts, _ = self._event_positions(index)
             at = len(starts) - 1
         raise PositionInsideEventError(info.name, position, int(starts[at]))
 
@@ -361,7 +361,7 @@ class LogReader:
             self._sets[file_id] = executed
 
     def _files(self, state: LogState, first: int = 0) -> Iterator[FileInfo]:
-        current = _current(state)
+        current = _current_file(state)
         if current is None:
             return
         following = max(first, state.oldest_file)
@@ -393,7 +393,7 @@ class LogReader:
     def _file(self, state: LogState, file_id: int) -> FileInfo:
         if 0 < file_id < state.oldest_file:
             raise PurgedError(f"binlog id {file_id} was purged: the oldest retained is {state.oldest_file}")
-        current = _current(state)
+        current = _current_file(state)
         if current is None or not 0 < file_id <= current.id:
             raise UnknownFileError(f"binlog id {file_id} does not exist: the newest is {state.file_id}")
         return current if file_id == current.id else self._from_catalogue(file_id)
@@ -414,7 +414,7 @@ class LogReader:
                 return index
         return first
 
-    def _events_of(self, index: int) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
+    def _event_positions(self, index: int) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
         """Return the binlog positions and the payload offsets of the events that begin in an entry.
 
         Positions are computed from byte counts. An event's own log_pos has only 32 bits, and newer MariaDB releases
@@ -434,7 +434,7 @@ class LogReader:
         return positions, offsets[events]
 
 
-def _current(state: LogState) -> FileInfo | None:
+def _current_file(state: LogState) -> FileInfo | None:
     """Return the current source file, or None if there is none yet or it was purged."""
     file = state.file
     if file is None or file.id < state.oldest_file:

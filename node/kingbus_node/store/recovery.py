@@ -27,7 +27,7 @@ from pathlib import Path
 from kingbus_node.store.durable import FileHandle, fdatasync, fsync_directory, read_at, write_at
 from kingbus_node.store.entry import HEADER_SIZE, MAGIC, parse_header
 from kingbus_node.store.errors import CorruptLogError
-from kingbus_node.store.index import RECORD_SIZE, end_of, is_intact, read_records
+from kingbus_node.store.index import RECORD_SIZE, end_offset, is_intact, read_records
 from kingbus_node.store.marks import Mark
 from kingbus_node.store.segment import index_path, is_padding, list_segments, log_path, read_header, verify_entry
 from kingbus_node.store.segments import Segments, rebuild_index
@@ -216,4 +216,4 @@ def _indexed_end(directory: Path, first_index: int, count: int, *, full: bool) -
         return 0
     checked = count if full else 1
     records = read_records(file, count - checked, checked)
-    return end_of(records) if is_intact(records, first_index + count - checked) else None
+    return end_offset(records) if is_intact(records, first_index + count - checked) else None

@@ -19,7 +19,7 @@ from kingbus_node.store.errors import CorruptLogError, FormatVersionError, Inval
 from kingbus_node.store.index import is_intact, read_records
 from kingbus_node.store.log import Log
 from kingbus_node.store.segment import SegmentHeader, index_path, log_path, read_header, verify_entry
-from kingbus_node.store.segments import state_of
+from kingbus_node.store.segments import header_state
 from kingbus_node.store.transfer import CopyError
 
 _MAX_UNSYNCED: Final = 0xFFFFFFFF
@@ -50,7 +50,7 @@ class _Segment:
     def data_start(self) -> int:
         """Return the offset of the first entry. Raises CorruptLogError if the header block is corrupt."""
         header = read_header(self.file, self.first)
-        state_of(header, self.file.path)
+        header_state(header, self.file.path)
         return header.data_start
 
     def indexed_start(self) -> int:
@@ -135,7 +135,7 @@ def _repair_header(segment: _Segment, peer: RepairSource) -> int:
     header = SegmentHeader(segment.first, term if isinstance(term, int) else 0, state)
     path: Path = segment.file.path
     try:
-        state_of(header, path)
+        header_state(header, path)
     except CorruptLogError as error:
         raise CopyError(f"the peer's state after entry {segment.first - 1} is invalid: {error}") from error
     block = header.encode()

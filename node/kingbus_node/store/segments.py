@@ -24,7 +24,7 @@ from kingbus_node.store.errors import (
     RetryLaterError,
     StoreError,
 )
-from kingbus_node.store.index import RECORD, RECORD_SIZE, Records, end_of, is_intact, read_records, set_checks
+from kingbus_node.store.index import RECORD, RECORD_SIZE, Records, end_offset, is_intact, read_records, set_checks
 from kingbus_node.store.segment import (
     Located,
     SegmentHeader,
@@ -46,7 +46,7 @@ _REPLACE_TIMEOUT = 10.0  # timeout for the replacement of the log
 _REPLACE_POLL = 0.001
 
 
-def _never() -> int:
+def _no_generation() -> int:
     return 0
 
 
@@ -91,10 +91,10 @@ class Segment:
         return sums
 
     def state_before(self) -> LogState:
-        return state_of(self.header(), self.log.path)
+        return header_state(self.header(), self.log.path)
 
 
-def state_of(header: SegmentHeader, path: Path) -> LogState:
+def header_state(header: SegmentHeader, path: Path) -> LogState:
     """Return the state in a segment's header. Raises CorruptLogError."""
     try:
         state = LogState.from_json(header.snapshot)
@@ -116,7 +116,7 @@ class Segments:
         self,
         directory: Path,
         committed: Callable[[], int],
-        generation: Callable[[], int] = _never,
+        generation: Callable[[], int] = _no_generation,
         remote: RemoteSegments | None = None,
     ) -> None:
         self.directory = directory
@@ -200,7 +200,7 @@ class Segments:
         with self._lock:
             self._opened.pop(first_index, None)
 
-    def containing(self, index: int) -> int:
+    def segment_of(self, index: int) -> int:
         """Return the first index of the segment that holds or would hold entry `index`. Raises PurgedError."""
         with self._lock:
             at = bisect_right(self._first_indexes, index)
@@ -258,7 +258,7 @@ class Segments:
     def _find_remote(self, remote: RemoteSegments, index: int) -> Segment:
         for may_fetch in (True, False):
             with self._lock:
-                self._fetched = [cached for cached in self._fetched if cached.log.links()]
+                self._fetched = [cached for cached in self._fetched if cached.log.link_count()]
                 for segment in self._fetched:
                     if segment.end_index is not None and segment.first_index <= index < segment.end_index:
                         return segment
@@ -278,7 +278,7 @@ class Segments:
         )
 
     def _find_local(self, index: int) -> Segment:
-        first = self.containing(index)
+        first = self.segment_of(index)
         newest = self.after(first) is None
         try:
             segment = self.open(first)
@@ -290,7 +290,7 @@ class Segments:
                 return segment
         # Since the last listing, the newest segment may have been followed by others, or even purged.
         self.refresh()
-        return self.open(self.containing(index))
+        return self.open(self.segment_of(index))
 
     def records(self, segment: Segment, index: int, count: int, limit: int) -> Records:
         """Return `count` index records of a segment from entry `index`; fewer at entry `limit` or the segment's end.
@@ -338,7 +338,7 @@ class Segments:
         segment, record = self.record(index)
         offset = int(record[0]["offset"])
         try:
-            entry, _ = decode(read_at(segment.log.fd, end_of(record) - offset, offset))
+            entry, _ = decode(read_at(segment.log.fd, end_offset(record) - offset, offset))
         except InvalidEntryError as error:
             raise CorruptLogError(segment.log.path, offset, str(error)) from error
         if entry.index != index:
@@ -423,7 +423,7 @@ def rebuild_index(segments: Segments, segment: Segment) -> Records:
             raise CorruptLogError(
                 segment.log.path, segment.log.size(), f"the last entry is {state.index}, expected {following - 1}"
             )
-        return _cancel_of(segments, state, limit) if state.index < limit else None
+        return _find_cancel(segments, state, limit) if state.index < limit else None
 
     return derive_index(segment, limit, cancel_of)
 
@@ -435,7 +435,7 @@ def derive_index(segment: Segment, limit: int, cancel_of: Callable[[LogState], i
     open there, or None.
     """
     header = segment.header()
-    state = state_of(header, segment.log.path)
+    state = header_state(header, segment.log.path)
     chunks: list[Records] = []
     rows: list[tuple[int, ...]] = []
     cancels: list[tuple[int, int, int]] = []
@@ -460,7 +460,7 @@ def derive_index(segment: Segment, limit: int, cancel_of: Callable[[LogState], i
     return records
 
 
-def _cancel_of(segments: Segments, state: LogState, limit: int) -> int | None:
+def _find_cancel(segments: Segments, state: LogState, limit: int) -> int | None:
     """Return the index of the CANCEL, at most `limit`, for the transaction that is open in `state`; or None."""
     for located, _ in segments.entries(state.index + 1, limit):
         if located.header.kind == Kind.CANCEL:

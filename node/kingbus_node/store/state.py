@@ -41,9 +41,7 @@ KEY_PURGED = "purged"
 KEY_ACCEPTED_PURGED = "accepted_purged"
 KEY_RESET = "anew"
 KEY_DISCARDED = "given_up"  # MySQL GTIDs that a log reset discarded
-KEY_UNLOGGED = (
-    "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.unlogged_gtids_index`
-)
+KEY_UNLOGGED = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.unlogged_changes`
 # {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
 KEY_ARCHIVE = "archive"
@@ -226,7 +224,7 @@ class LogState:
         self.open_index = None
 
     def _apply_metadata(self, header: Header, meta: Meta) -> None:
-        changes = _json_of(header, meta)
+        changes = _require_json(header, meta)
         flavor = self.flavor
         if KEY_FLAVOR in changes:
             try:
@@ -262,7 +260,7 @@ class LogState:
                 self.metadata[key] = value
 
     def _apply_purge(self, header: Header, meta: Meta) -> None:
-        purge = _json_of(header, meta)
+        purge = _require_json(header, meta)
         first, file_id = purge.get("first_index"), purge.get("file_id")
         if not isinstance(first, int) or not isinstance(file_id, int) or self.flavor is None:
             raise InvalidEntryError(
@@ -314,7 +312,7 @@ class LogState:
             executed=None if flavor is None else executed_from_json(flavor, str(value["executed"])),
             purged=None if flavor is None else executed_from_json(flavor, str(value["purged"])),
             metadata=dict(metadata),
-            file=None if file is None else _file_of(file),
+            file=None if file is None else _parse_file(file),
             open_index=None if opened[0] is None else _int(opened[0]),
             open_pos=_int(opened[1]),
             open_timestamp=_int(opened[2]),
@@ -326,7 +324,7 @@ class LogState:
         )
 
 
-def _file_of(value: list[Json]) -> CurrentFile:
+def _parse_file(value: list[Json]) -> CurrentFile:
     """Parse the current file of a snapshot. Release 0.1.0 does not store `skipped`."""
     file_id, name, source_name, start_index, end_pos, closed, *skipped = value
     names = str(name), str(source_name)
@@ -339,7 +337,7 @@ def _int(value: Json) -> int:
     return value
 
 
-def _json_of(header: Header, meta: Meta) -> dict[str, Json]:
+def _require_json(header: Header, meta: Meta) -> dict[str, Json]:
     if meta.json is None:
         raise InvalidEntryError(f"entry {header.index} of kind {Kind(header.kind).name} has no JSON")
     return meta.json

@@ -26,7 +26,7 @@ from kingbus_node.store.install import INCOMING
 from kingbus_node.store.log import Log
 from kingbus_node.store.recovery import verify_entries
 from kingbus_node.store.segment import list_segments, log_path, read_header
-from kingbus_node.store.segments import Segments, state_of
+from kingbus_node.store.segments import Segments, header_state
 from kingbus_node.store.state import LogState
 
 _PART = ".part"
@@ -59,7 +59,7 @@ class SegmentOffer:
         raise ValueError(f"invalid segment offer: {value!r}")
 
 
-def offers(log: Log) -> list[SegmentOffer]:
+def segment_offers(log: Log) -> list[SegmentOffer]:
     """Return the segments that may be copied: sealed, fully committed and contiguous, oldest first."""
     commit_index, now = log.commit_index, time.time()
     return [
@@ -162,7 +162,7 @@ class SegmentReceiver:
 
     def _verify(self, file: FileHandle, offer: SegmentOffer) -> None:
         header = read_header(file, offer.first_index)
-        state_of(header, file.path)
+        header_state(header, file.path)
         end, last, problem = verify_entries(file, header.data_start, offer.first_index - 1, file.size())
         if problem is not None or file.size() != offer.size or last != offer.last_index:
             raise CopyError(

@@ -44,7 +44,7 @@ from kingbus_node.store.durable import FileHandle, read_at
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError, InvalidEntryError
 from kingbus_node.store.segment import Located, list_segments, log_path, read_header, walk
-from kingbus_node.store.segments import state_of
+from kingbus_node.store.segments import header_state
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
 from kingbus_node.util.crc import crc32
@@ -117,7 +117,7 @@ class _Verifier:
             if len(self._report.damages) >= MAX_CORRUPTIONS:
                 break
         if self._final is not None:
-            self._report.gaps = _gaps(self._final)
+            self._report.gaps = _gtid_gaps(self._final)
         return self._report
 
     def _drop_page_cache(self, file: FileHandle) -> None:
@@ -128,7 +128,7 @@ class _Verifier:
         self._report.segments += 1
         try:
             header = read_header(file, first)
-            snapshot = state_of(header, file.path)
+            snapshot = header_state(header, file.path)
         except (CorruptLogError, FormatVersionError) as error:
             self._record(file.path, 0, 0, str(error))
             self._state = None
@@ -254,7 +254,7 @@ def _duplicate_gtids(state: LogState, meta: Meta) -> str:
     return ""
 
 
-def _gaps(state: LogState) -> str:
+def _gtid_gaps(state: LogState) -> str:
     """Return the gaps in a MySQL executed set. Return '' for MariaDB, where sequence numbers may jump."""
     executed = state.executed
     if not isinstance(executed, GtidSet):

@@ -20,10 +20,10 @@ def earliest_expiry(files: Iterable[Path]) -> int | None:
     A short-lived certificate counts only in the last quarter of its life; otherwise it would always expire soon.
     """
     periods = [_validity(file, stamp([file])) for file in files]
-    return min((end for start, end in filter(None, periods) if _counts(start, end)), default=None)
+    return min((end for start, end in filter(None, periods) if _is_expiry_relevant(start, end)), default=None)
 
 
-def _counts(start: int, end: int) -> bool:
+def _is_expiry_relevant(start: int, end: int) -> bool:
     return end - start > _SHORT or end - time.time() < (end - start) / 4
 
 

@@ -139,19 +139,19 @@ class PendingRequests:
 
     def deliver(self, response: Message) -> None:
         """Deliver a response to the thread that is waiting for it."""
-        waiting = self._waiting.get(number_of(response, "n"))
+        waiting = self._waiting.get(int_field(response, "n"))
         if waiting is not None:
             waiting[1].append(response)
             waiting[0].set()
 
 
-def text_of(message: Message, key: str) -> str:
+def str_field(message: Message, key: str) -> str:
     """Return a string field of a message, or '' if it is missing."""
     value = message.get(key)
     return value if isinstance(value, str) else ""
 
 
-def number_of(message: Message, key: str) -> int:
+def int_field(message: Message, key: str) -> int:
     """Return an integer field of a message, or 0 if it is missing."""
     value = message.get(key)
     return value if isinstance(value, int) else 0
@@ -159,4 +159,4 @@ def number_of(message: Message, key: str) -> int:
 
 def owner_in(message: Message) -> str | None:
     """Return the user whose connections a ``kill`` message is limited to, or None if it may kill any user's."""
-    return None if message["owner"] is None else text_of(message, "owner")
+    return None if message["owner"] is None else str_field(message, "owner")

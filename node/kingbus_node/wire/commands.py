@@ -106,7 +106,7 @@ _U64: Final = struct.Struct("<Q")
 _REGISTRATION_TAIL: Final = struct.Struct("<HII")
 
 
-def _name(raw: bytes) -> str:
+def _decode_name(raw: bytes) -> str:
     return raw.split(b"\0", 1)[0].decode("utf-8", "replace")
 
 
@@ -118,7 +118,7 @@ def parse_binlog_dump(arguments: bytes) -> DumpRequest:
         )
     position, flags, server_id = _FILE_DUMP.unpack_from(arguments)
     file = arguments[_FILE_DUMP.size : _FILE_DUMP.size + limits.FILE_NAME]
-    return DumpRequest(DumpKind.FILE, flags, server_id, _name(file), position)
+    return DumpRequest(DumpKind.FILE, flags, server_id, _decode_name(file), position)
 
 
 def parse_binlog_dump_gtid(arguments: bytes) -> DumpRequest:
@@ -132,7 +132,7 @@ def parse_binlog_dump_gtid(arguments: bytes) -> DumpRequest:
         raise malformed(f"COM_BINLOG_DUMP_GTID has a file name of {name_length} bytes; the limit is {limits.FILE_NAME}")
     if at + _U64.size + _U32.size > len(arguments):
         raise malformed(f"COM_BINLOG_DUMP_GTID is too short ({len(arguments)} bytes) for a {name_length}-byte name")
-    name = _name(arguments[fixed:at])
+    name = _decode_name(arguments[fixed:at])
     (position,) = _U64.unpack_from(arguments, at)
     (length,) = _U32.unpack_from(arguments, at + _U64.size)
     start = at + _U64.size + _U32.size

@@ -143,12 +143,12 @@ def _parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | Handsh
         plugin = _text(reader.nul_terminated())
     attributes: dict[str, str] = {}
     if agreed & Capability.CONNECT_ATTRS and reader.remaining:
-        attributes = _attributes(reader.lenenc_bytes())
+        attributes = _parse_attributes(reader.lenenc_bytes())
     level = reader.integer(1) if agreed & Capability.ZSTD_COMPRESSION and reader.remaining else 0
     return HandshakeResponse(client, max_packet, charset, user, auth_data, database, plugin, attributes, level)
 
 
-def _attributes(block: bytes) -> dict[str, str]:
+def _parse_attributes(block: bytes) -> dict[str, str]:
     reader = FieldReader(block, "the connect attributes")
     attributes: dict[str, str] = {}
     while reader.remaining:
@@ -181,5 +181,5 @@ def parse_change_user(arguments: bytes, agreed: Capability) -> ChangeUser:
     plugin = _text(reader.nul_terminated()) if agreed & Capability.PLUGIN_AUTH and reader.remaining else None
     attributes: dict[str, str] = {}
     if agreed & Capability.CONNECT_ATTRS and reader.remaining:
-        attributes = _attributes(reader.lenenc_bytes())
+        attributes = _parse_attributes(reader.lenenc_bytes())
     return ChangeUser(user, auth_data, database, plugin, charset, attributes)

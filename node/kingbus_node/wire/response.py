@@ -40,7 +40,7 @@ class ResponseScanner:
         self._in_rows = False
         self._continued = False  # the next packet continues a payload of 16 MiB or more
         self._skip = 0  # bytes of the current packet that have not arrived yet
-        self._grammar = self._response(command[0])
+        self._grammar = self._expect_response(command[0])
         self._expects_more = next(self._grammar, False) is None
 
     @property
@@ -64,7 +64,7 @@ class ResponseScanner:
             if head_end > end:
                 break
             if not self._continued and length < MAX_PACKET:
-                self._packet(bytes(data[at + HEADER : head_end]))
+                self._handle_packet(bytes(data[at + HEADER : head_end]))
             self._continued = length == MAX_PACKET
             at += HEADER + length
         self._skip = max(0, at - end)
@@ -81,7 +81,7 @@ class ResponseScanner:
         self._continued = header & 0xFFFFFF == MAX_PACKET
         return at
 
-    def _packet(self, head: bytes) -> None:
+    def _handle_packet(self, head: bytes) -> None:
         if head and head[0] == ERR:
             self._expects_more = False
         elif not self._in_rows or (head and head[0] == EOF):
@@ -91,25 +91,25 @@ class ResponseScanner:
             except StopIteration:
                 self._expects_more = False
 
-    def _response(self, command: int) -> _Grammar:
+    def _expect_response(self, command: int) -> _Grammar:
         match command:
             case Command.STMT_CLOSE | Command.STMT_SEND_LONG_DATA:
                 return
             case Command.QUERY | Command.STMT_EXECUTE:
-                yield from self._result()
+                yield from self._expect_result()
                 while (self.status or 0) & ServerStatus.MORE_RESULTS:
-                    yield from self._result()
+                    yield from self._expect_result()
             case Command.STMT_PREPARE:
                 fields = FieldReader((yield)[5:], "the response to COM_STMT_PREPARE")
                 for count in (fields.integer(2), fields.integer(2)):  # columns and parameters
                     for _ in range(count + (count > 0 and not self._deprecate_eof)):
                         yield
             case Command.STMT_FETCH | Command.FIELD_LIST:
-                yield from self._rows()
+                yield from self._expect_rows()
             case _:
                 self.status = _ok_status((yield))
 
-    def _result(self) -> _Grammar:
+    def _expect_result(self) -> _Grammar:
         head = yield
         if head[:1] == bytes((OK,)):
             self.status = _ok_status(head)
@@ -120,9 +120,9 @@ class ResponseScanner:
             self.status = _eof_status((yield))
             if self._opens_cursor and self.status & ServerStatus.CURSOR_EXISTS:
                 return  # the rows come with COM_STMT_FETCH
-        yield from self._rows()
+        yield from self._expect_rows()
 
-    def _rows(self) -> _Grammar:
+    def _expect_rows(self) -> _Grammar:
         self._in_rows = True
         head = yield
         self.status = _ok_status(head) if self._deprecate_eof else _eof_status(head)
@@ -155,7 +155,7 @@ def _eof_status(head: bytes) -> int:
     return FieldReader(head[3:], "an EOF packet").integer(2)
 
 
-def payloads(response: bytes) -> Iterator[bytes]:
+def split_payloads(response: bytes) -> Iterator[bytes]:
     """Split a complete response of less than 16 MiB into its packets' payloads."""
     fields = FieldReader(response, "the response")
     while fields.remaining:
@@ -187,7 +187,7 @@ def parse_binary_row(payload: bytes, columns: int) -> list[bytes | None]:
     return [None if payload[1] & 4 << column else fields.lenenc_bytes() for column in range(columns)]
 
 
-def binary_row(values: Sequence[bytes | None]) -> bytes:
+def encode_binary_row(values: Sequence[bytes | None]) -> bytes:
     """Encode a prepared statement's row of at most six text columns: the reverse of `parse_binary_row`."""
     nulls = sum(4 << column for column, value in enumerate(values) if value is None)
     return bytes((OK, nulls)) + b"".join(lenenc_bytes(value) for value in values if value is not None)

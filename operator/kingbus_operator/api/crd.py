@@ -131,7 +131,7 @@ def _object(model: type[BaseModel], schema: Json, definitions: Mapping[str, Json
 
 def _field(field: FieldInfo, schema: Json, definitions: Mapping[str, Json]) -> Json:
     result: Json = {"description": field.description} if field.description else {}
-    nested = _nested(field.annotation)
+    nested = _nested_model(field.annotation)
     body = _value(schema, definitions, nested)
     result |= body
     if nested is not None and body["type"] == "object":
@@ -189,10 +189,10 @@ def _value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel
     return result
 
 
-def _nested(annotation: object) -> type[BaseModel] | None:
+def _nested_model(annotation: object) -> type[BaseModel] | None:
     if isinstance(annotation, type) and issubclass(annotation, BaseModel):
         return annotation
-    return next((found for part in get_args(annotation) if (found := _nested(part)) is not None), None)
+    return next((found for part in get_args(annotation) if (found := _nested_model(part)) is not None), None)
 
 
 def _rule(rule: Rule) -> Json:

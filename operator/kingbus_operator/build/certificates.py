@@ -86,10 +86,10 @@ def renew(existing: Certificates | None, common_name: str, names: Sequence[str],
 def _new_authority(existing: Certificates | None, common_name: str, now: datetime) -> _CertState:
     """Create a new CA, and keep trusting those that the pods already trust."""
     tls = existing.tls_secret if existing is not None else {}
-    return _CertState(_make_authority(common_name, now), None, _trusted(tls), _leaf(tls))
+    return _CertState(_make_authority(common_name, now), None, _trusted_cas(tls), _leaf(tls))
 
 
-def _trusted(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
+def _trusted_cas(tls_secret: Mapping[str, str]) -> tuple[x509.Certificate, ...]:
     try:
         return tuple(x509.load_pem_x509_certificates(tls_secret["ca.crt"].encode()))
     except (KeyError, ValueError, TypeError):
@@ -211,7 +211,7 @@ def _load(secrets: Certificates, now: datetime) -> _CertState | None:
         previous = tuple(x509.load_pem_x509_certificates(kept.encode())) if kept else ()
     except (KeyError, ValueError, TypeError):
         return None
-    leaf, trusted = _leaf(secrets.tls_secret), _trusted(secrets.tls_secret)
+    leaf, trusted = _leaf(secrets.tls_secret), _trusted_cas(secrets.tls_secret)
     known = (authority.certificate, *previous, *((upcoming.certificate,) if upcoming is not None else ()))
     in_use = leaf is not None and _is_issued_by(leaf, authority.certificate)
     if trusted and authority.certificate not in trusted and _has_propagated(authority.certificate, now) and not in_use:
@@ -265,6 +265,6 @@ def _key_pem(key: ec.EllipticCurvePrivateKey) -> str:
     ).decode()
 
 
-def expires(secrets: Certificates) -> datetime:
+def certificate_expiry(secrets: Certificates) -> datetime:
     """Return when the pods' certificate expires. Raises ValueError or KeyError."""
     return x509.load_pem_x509_certificate(secrets.tls_secret["tls.crt"].encode()).not_valid_after_utc.astimezone(UTC)

@@ -32,7 +32,7 @@ def pod_monitor(inputs: Inputs) -> Json:
         "selector": {"matchLabels": selector(names.cluster)},
         "podMetricsEndpoints": [endpoint],
     }
-    return _selectable(inputs, "PodMonitor", spec)
+    return _labelled_manifest(inputs, "PodMonitor", spec)
 
 
 def prometheus_rule(inputs: Inputs) -> Json:
@@ -43,10 +43,10 @@ def prometheus_rule(inputs: Inputs) -> Json:
     groups: list[Json] = document["groups"]
     for group in groups:
         group["name"] = f"{names.namespace}-{names.cluster}-{group['name']}"
-    return _selectable(inputs, "PrometheusRule", {"groups": groups})
+    return _labelled_manifest(inputs, "PrometheusRule", {"groups": groups})
 
 
-def _selectable(inputs: Inputs, kind: str, spec: Json) -> Json:
+def _labelled_manifest(inputs: Inputs, kind: str, spec: Json) -> Json:
     """Build an object with the labels of ``spec.monitoring``, by which a Prometheus selects it."""
     result = manifest(inputs, f"{GROUP}/v1", kind, inputs.cluster.name, spec=spec)
     metadata = result["metadata"]

@@ -215,7 +215,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         executed=_text(dig(status, "gtid", "executed")) or "",
         purged=_text(dig(status, "gtid", "purged")) or "",
         replicas=len(replicas) if isinstance(replicas, list) else 0,
-        protected=_protected(status.get("protected")),
+        protected=_parse_protection(status.get("protected")),
         archive=_archive(status.get("archive")),
         health=(state, text) if state and text else None,
         version=_text(status.get("version")),
@@ -231,7 +231,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
     )
 
 
-def _protected(status: object) -> tuple[str, str] | None:
+def _parse_protection(status: object) -> tuple[str, str] | None:
     state, reasons = _text(dig(status, "state")), dig(status, "reasons")
     why = "; ".join(map(str, reasons[:20])) if isinstance(reasons, list) else ""
     return None if state is None else (state, why[:_MAX_TEXT_LENGTH])

@@ -18,7 +18,7 @@ APPLIED_ANNOTATION = "kingbus.io/applied"
 Differences = Mapping[str, object]  # live values that differ from the manifest, by path
 
 
-def stamped(manifest: Json) -> Json:
+def with_digest(manifest: Json) -> Json:
     """Return a shallow copy of the manifest, annotated with its digest."""
     metadata = manifest["metadata"]
     assert isinstance(metadata, dict)

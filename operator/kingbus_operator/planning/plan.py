@@ -62,7 +62,7 @@ from kingbus_operator.planning.actions import (
     TransferLeadership,
 )
 from kingbus_operator.planning.bootstrap import bootstrap_steps, mark_volumes, volume_problems
-from kingbus_operator.planning.difference import differences, stamped
+from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.observed import (
     MAX_PODS,
     ClaimView,
@@ -84,7 +84,7 @@ from kingbus_operator.planning.volume_ownership import (
     last_voters,
     no_pod_has_log,
     own_cluster,
-    pods_with_volumes,
+    pod_count_for_volumes,
 )
 
 CREATE_ONLY = "1"
@@ -114,7 +114,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     """Return the next actions: none once converged. A paused cluster only gets ``reclaim: Retain`` on its claims."""
     retains = desired.cluster.spec.storage.reclaim is Reclaim.RETAIN
     if desired.cluster.spec.paused:
-        return Plan(tuple(_ownership(desired, observed)) if retains else ())
+        return Plan(tuple(_update_claim_owners(desired, observed)) if retains else ())
     view = quorum(observed)
     pods = _pods_wanted(desired, observed, view)
     inputs = _inputs(desired, observed, pods)
@@ -125,8 +125,8 @@ def plan(desired: Desired, observed: Observed) -> Plan:
         built = [with_live_template(m, observed, inputs.cluster_id) if m["kind"] == "StatefulSet" else m for m in built]
     else:
         built, delay = objects(inputs), None
-    manifests = [stamped(manifest) for manifest in built]
-    others = [manifest for manifest in manifests if not may_write(desired, _live(observed, manifest))]
+    manifests = [with_digest(manifest) for manifest in built]
+    others = [manifest for manifest in manifests if not may_write(desired, _live_object(observed, manifest))]
     claims = [claim.name for claim in observed.foreign_claims if claim.ordinal < pods]
     if others or claims:
         return _name_conflicts(desired, observed, others, claims)
@@ -136,16 +136,16 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     if observed.statefulset is None and any(_is_being_deleted(claim, observed) for claim in observed.claims):
         return Plan((), f"waiting for the volumes of a previous {KIND} of this name to be deleted")
     changed = [manifest for manifest in manifests if _differs(manifest, observed)]
-    applied = [Apply(with_precondition(manifest, _live(observed, manifest))) for manifest in changed]
+    applied = [Apply(with_precondition(manifest, _live_object(observed, manifest))) for manifest in changed]
     # Labels first: a Service selects by them.
-    actions: list[Action] = [*_labels(observed, view), *applied, *_delete_unused(desired, observed, manifests)]
-    actions += _leader_service(desired, observed, view)
+    actions: list[Action] = [*_update_labels(observed, view), *applied, *_delete_unused(desired, observed, manifests)]
+    actions += _repair_leader_service(desired, observed, view)
     actions += mark_volumes(observed)
     problems = list(volume_problems(desired, observed, view))
-    actions += _volumes(desired, observed, problems)
+    actions += _update_claims(desired, observed, problems)
     actions += _delete_removed_claims(desired, observed, view)
     statefulset = next(manifest for manifest in manifests if manifest["kind"] == "StatefulSet")
-    actions += _source(desired, observed, view, inputs, statefulset)
+    actions += _update_source(desired, observed, view, inputs, statefulset)
     step = next(_steps(desired, observed, view, statefulset, applied, deferred=delay is not None), None)
     if step is not None and step.action is not None:
         actions.append(step.action)
@@ -186,7 +186,7 @@ def _pods_wanted(desired: Desired, observed: Observed, view: Quorum | None) -> i
     With a leader, scale down by one after each member's removal. Without one, run enough pods to elect one, since any
     volume may hold a member.
     """
-    wanted, volumes = _target_size(desired, view), pods_with_volumes(observed)
+    wanted, volumes = _target_size(desired, view), pod_count_for_volumes(observed)
     present = min(MAX_PODS, number(dig(observed.statefulset, "spec", "replicas"))) or volumes
     if view is None:
         if is_new(observed):
@@ -230,12 +230,12 @@ def _secret_has_key(found: bool | None, mark: str, live: Json | None) -> bool:
     return mark in str(dig(live, "data", FILE)) if found is None else found
 
 
-def _live(observed: Observed, manifest: Json) -> Json | None:
+def _live_object(observed: Observed, manifest: Json) -> Json | None:
     return observed.objects.get(key_of(manifest))
 
 
 def _differs(manifest: Json, observed: Observed) -> bool:
-    live = _live(observed, manifest)
+    live = _live_object(observed, manifest)
     if live is None:
         return True
     return differences(manifest, live) not in ({}, observed.mutated.get(key_of(manifest)))
@@ -287,7 +287,7 @@ def _name_conflicts(desired: Desired, observed: Observed, foreign: list[Json], c
         problems.append(Problem("NameTaken", text))
     for manifest in foreign:
         kind, name = key_of(manifest)
-        owner = _owner(_live(observed, manifest))
+        owner = _owner(_live_object(observed, manifest))
         if owner is not None and (owner.get("kind"), owner.get("name")) == (KIND, desired.cluster.name):
             return Plan((), f"waiting for {kind} {name} of a previous {KIND} of this name to be deleted")
         owner_name = f"{owner.get('kind')} {owner.get('name')}" if owner is not None else "another application"
@@ -309,7 +309,7 @@ def _revoke_service_access(desired: Desired, observed: Observed, foreign: list[J
     live, foreign_keys = observed.objects.get(("Role", name)), set(map(key_of, foreign))
     if live is None or ("Service", name) not in foreign_keys or ("Role", name) in foreign_keys:
         return
-    manifest = stamped({**role(_inputs(desired, observed, 0)), "rules": []})
+    manifest = with_digest({**role(_inputs(desired, observed, 0)), "rules": []})
     if _differs(manifest, observed):
         yield Apply(with_precondition(manifest, live))
 
@@ -327,7 +327,7 @@ def _delete_unused(desired: Desired, observed: Observed, manifests: list[Json]) 
             yield DeleteObject(optional[kind], kind, name, str(dig(live, "metadata", "uid")))
 
 
-def _labels(observed: Observed, view: Quorum | None) -> Iterator[Action]:
+def _update_labels(observed: Observed, view: Quorum | None) -> Iterator[Action]:
     """Update each pod's role and cluster labels. Wrong labels are removed before correct ones are set, so that two pods
     are never labelled leader, and one Service never selects two histories.
     """
@@ -350,7 +350,7 @@ def _labels(observed: Observed, view: Quorum | None) -> Iterator[Action]:
     yield from sorted(changes, key=lambda change: (change.cluster == OWN, change.role == "leader"))
 
 
-def _leader_service(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Action]:
+def _repair_leader_service(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Action]:
     """Repair the leader Service if the elected node could not update it.
 
     A higher term on the Service means a leader that has not been observed yet, and is left alone, unless it comes from
@@ -368,10 +368,10 @@ def _leader_service(desired: Desired, observed: Observed, view: Quorum | None) -
         yield PointLeaderService(view.leader, view.term, str(dig(live, "metadata", "resourceVersion")))
 
 
-def _volumes(desired: Desired, observed: Observed, problems: list[Problem]) -> Iterator[Action]:
+def _update_claims(desired: Desired, observed: Observed, problems: list[Problem]) -> Iterator[Action]:
     storage = desired.cluster.spec.storage
     small = [claim for claim in observed.claims if quantity(claim.requested) < quantity(storage.size)]
-    yield from _ownership(desired, observed)
+    yield from _update_claim_owners(desired, observed)
     for claim in small:
         if not claim.terminating and not claim.lost and claim.expandable:
             yield ExpandVolume(claim.name, storage.size)
@@ -386,7 +386,7 @@ def _volumes(desired: Desired, observed: Observed, problems: list[Problem]) -> I
         )
 
 
-def _ownership(desired: Desired, observed: Observed) -> Iterator[Action]:
+def _update_claim_owners(desired: Desired, observed: Observed) -> Iterator[Action]:
     """With ``reclaim: Delete``, make the BinlogCluster own its claims, but not others that only have matching names. A
     new claim counts once one of the cluster's pods uses it.
     """
@@ -420,7 +420,7 @@ def _delete_removed_claims(desired: Desired, observed: Observed, view: Quorum | 
             yield MarkVolume(claim.name, claim.uid, claim.version, own, removed=True)
 
 
-def _source(
+def _update_source(
     desired: Desired, observed: Observed, view: Quorum | None, inputs: Inputs, statefulset: Json
 ) -> Iterator[Action]:
     """Update the source settings in the cluster metadata where the spec differs."""
@@ -466,7 +466,7 @@ def _steps(
     if number(dig(live, "status", "observedGeneration")) != number(dig(live, "metadata", "generation")):
         yield Step("waiting for the StatefulSet controller")
         return
-    lost = list(_lost_volumes(desired, observed, view))
+    lost = list(_replace_lost_volumes(desired, observed, view))
     changing_members = view is not None and view.node.changing_members
     if not changing_members:
         yield from (step for step in lost if step.action is not None)
@@ -498,7 +498,7 @@ def _steps(
     yield from _rolling_restart(observed, view, outdated)
 
 
-def _lost_volumes(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Step]:
+def _replace_lost_volumes(desired: Desired, observed: Observed, view: Quorum | None) -> Iterator[Step]:
     """Replace each lost or unwanted volume with an empty one, so that its node rejoins.
 
     A pod that still runs on its mounted volume is a full member, and is kept until all others are voters.

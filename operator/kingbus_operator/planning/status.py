@@ -57,7 +57,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
     """Build the BinlogCluster's status. `current` is the stored one, for transition times. `now` is RFC 3339, UTC."""
     cluster = desired.cluster
     view = quorum(observed)
-    ready = _ready(observed)
+    ready = _ready_count(observed)
     result: Json = {
         "observedGeneration": cluster.generation,
         "replicas": len(observed.pods),
@@ -89,8 +89,8 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
         until = current.get("lastRecoverableTime") if known is None else f"{known:%Y-%m-%dT%H:%M:%SZ}"
         result["lastRecoverableTime"] = until
     conditions = _conditions(desired, observed, plan, view, _no_leader_problems(observed, current, now))
-    conditions += _routable(desired, observed)
-    conditions += _archived(desired, view, now)
+    conditions += _routable_condition(desired, observed)
+    conditions += _archived_condition(desired, view, now)
     result["phase"] = _phase(desired, conditions)
     result["verdict"] = _health_summary(conditions, view)
     result["conditions"] = [_to_json(condition, cluster.generation, current, now) for condition in conditions]
@@ -141,7 +141,7 @@ def _conditions(
     desired: Desired, observed: Observed, plan: Plan, view: Quorum | None, extra: Sequence[Problem]
 ) -> list[_Condition]:
     wanted = desired.cluster.spec.replicas
-    ready = _ready(observed)
+    ready = _ready_count(observed)
     problems = [*_problems(observed, plan, view), *extra]
     waiting = [pod.name for pod in observed.pods if not pod.ready]
     if ready >= wanted and view is not None and (plan.progress is not None and not desired.cluster.spec.paused):
@@ -179,10 +179,17 @@ def _conditions(
         degraded = _Condition("Degraded", True, problems[0].reason, message)
     else:
         degraded = _Condition("Degraded", False, "AsExpected", "nothing needs attention")
-    return [serving, healthy, _source(observed, view), progressing, degraded, *_protected(desired, view)]
+    return [
+        serving,
+        healthy,
+        _source_condition(observed, view),
+        progressing,
+        degraded,
+        *_protected_condition(desired, view),
+    ]
 
 
-def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Condition]:
+def _protected_condition(desired: Desired, view: Quorum | None) -> Iterator[_Condition]:
     if not desired.cluster.spec.source.has_failover:
         return
     state, why = (None if view is None else view.node.protected) or (
@@ -197,7 +204,7 @@ def _protected(desired: Desired, view: Quorum | None) -> Iterator[_Condition]:
         )
 
 
-def _routable(desired: Desired, observed: Observed) -> Iterator[_Condition]:
+def _routable_condition(desired: Desired, observed: Observed) -> Iterator[_Condition]:
     """Yield the condition SourceRoutable: whether the Services of the source and its candidates work with failover.
 
     This is not `Degraded`: applications may reach the source another way, and a probe may pass on a fenced server.
@@ -235,7 +242,7 @@ def _routable(desired: Desired, observed: Observed) -> Iterator[_Condition]:
         yield _Condition("SourceRoutable", True, "Routable", text if checked else unchecked)
 
 
-def _archived(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Condition]:
+def _archived_condition(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Condition]:
     wanted = desired.cluster.spec.archive
     if wanted is None:
         return
@@ -259,11 +266,11 @@ def _duration(text: str) -> timedelta:
     return timedelta(seconds=sum(int(number) * _SECONDS[unit] for number, unit in re.findall(r"(\d+)([smh])", text)))
 
 
-def _ready(observed: Observed) -> int:
+def _ready_count(observed: Observed) -> int:
     return len({pod.name for pod in observed.pods if pod.ready} - foreign_pods(observed).keys())
 
 
-def _source(observed: Observed, view: Quorum | None) -> _Condition:
+def _source_condition(observed: Observed, view: Quorum | None) -> _Condition:
     secret = next((p for p in observed.problems if p.reason.startswith("SourceCredentials")), None)
     if view is None:
         if secret is not None:
@@ -300,21 +307,21 @@ def _problems(observed: Observed, plan: Plan, view: Quorum | None) -> Sequence[P
         for pod in observed.pods
         if pod.overdue
     ]
-    found += [_lost(claim, observed) for claim in observed.claims if claim.lost]
-    found += _suspended(observed)
+    found += [_lost_volume_problem(claim, observed) for claim in observed.claims if claim.lost]
+    found += _suspension_problems(observed)
     if view is not None and view.node.source.state == "refused":
         found.append(Problem("SourceRefused", view.node.source.error or "the source was refused"))
     return [*found, *plan.problems]
 
 
-def _lost(claim: ClaimView, observed: Observed) -> Problem:
+def _lost_volume_problem(claim: ClaimView, observed: Observed) -> Problem:
     text = f"volume {claim.name} is lost"
     if observed.pod_of(claim) is None:
         text += f", and no pod uses it: run `kubectl delete pvc {claim.name} --wait=false`"
     return Problem("VolumeLost", text)
 
 
-def _suspended(observed: Observed) -> Iterator[Problem]:
+def _suspension_problems(observed: Observed) -> Iterator[Problem]:
     """Report nodes that accept no entries. They never catch up, and do not count toward the quorum."""
     others = foreign_pods(observed)
     for pod in observed.pods:
@@ -337,7 +344,7 @@ def progress_marker(plan: Plan, observed: Observed) -> object:
     return re.sub(r"[\d.]+ s\b", "", plan.progress), learners, copied, len(plan.actions)
 
 
-def stalled(cluster: str, plan: Plan) -> Problem:
+def stall_problem(cluster: str, plan: Plan) -> Problem:
     """Return the Problem for a cluster that has made no progress for five minutes, whatever the cause."""
     if plan.progress is None and plan.failures:
         return Problem(

@@ -25,13 +25,13 @@ def own_cluster(observed: Observed) -> str:
     """
     deleted = {claim.ordinal for claim in observed.claims if claim.terminating or claim.owner_deleted}
     found = {_cluster_on(claim, observed) for claim in _volumes(observed) if claim.ordinal not in deleted}
-    found |= {node.cluster for pod, node in _responding(observed) if pod.ordinal not in deleted}
+    found |= {node.cluster for pod, node in _responding_pods(observed) if pod.ordinal not in deleted}
     found -= {""}
     recorded = observed.cluster_id
     if recorded and not (found and _never_bootstrapped(recorded, observed)):
         successors = {
             cluster
-            for cluster in found | {node.cluster for _, node in _responding(observed)}
+            for cluster in found | {node.cluster for _, node in _responding_pods(observed)}
             if is_successor(cluster, recorded)
         }
         return successors.pop() if len(successors) == 1 and _survivors(recorded, observed) is not None else recorded
@@ -76,7 +76,7 @@ def is_successor(cluster: str, former: str) -> bool:
 def foreign_pods(observed: Observed) -> Mapping[str, str]:
     """Return the cluster id of each pod whose disk belongs to another cluster."""
     own = own_cluster(observed)
-    return {pod.name: node.cluster for pod, node in _responding(observed) if node.cluster not in ("", own)}
+    return {pod.name: node.cluster for pod, node in _responding_pods(observed) if node.cluster not in ("", own)}
 
 
 def is_new(observed: Observed) -> bool:
@@ -84,7 +84,7 @@ def is_new(observed: Observed) -> bool:
     recorded = observed.cluster_id or any(claim.cluster and not _is_void(claim, observed) for claim in observed.claims)
     services = (body for (kind, _), body in observed.objects.items() if kind == "Service")
     had_leader = any(number(dig(body, "metadata", "annotations", TERM_ANNOTATION)) for body in services)
-    return not (recorded or had_leader) and all(node.empty for _, node in _responding(observed))
+    return not (recorded or had_leader) and all(node.empty for _, node in _responding_pods(observed))
 
 
 def bootstrap_target(observed: Observed) -> tuple[ClaimView, NodeView] | None:
@@ -119,10 +119,10 @@ def bootstrap_claim(observed: Observed) -> ClaimView | None:
 def all_are_empty(observed: Observed) -> bool:
     """Return whether every volume that is not lost has reported that it is empty."""
     nodes = [_node_of(claim, observed) for claim in _volumes(observed) if not claim.lost]
-    return all(node is not None for node in nodes) and all(node.empty for _, node in _responding(observed))
+    return all(node is not None for node in nodes) and all(node.empty for _, node in _responding_pods(observed))
 
 
-def pods_with_volumes(observed: Observed) -> int:
+def pod_count_for_volumes(observed: Observed) -> int:
     """Return how many pods the StatefulSet needs for every volume that may hold data to be mounted."""
     return max((claim.ordinal + 1 for claim in _volumes(observed)), default=0)
 
@@ -130,8 +130,8 @@ def pods_with_volumes(observed: Observed) -> int:
 def no_pod_has_log(observed: Observed) -> bool:
     """Return whether a cluster exists but no responding pod has its log. Retained volumes without pods may have it."""
     return (
-        bool(_responding(observed))
-        and not _holders(own_cluster(observed), observed)
+        bool(_responding_pods(observed))
+        and not _pods_with_log(own_cluster(observed), observed)
         and bootstrap_claim(observed) is None
     )
 
@@ -152,7 +152,7 @@ def doomed_volumes(observed: Observed) -> list[tuple[ClaimView, PodView]]:
 
 def last_voters(observed: Observed) -> set[str]:
     """Return a leaderless cluster's last known voters, as the responding pod with the highest term lists them."""
-    holders = _holders(own_cluster(observed), observed)
+    holders = _pods_with_log(own_cluster(observed), observed)
     return _last_voters(holders) if holders else set()
 
 
@@ -187,7 +187,7 @@ def required_volumes(observed: Observed) -> list[ClaimView]:
     own = own_cluster(observed)
     if not own or is_new(observed) or bootstrap_claim(observed) is not None or surviving_members(observed) is not None:
         return []
-    holders, unreachable = _holders(own, observed), _unreachable_volumes(own, observed)
+    holders, unreachable = _pods_with_log(own, observed), _unreachable_volumes(own, observed)
     voters = _last_voters(holders) if holders else unreachable.keys()
     present = [name for name in voters & holders.keys() if holders[name].role != "learner"]
     return (
@@ -206,7 +206,7 @@ def _unreachable_volumes(cluster: str, observed: Observed) -> dict[str, ClaimVie
 
 
 def _survivors(cluster: str, observed: Observed) -> SurvivingMembers | None:
-    holders, unreachable = _holders(cluster, observed), _unreachable_volumes(cluster, observed).keys()
+    holders, unreachable = _pods_with_log(cluster, observed), _unreachable_volumes(cluster, observed).keys()
     if not holders:
         return None if unreachable else SurvivingMembers((), 0)
     voters = _last_voters(holders)
@@ -218,9 +218,11 @@ def _survivors(cluster: str, observed: Observed) -> SurvivingMembers | None:
     return SurvivingMembers(tuple(best), len(voters), tuple(sorted(misplaced)), tuple(foreign)) if lost else None
 
 
-def _holders(cluster: str, observed: Observed) -> dict[str, NodeView]:
+def _pods_with_log(cluster: str, observed: Observed) -> dict[str, NodeView]:
     """Return the responding pods that have the cluster's log. A node that has just joined has no member list yet."""
-    return {pod.name: node for pod, node in _responding(observed) if node.members and node.cluster in ("", cluster)}
+    return {
+        pod.name: node for pod, node in _responding_pods(observed) if node.members and node.cluster in ("", cluster)
+    }
 
 
 def _last_voters(holders: Mapping[str, NodeView]) -> set[str]:
@@ -228,7 +230,7 @@ def _last_voters(holders: Mapping[str, NodeView]) -> set[str]:
     return {member.name for member in newest.members if member.role != "learner"}
 
 
-def _responding(observed: Observed) -> list[tuple[PodView, NodeView]]:
+def _responding_pods(observed: Observed) -> list[tuple[PodView, NodeView]]:
     return [(pod, pod.node) for pod in observed.pods if pod.node is not None]
 
 

@@ -83,7 +83,7 @@ class ApplyHistory:
         kept = []
         for action in plan.actions:
             if isinstance(action, Apply) and (key := key_of(action.manifest)) in self._times:
-                self._reverted[key] = _contested(key, action.manifest, observed.objects.get(key))
+                self._reverted[key] = _revert_problem(key, action.manifest, observed.objects.get(key))
                 if self._is_contested(key, now) and now - self._times[key][1][-1] < _PAUSE:
                     continue
             kept.append(action)
@@ -91,10 +91,12 @@ class ApplyHistory:
         if "StatefulSet" in kinds[0] - kinds[1]:
             kept = [item for item in kept if not (isinstance(item, Apply) and item.kind == "ConfigMap")]
         problems = [problem for key, problem in self._reverted.items() if self._is_contested(key, now)]
-        problems += [found for key in self._added if (found := self._addition(key, observed.objects.get(key)))]
+        problems += [
+            found for key in self._added if (found := self._added_fields_problem(key, observed.objects.get(key)))
+        ]
         return replace(plan, actions=tuple(kept), problems=(*plan.problems, *problems))
 
-    def _addition(self, key: ObjectKey, live: Json | None) -> Problem | None:
+    def _added_fields_problem(self, key: ObjectKey, live: Json | None) -> Problem | None:
         found = [path for path in _real_differences(self._wanted[key], live or {}) if path in self.mutated[key]]
         if live is None or not found:
             return None  # the addition has been removed
@@ -138,7 +140,7 @@ def _has_other_manager(path: str, live: Json) -> bool:
     return False
 
 
-def _contested(key: ObjectKey, manifest: Json, live: Json | None) -> Problem:
+def _revert_problem(key: ObjectKey, manifest: Json, live: Json | None) -> Problem:
     what = ", ".join(path for path in _real_differences(manifest, live or {}) if not path.endswith(APPLIED_ANNOTATION))
     text = (
         f"{key[0]} {key[1]} is reverted after every update ({what[:500] or 'deleted'}), last by "

@@ -80,11 +80,11 @@ async def observe(
     objects = {key: body for key, body in parts if body is not None}
     # Regenerate Secrets that an earlier cluster of this name left behind: its owner may know their contents.
     own_secrets = {
-        name: found for (kind, name), found in objects.items() if kind == "Secret" and _owned(found, cluster.uid)
+        name: found for (kind, name), found in objects.items() if kind == "Secret" and _is_owned(found, cluster.uid)
     }
-    ca, tls = values(own_secrets.get(names.ca_secret)), values(own_secrets.get(names.tls_secret))
+    ca, tls = secret_values(own_secrets.get(names.ca_secret)), secret_values(own_secrets.get(names.tls_secret))
     certificates = Certificates(ca, tls) if ca or tls else None
-    token = values(own_secrets.get(names.admin_secret)).get("token")
+    token = secret_values(own_secrets.get(names.admin_secret)).get("token")
     targets = {}
     if certificates is not None and token and "ca.crt" in tls:
         for body in bodies:
@@ -106,8 +106,8 @@ async def observe(
         foreign_claims=await _claims(api, cluster, foreign, own),
         problems=[*_secret_problems(cluster, named, kinds), *query_problems.values(), *unavailable.values()],
         optional_kinds=kinds - unavailable.keys(),
-        source_certificate=_has(named, cluster.spec.source.tls.secret_ref, "tls.crt", "tls.key"),
-        source_key=_has(named, cluster.spec.source.credentials_secret_ref, "publicKey"),
+        source_certificate=_secret_has_keys(named, cluster.spec.source.tls.secret_ref, "tls.crt", "tls.key"),
+        source_key=_secret_has_keys(named, cluster.spec.source.credentials_secret_ref, "publicKey"),
         query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, bodies),
         cluster_id=cluster.cluster_id,
         source_services=services,
@@ -146,7 +146,7 @@ async def _get(
         return (kind, name), None
 
 
-def values(secret: Json | None) -> dict[str, str]:
+def secret_values(secret: Json | None) -> dict[str, str]:
     data = secret.get("data") if secret is not None else None
     if not isinstance(data, dict):
         return {}
@@ -191,14 +191,14 @@ def pod_view(body: Json, ordinal: int, now: datetime) -> PodView:
         role_label=_text(dig(body, "metadata", "labels", ROLE_LABEL)),
         cluster_label=_text(dig(body, "metadata", "labels", CLUSTER_LABEL)),
         env_cluster=_env_cluster(container_field(dig(body, "spec", "containers"), "env")),
-        stuck=_stuck(body, by_type),
+        stuck=_stuck_reason(body, by_type),
         has_run=_has_run(body),
         started=container_field(dig(body, "status", "containerStatuses"), "started") is True,
         unready_seconds=0.0 if is_ready or since is None else (now - _time(str(since))).total_seconds(),
     )
 
 
-def _stuck(body: Json, conditions: Mapping[object, object]) -> str | None:
+def _stuck_reason(body: Json, conditions: Mapping[object, object]) -> str | None:
     if dig(body, "status", "phase") == "Failed":
         return f"it failed: {dig(body, 'status', 'reason') or dig(body, 'status', 'message') or 'no reason given'}"
     if dig(conditions.get("PodScheduled"), "reason") == "Unschedulable":
@@ -258,7 +258,7 @@ async def _claims(api: Api, cluster: Cluster, bodies: list[Json], own: object) -
         requested = str(dig(body, "spec", "resources", "requests", "storage") or "0")
         expandable = None
         if quantity(requested) < quantity(cluster.spec.storage.size):
-            expandable = await _expandable(api, dig(body, "spec", "storageClassName"))
+            expandable = await _is_expandable(api, dig(body, "spec", "storageClassName"))
         claims.append(
             ClaimView(
                 name=name,
@@ -269,12 +269,12 @@ async def _claims(api: Api, cluster: Cluster, bodies: list[Json], own: object) -
                 bound=dig(body, "status", "phase") != "Pending" or bool(dig(body, "spec", "volumeName")),
                 lost=dig(body, "status", "phase") == "Lost",
                 terminating=dig(body, "metadata", "deletionTimestamp") is not None,
-                owned=_owned(body, cluster.uid),
+                owned=_is_owned(body, cluster.uid),
                 replace_requested=dig(body, "metadata", "annotations", REPLACE_ANNOTATION) == "true",
                 volume=_text(dig(body, "spec", "volumeName")),
                 labelled=bool(dig(body, "metadata", "labels")),
                 removed=dig(body, "metadata", "annotations", REMOVED_ANNOTATION) == dig(body, "metadata", "uid"),
-                owner_deleted=_has_old_statefulset(body, own) or _owned(body, cluster.uid, former=True),
+                owner_deleted=_has_old_statefulset(body, own) or _is_owned(body, cluster.uid, former=True),
                 fresh=str(dig(body, "metadata", "creationTimestamp")) >= cluster.created and _is_new(body),
                 cluster=_text(dig(body, "metadata", "annotations", CLUSTER_ANNOTATION)) or "",
                 bootstrap_on=_text(dig(body, "metadata", "annotations", INCARNATION_ANNOTATION)) or "",
@@ -298,14 +298,14 @@ def _has_old_statefulset(body: Json, own: object) -> bool:
     return any(ref.get("uid") != own for ref in sets)
 
 
-def _owned(body: Json, uid: str, *, former: bool = False) -> bool:
+def _is_owned(body: Json, uid: str, *, former: bool = False) -> bool:
     """Return whether this BinlogCluster owns an object, or, with `former`, whether another one does."""
     owners = dig(body, "metadata", "ownerReferences")
     clusters = [ref for ref in owners if ref.get("kind") == KIND] if isinstance(owners, list) else []
     return any((ref.get("uid") != uid) is former for ref in clusters)
 
 
-async def _expandable(api: Api, storage_class: object) -> bool | None:
+async def _is_expandable(api: Api, storage_class: object) -> bool | None:
     if not storage_class:
         return False
     found = await api.get("StorageClass", None, str(storage_class))
@@ -323,7 +323,7 @@ async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]
     )
     names = sorted({ref.name for ref in refs if ref is not None})
     bodies = await asyncio.gather(*(api.get("Secret", cluster.namespace, name) for name in names))
-    return {name: values(body) for name, body in zip(names, bodies, strict=True) if body is not None}
+    return {name: secret_values(body) for name, body in zip(names, bodies, strict=True) if body is not None}
 
 
 def _archive_secrets(cluster: Cluster) -> tuple[SecretRef | None, SecretRef | None, SecretRef | None]:
@@ -355,7 +355,7 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         for what, ref, keys in wanted
         if ref is not None and (problem := _problem(cluster, what, ref.name, keys, named.get(ref.name))) is not None
     ]
-    if access.users and _has(named, access.users_secret_ref, USERS):
+    if access.users and _secret_has_keys(named, access.users_secret_ref, USERS):
         text = f"access.users is ignored, because the users Secret has its own {USERS}: remove one of the two"
         problems.append(Problem("UsersListedTwice", text))
     if access.tls.issuer_ref is not None and "Certificate" not in kinds:
@@ -401,7 +401,7 @@ def _query_as_unmounted(cluster: Cluster, pods: list[Json]) -> set[str]:
     return {name for name in users if any(f"{QUERY_AS_DIR}/{name}" not in paths for paths in mounted)}
 
 
-def _has(named: Mapping[str, Mapping[str, str]], ref: SecretRef | None, *keys: str) -> bool | None:
+def _secret_has_keys(named: Mapping[str, Mapping[str, str]], ref: SecretRef | None, *keys: str) -> bool | None:
     """Return whether a Secret has values for all of these optional keys, or None if it does not exist."""
     if ref is None:
         return False

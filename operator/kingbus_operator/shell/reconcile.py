@@ -17,7 +17,7 @@ from pydantic import ValidationError
 
 from kingbus_operator.api import API_VERSION, KIND
 from kingbus_operator.api.types import Cluster, Json
-from kingbus_operator.build.certificates import expires, host_names, renew
+from kingbus_operator.build.certificates import certificate_expiry, host_names, renew
 from kingbus_operator.build.common import ANY_ADDRESS, Names
 from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Nodes
@@ -39,7 +39,7 @@ from kingbus_operator.planning.status import (
     events,
     failure_status,
     progress_marker,
-    stalled,
+    stall_problem,
     status,
     without_volatile,
 )
@@ -138,7 +138,7 @@ class Reconciler:
         try:
             delay, refused = await self._reconcile(Cluster.parse(body), body)
         except Exception as error:
-            why = _failure(error) or self._persistent_failure(namespace, name, error)
+            why = _failure_message(error) or self._persistent_failure(namespace, name, error)
             if why is not None:
                 await self._report_failure(body, why)
             if not isinstance(error, ValidationError):
@@ -177,7 +177,7 @@ class Reconciler:
             cluster_domain=self._settings.cluster_domain,
             listen_host=self._settings.listen_host,
             now=now,
-            certificate_expiry=expires(certificates).strftime(_TIME),
+            certificate_expiry=certificate_expiry(certificates).strftime(_TIME),
             update_limit_reached=self._update_limit_reached(cache, now),
         )
         observed = replace(observation.observed, mutated=cache.applied.mutated)
@@ -356,7 +356,7 @@ def _with_stall(planned: Plan, observed: Observed, cluster: str, cache: _Cluster
         cache.progress = marker, now
     if marker is None or now - cache.progress[1] < _STALL_TIMEOUT or (planned.problems and planned.progress is None):
         return planned
-    return replace(planned, problems=(*planned.problems, stalled(cluster, planned)))
+    return replace(planned, problems=(*planned.problems, stall_problem(cluster, planned)))
 
 
 def _with_dry_run(actions: Sequence[Action]) -> Sequence[Action]:
@@ -375,7 +375,7 @@ def _version(change: Apply) -> object:
     return dig(change.manifest, "metadata", "resourceVersion")
 
 
-def _failure(error: Exception) -> str | None:
+def _failure_message(error: Exception) -> str | None:
     """Return a message for a failed reconciliation, or None if the error is transient."""
     if isinstance(error, LeaseLost):
         return None

@@ -20,7 +20,7 @@ from support.servers.raw import gtid_command
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect, text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
 Samples = dict[tuple[str, str], float]
@@ -148,7 +148,7 @@ def test_counters_are_correct_across_serve_processes(pool: Pool) -> None:
             found=lambda: f"{sent(scrape(chain))}; {[one.received for one in streaming]}",
         )
         assert now["kingbus_replicas", ""] == 3
-        count = GtidSet.parse(executed(chain.source)).count
+        count = GtidSet.parse(executed_gtids(chain.source)).count
         purged = GtidSet.parse(text(chain.source.value("SELECT @@gtid_purged"))).count
         assert now["kingbus_source_transactions_total", ""] == count - purged
         files = chain.source.sql("SHOW BINARY LOGS")

@@ -20,7 +20,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
 
 REGION = "eu-west-1"
@@ -213,7 +213,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     restored = pool.server("mysql-8.4")
     with restoring(node, pool.directory / "restore.log") as port:
         replicate(restored, Upstream(port))
-        wait_applied(restored, executed(source))
+        wait_applied(restored, executed_gtids(source))
     restored.kill()
 
     # An empty node points to the archive, and a plain init warns.

@@ -41,7 +41,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
-from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.restore.select_archive import open_archive
 
@@ -334,7 +334,7 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
     log = pool.directory / "restore.log"
     with restoring(chain.node, log) as port:
         replicate(backup, Upstream(port))
-        wait_applied(backup, executed(chain.source))
+        wait_applied(backup, executed_gtids(chain.source))
     assert f"{archive['url']}/{cold[0]} is in cold storage" in log.read_text()
     verified = kingbus(chain.node, "archive", "verify")
     assert (verified.returncode, f"not checked: {len(cold)}." in verified.stdout) == (0, True), verified

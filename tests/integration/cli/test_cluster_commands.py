@@ -16,7 +16,7 @@ from support.servers.fixtures import Pool
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 SETTINGS = {"raft": {"election_timeout": "4s"}}  # no spurious election on a busy machine
@@ -206,7 +206,7 @@ def test_show_replica_status_is_the_same_on_every_node(shared: ClusterChain) -> 
         "Last_IO_Error": "",
         "Source_Port": shared.source.port,
         "Seconds_Behind_Source": 0,  # once the reader has checked for newer events
-        "Executed_Gtid_Set": executed(shared.source),
+        "Executed_Gtid_Set": executed_gtids(shared.source),
     }
     for node in shared.cluster.nodes:
 
@@ -229,11 +229,11 @@ def test_stopped_source_stays_stopped_after_leader_change(shared: ClusterChain) 
         return part(via, "status", "source", "show")["state"]
 
     eventually(lambda: state() == "stopped", "the source to be stopped", state)
-    before = executed(shared.source)
+    before = executed_gtids(shared.source)
     shared.workload.small()
     transfer(shared, via)
     eventually(lambda: state() == "stopped", "the source to be stopped", state)
-    assert {node.executed() for node in shared.cluster.nodes} == {before}
+    assert {node.executed_gtids() for node in shared.cluster.nodes} == {before}
 
     def running() -> dict[str, str]:
         return {node.name: str(source_status(node)["Replica_IO_Running"]) for node in shared.cluster.nodes}
@@ -287,7 +287,7 @@ def test_source_switch_needs_force_if_server_lacks_transactions(pool: Pool) -> N
     promote(second)
     second.sql("CREATE DATABASE after_switch", "CREATE TABLE after_switch.t (a INT PRIMARY KEY)")
     second.sql("INSERT INTO after_switch.t VALUES (1)")
-    chain.wait_gtids(executed(second), *chain.cluster.nodes)
+    chain.wait_gtids(executed_gtids(second), *chain.cluster.nodes)
     there = f"127.0.0.1:{second.port}"
     for node in chain.cluster.nodes:
 
@@ -302,7 +302,7 @@ def test_source_switch_needs_force_if_server_lacks_transactions(pool: Pool) -> N
     settings = part(via, "settings", "source", "show")
     assert uuid in str(settings["accept_missing"])
     eventually(
-        lambda: text(unrelated.value("SELECT @@server_uuid")) in via.executed(), "the stranger's transactions",
+        lambda: text(unrelated.value("SELECT @@server_uuid")) in via.executed_gtids(), "the stranger's transactions",
         lambda: json_output(via, "source", "show"),
     )  # fmt: skip
 

@@ -28,7 +28,7 @@ def test_1_gib_transaction_replicates_in_bounded_memory(pool: Pool, flavor: Flav
     leader = ensemble.leader
     replica = ensemble.replica(ensemble.follower)
     ensemble.converge(replica)
-    before = {node.name: node.executed() for node in ensemble.cluster.nodes}
+    before = {node.name: node.executed_gtids() for node in ensemble.cluster.nodes}
     source = ensemble.source
     rows = [f"INSERT INTO w.blobs VALUES ({-key}, REPEAT(X'{key:02x}c3a9', {ROW // 3}))" for key in range(1, ROWS + 1)]
     source.sql("BEGIN", *rows, "COMMIT")
@@ -36,7 +36,7 @@ def test_1_gib_transaction_replicates_in_bounded_memory(pool: Pool, flavor: Flav
     assert size > ROW * ROWS
     for node in ensemble.cluster.nodes:
         wait_until(
-            lambda node=node: node.executed() != before[node.name],  # type: ignore[misc]
+            lambda node=node: node.executed_gtids() != before[node.name],  # type: ignore[misc]
             TIMEOUT,
             f"{node!r} to hold the transaction",
             interval=0.5,

@@ -19,7 +19,7 @@ from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.node import SET_ASIDE
 
@@ -74,8 +74,8 @@ def test_full_leader_transfers_leadership_and_recovers(pool: Pool) -> None:
         wait_until(lambda: "full" in suspended(node), TIMEOUT, "it to say that it has no room", found=node.log_tail)
         leader = ensemble.cluster.wait_leader(TIMEOUT, among=others)
         ensemble.workload.small()
-        ensemble.wait_gtids(executed(ensemble.source), *others)
-        assert node.executed() != leader.executed(), "there is no room for it"
+        ensemble.wait_gtids(executed_gtids(ensemble.source), *others)
+        assert node.executed_gtids() != leader.executed_gtids(), "there is no room for it"
         node.check()
         subprocess.run(["mount", "-o", f"remount,size={LARGE}", str(node.data)], check=True)
         wait_until(lambda: not suspended(node), TIMEOUT, "it to find room", found=node.log_tail)
@@ -90,19 +90,19 @@ def test_full_follower_applies_cluster_purge(pool: Pool) -> None:
     node, source = ensemble.follower, ensemble.source
     with on_a_small_disk(node):
         ensemble.workload.blobs((4 << 20,) * 3)
-        ensemble.wait_gtids(executed(source), *ensemble.cluster.nodes)
+        ensemble.wait_gtids(executed_gtids(source), *ensemble.cluster.nodes)
         source.sql("FLUSH BINARY LOGS")
         newest = source.binary_logs()[-1]
         ensemble.workload.blobs((4 << 20,) * 3)
         wait_until(lambda: "full" in suspended(node), TIMEOUT, "it to say that it has no room", found=node.log_tail)
         others = [one for one in ensemble.cluster.nodes if one is not node]
         leader = ensemble.cluster.wait_leader(TIMEOUT, among=others)
-        ensemble.wait_gtids(executed(source), leader)
-        assert node.executed() != executed(source)
+        ensemble.wait_gtids(executed_gtids(source), leader)
+        assert node.executed_gtids() != executed_gtids(source)
         leader.command("POST", "/v1/binlogs/purge", {"to": newest})
         wait_until(lambda: not suspended(node), TIMEOUT, "it to make room", found=node.log_tail)
         ensemble.workload.small()
-        ensemble.wait_gtids(executed(source), node)
+        ensemble.wait_gtids(executed_gtids(source), node)
         node.check()
         node.kill()
         node.start()
@@ -125,9 +125,11 @@ def test_full_cluster_serves_replicas_and_purge_frees_space(pool: Pool) -> None:
             lambda: all("full" in suspended(node) for node in nodes), TIMEOUT, "all to say that they have no room"
         )
         leader = ensemble.cluster.wait_leader(TIMEOUT)
-        assert leader.executed() != executed(source)
+        assert leader.executed_gtids() != executed_gtids(source)
         replica = ensemble.replica(ensemble.follower)
-        wait_until(lambda: executed(replica) == leader.executed(), TIMEOUT, "a new replica to get what there is")
+        wait_until(
+            lambda: executed_gtids(replica) == leader.executed_gtids(), TIMEOUT, "a new replica to get what there is"
+        )
 
         def purged() -> bool:
             """Retry the purge, because the leader keeps binlogs until it learns that the replica has them."""
@@ -135,7 +137,7 @@ def test_full_cluster_serves_replicas_and_purge_frees_space(pool: Pool) -> None:
             return not suspended(leader)
 
         wait_until(purged, TIMEOUT, "the purge to make room", found=lambda: suspended(leader))
-        ensemble.wait_gtids(executed(source), *nodes)
+        ensemble.wait_gtids(executed_gtids(source), *nodes)
         ensemble.converge(replica)
 
 

@@ -18,7 +18,7 @@ from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import log_path
-from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReceiver, offers
+from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReceiver, segment_offers
 from kingbus_node.store.verify import verify
 
 SEGMENT = 32 << 10
@@ -72,7 +72,10 @@ class SegmentedCluster:
         leader = self.leader
         # The leader may append a member's name or role at any time. A segment that was replicated as entries records
         # different sync points, but has the same length.
-        poll_until(lambda: offers(node.log) == offers(leader.log), "segments of the same entries and the same lengths")
+        poll_until(
+            lambda: segment_offers(node.log) == segment_offers(leader.log),
+            "segments of the same entries and the same lengths",
+        )
         poll_until(lambda: node.log.state == leader.log.state, "the same state")
         views = [LogReader(one.directory) for one in (node, leader)]
         assert len({tuple(view.files()) for view in views}) == 1
@@ -234,7 +237,7 @@ def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
     lab.settle()
     node = cluster.follower()
     reader = LogReader(node.directory)
-    offer = offers(node.log)[2]
+    offer = segment_offers(node.log)[2]
     corrupt(node, offer.first_index)
     assert [damage.file for damage in verify(node.directory).damages] == [f"{offer.first_index:020}.log"]
     other = next(one for one in cluster.nodes if one is not node)
@@ -281,7 +284,7 @@ def test_copy_from_corrupt_leader_succeeds_after_repair(lab: Lab, caplog: pytest
     lab.settle()
     node, leader = cluster.follower(), cluster.leader
     wipe(node)
-    corrupt(leader, offers(leader.log)[1].first_index)
+    corrupt(leader, segment_offers(leader.log)[1].first_index)
     node.start()
     cluster.assert_same_files(node)
     assert verify(node.directory).damages == []

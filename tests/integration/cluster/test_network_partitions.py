@@ -46,7 +46,7 @@ def test_partition_loses_and_duplicates_nothing(stage: ChaosTestbed, cut: str) -
 
 def wait_stopped_serving(node: NodeProcess) -> None:
     """Wait until the node is not ready, has ended its dumps and is not the leader."""
-    wait_until(lambda: "quorum" in node.reasons(), TIMEOUT, f"{node!r} to be unready", found=node.log_tail)
+    wait_until(lambda: "quorum" in node.unready_reasons(), TIMEOUT, f"{node!r} to be unready", found=node.log_tail)
     # An isolated node stops serving at once, but steps down in another thread.
     wait_until(
         lambda: (status := node.status(local=True))["replicas"] == [] and status["role"] != "leader",

@@ -16,7 +16,7 @@ from support.servers.fixtures import Pool
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 SERVER_SHUTDOWN = 1053
@@ -61,7 +61,7 @@ def test_isolated_follower_closes_dumps_until_quorum_returns(shared: ClusterChai
     shared.converge(replica)
     others = [one for one in shared.cluster.nodes if one is not node]
     with paused(*others):
-        wait_until(lambda: "quorum" in node.reasons(), 60, "the node to say that it is not ready")
+        wait_until(lambda: "quorum" in node.unready_reasons(), 60, "the node to say that it is not ready")
         wait_until(lambda: login_error(node) == SERVER_SHUTDOWN, 60, "logins to be refused with 1053")
         wait_until(lambda: not receives(replica), 60, "the replica to be told", found=lambda: str(status(replica)))
         now = status(replica)
@@ -69,19 +69,19 @@ def test_isolated_follower_closes_dumps_until_quorum_returns(shared: ClusterChai
         assert not now.broken, "it has to try again by itself"
     shared.workload.small()
     shared.converge(replica)
-    wait_until(lambda: node.reasons() == "", 60, "the node to be ready", found=node.reasons)
+    wait_until(lambda: node.unready_reasons() == "", 60, "the node to be ready", found=node.unready_reasons)
 
 
 def test_isolated_leader_steps_down_and_commits_nothing(shared: ClusterChain) -> None:
     shared.settle()
     leader = shared.leader
     others = shared.cluster.followers(leader)
-    held = leader.executed()
+    held = leader.executed_gtids()
     with paused(*others):
         wait_until(lambda: leader.status(local=True)["role"] != "leader", 60, "the leader to step down")
         shared.workload.small(3)
-        assert leader.executed() == held
-        wait_until(lambda: "quorum" in leader.reasons(), 60, "the node to say that it is not ready")
+        assert leader.executed_gtids() == held
+        wait_until(lambda: "quorum" in leader.unready_reasons(), 60, "the node to say that it is not ready")
     shared.settle()
 
 
@@ -107,7 +107,7 @@ def test_restarted_node_serves_after_catching_up(shared: ClusterChain) -> None:
     shared.workload.blobs((8 << 20, 8 << 20))
     shared.workload.small()
     others = [one for one in shared.cluster.nodes if one is not node]
-    shared.wait_gtids(executed(shared.source), *others)
+    shared.wait_gtids(executed_gtids(shared.source), *others)
     node.launch()
     replicate(replica, Upstream(node.port))
     shared.workload.small()

@@ -19,7 +19,7 @@ from support.servers.shell import MACHINES, Shell
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 RUNBOOKS = "docs/runbooks.md"
@@ -115,7 +115,7 @@ def test_all_runbooks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
         "INSERT INTO shop.t VALUES (4)", "CREATE TABLE other.t (a INT PRIMARY KEY)", "INSERT INTO other.t VALUES (1)"
     )
     db2.sql("ALTER USER kingbus IDENTIFIED BY 'newer'")
-    wait_until(lambda: shell.executed() == executed(db2), 120, "the cluster to have it, too")
+    wait_until(lambda: shell.executed() == executed_gtids(db2), 120, "the cluster to have it, too")
     admin.type(export)
     admin.type(restore)
     assert differences(db2, db3) == []

@@ -36,7 +36,7 @@ from kingbus_node.demo.nodes.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION, accounts
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
 from kingbus_node.failover.server.connect import SERVER_CLASSES
@@ -63,7 +63,7 @@ def test_failover_loses_no_acknowledged_commit(begin, release, faults):
     ) as ledger:
         for fault in faults:
             run_round(stage, ledger, fault, rng)
-    assert ledger.missing(stage.wait_source()) == []
+    assert ledger.lost_commits(stage.wait_source()) == []
 
 
 def test_killed_source_triggers_automatic_failover(begin: Callable[..., FailoverEnv], mysql: str) -> None:
@@ -73,7 +73,7 @@ def test_killed_source_triggers_automatic_failover(begin: Callable[..., Failover
         wait_until(lambda: ledger.progress > 3, 60, "clients to write")
         source.kill()
         assert stage.wait_source(other_than=source, timeout=120) is other
-    assert ledger.missing(other) == []
+    assert ledger.lost_commits(other) == []
 
 
 def test_no_automatic_failover_while_candidate_reaches_source(begin: Callable[..., FailoverEnv], mysql: str) -> None:
@@ -290,7 +290,7 @@ def test_each_guard_is_needed(begin: Callable[..., FailoverEnv], monkeypatch: py
         for _ in range(6):  # the outcome depends on which commit waits for which
             source = stage.wait_source()
             lose_without(guard, stage, source, ledger)
-            if ledger.missing(stage.wait_source()):
+            if ledger.lost_commits(stage.wait_source()):
                 return
             stage.rejoin(source)
             stage.wait_protected()
@@ -315,7 +315,7 @@ def lose_without(guard: str, stage: FailoverEnv, source: Server, ledger: Ledger)
 
         def is_lost() -> bool:  # repeated: the first waiter may be in the log, with only its ACK cut off
             assert acknowledges(source, REPLICATION_USER, REPLICATION_PASSWORD)
-            return bool(ledger.missing(stage.wait_source()))
+            return bool(ledger.lost_commits(stage.wait_source()))
 
         wait_until(is_lost, 60, "clients to be told of what is lost", interval=0.5)
     stage.heal()
@@ -349,7 +349,7 @@ def test_documented_haproxy_config_routes_to_the_source(
             promote_with_retry(stage)
             now = ledger.progress
             wait_until(lambda now=now: ledger.progress > now + 3, 60, "clients to write again")  # type: ignore[misc]
-    assert ledger.missing(stage.wait_source()) == []
+    assert ledger.lost_commits(stage.wait_source()) == []
 
 
 def test_unrelated_server_is_left_unchanged(begin: Callable[..., FailoverEnv], pool: Pool) -> None:
@@ -433,7 +433,9 @@ def test_failover_after_force_new_cluster_warns_of_loss(
     stage = begin(MARIADB)
     source, other = stage.servers
     survivor = stage.cluster.followers(stage.cluster.wait_leader())[0]
-    wait_until(lambda: survivor.executed() == executed(source), 60, "it to have what the other server may have")
+    wait_until(
+        lambda: survivor.executed_gtids() == executed_gtids(source), 60, "it to have what the other server may have"
+    )
     other.sql("STOP SLAVE")
     survivor.kill()
     source.sql(f"INSERT INTO {TABLE} VALUES (1, 1)")

@@ -12,7 +12,7 @@ from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, has_waiting_commit, wait_unprotected_reason
 from support.servers.documents import statements
 
-from kingbus_node.demo.servers.replication import executed, wait_caught_up
+from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE
 
@@ -97,5 +97,5 @@ def test_documented_steps_allow_writes_without_quorum(begin, release):
 
     for node in lost:
         node.launch()
-    wait_until(lambda: survivor.executed() == executed(source), 90, "the cluster to catch up")
+    wait_until(lambda: survivor.executed_gtids() == executed_gtids(source), 90, "the cluster to catch up")
     stage.wait_protected()

@@ -21,7 +21,7 @@ from kingbus_node.cli.app import main
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
-from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
 BOOTSTRAP, SOURCES = blocks("docs/archive.md", "## When all nodes are lost")
@@ -73,7 +73,7 @@ def test_replicas_ahead_of_archive_resume_after_bootstrap(pool: Pool, store: Obj
         workload.small()
         first.wait_node()
         wait_archived(first.node)
-    stored = executed(source)
+    stored = executed_gtids(source)
     to_store.target_port = 1  # a closed port
     to_store.cut_now()
     workload.small()
@@ -94,7 +94,7 @@ def test_replicas_ahead_of_archive_resume_after_bootstrap(pool: Pool, store: Obj
         90,
         "the replicas to be put off, while the source is away",
     )
-    assert first.node.executed() == stored
+    assert first.node.executed_gtids() == stored
     to_source.target_port = source.port
     workload.small()
     third.converge(*replicas, third.replica())
@@ -148,5 +148,7 @@ def test_old_source_stays_fenced_after_unarchived_failover(pool: Pool, store: Ob
     to_store.target_port = store.port
     bootstrap()
     run_cli(switch, [node])
-    wait_until(lambda: (primaries(), node.executed()) == ([new], executed(new)), 60, "the new one to be the source")
+    wait_until(
+        lambda: (primaries(), node.executed_gtids()) == ([new], executed_gtids(new)), 60, "the new one to be the source"
+    )
     assert old.value("SELECT @@read_only") == 1

@@ -28,7 +28,7 @@ from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 PAGE = "docs/restore.md"
@@ -49,9 +49,9 @@ def run_recipe(directory: Path, text: str, server: Server) -> str:
 
 def refusal(directory: Path, server: Server, end: str = "") -> str:
     """Run `replay`, which must fail, and return its errors without the statement that a client may quote."""
-    before = executed(server)
+    before = executed_gtids(server)
     output = run_recipe(directory, f"! replay {end}", server)
-    assert executed(server) == before
+    assert executed_gtids(server) == before
     return "\n".join(re.findall(r"^(?:ERROR|Error).*", output, flags=re.MULTILINE))
 
 
@@ -86,7 +86,7 @@ class Accident:
             self.type(blocks(PAGE, "### From the clone plugin")[0], source, "clone")
         self._write("orders")
         self._write("log")
-        self.target_time, self.gtids, self.sums_before = str(datetime.now()), executed(source), table_sums(source)
+        self.target_time, self.gtids, self.sums_before = str(datetime.now()), executed_gtids(source), table_sums(source)
         source.sql("DROP TABLE shop.orders")
         self.drop = last_gtid(source)
         self._write("log")
@@ -111,7 +111,7 @@ class Accident:
     def replay(self, server: Server) -> None:
         recipe = blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.target_time)
         self.type(f"export LC_ALL=C\n{recipe}", server)  # as in cron or a container: the client chooses latin1
-        assert (table_sums(server), executed(server), status(server)) == (self.sums_before, self.gtids, None)
+        assert (table_sums(server), executed_gtids(server), status(server)) == (self.sums_before, self.gtids, None)
 
 
 @pytest.fixture(scope="module")
@@ -169,7 +169,9 @@ def test_replay_refuses_server_that_does_not_match_archive(pool: Pool, flavor: F
     server.sql(f"SET GLOBAL server_id = {source.server_id}")
     assert "This server has server_id" in refusal(pool.directory, server)
     other = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1"  # from a source that is not in the archive
-    more = f"gtid_purged = '+{other}'" if flavor is Flavor.MYSQL else f"gtid_slave_pos = '{executed(source)},5-5-1'"
+    more = (
+        f"gtid_purged = '+{other}'" if flavor is Flavor.MYSQL else f"gtid_slave_pos = '{executed_gtids(source)},5-5-1'"
+    )
     server.sql(f"SET GLOBAL server_id = {server.server_id}", f"SET GLOBAL {more}")
     assert "past the end" in refusal(pool.directory, server)
     if flavor is Flavor.MYSQL:
@@ -192,7 +194,7 @@ def test_restore_with_deleted_domain_and_out_of_order_sequence_numbers(pool: Poo
     source.sql(row)
     run_recipe(pool.directory, dump.replace("backup", "after"), source)
     source.sql(row, "FLUSH BINARY LOGS", *[row] * 50, "SET server_id = 999, gtid_seq_no = 2", row)
-    wait_until(lambda: "0-999-2" in node.executed(), 60, "the node to have all")
+    wait_until(lambda: "0-999-2" in node.executed_gtids(), 60, "the node to have all")
     wait_archived(node)
     run_recipe(pool.directory, load.replace("backup", "unclear"), server)
     assert f"add 7-{source.server_id}-2 to" in refusal(pool.directory, server)
@@ -333,7 +335,7 @@ def test_archive_gap_is_reported_and_blocks_only_older_backups(pool: Pool) -> No
         wait_logged(log, f"Backups from before {chain.source.binary_logs()[-1]} are refused")
         wait_until(lambda: (now := status(older)) and "1236" in now.broken, 60, "its refusal", found=log.read_text)
         replicate(newer, Upstream(port))
-        wait_applied(newer, executed(chain.source))
+        wait_applied(newer, executed_gtids(chain.source))
         assert table_sums(newer) == table_sums(chain.source)
 
 
@@ -350,7 +352,7 @@ def test_restore_reports_store_outage_and_retries(pool: Pool, store: ObjectStore
         replicate(server, Upstream(port))
         wait_logged(log, "wait and retry")
         line.target_port = store.port
-        wait_applied(server, executed(chain.source))
+        wait_applied(server, executed_gtids(chain.source))
 
 
 @pytest.mark.long(but="mysql")
@@ -382,9 +384,9 @@ def test_transactions_given_up_by_forced_switch_are_not_applied(pool: Pool, flav
     wait_gtids_archived(old, node)
     old.kill()
     node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"], "force": True})
-    before = node.executed()
+    before = node.executed_gtids()
     new.sql("INSERT INTO shop.stock VALUES (2)")
-    wait_until(lambda: node.executed() != before, 60, "the node to have it")
+    wait_until(lambda: node.executed_gtids() != before, 60, "the node to have it")
     if flavor is Flavor.MARIADB:  # MariaDB's GTIDs cannot show that the next source lacks the same transaction
         third = pool.server(SOURCE[flavor])
         replicate(third, Upstream(new.port))
@@ -392,7 +394,7 @@ def test_transactions_given_up_by_forced_switch_are_not_applied(pool: Pool, flav
         promote(new := third)
         node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{new.port}"]})
         new.sql("INSERT INTO shop.stock VALUES (3)")
-        wait_until(lambda: last_gtid(third) in node.executed(), 60, "the node to have that, too")
+        wait_until(lambda: last_gtid(third) in node.executed_gtids(), 60, "the node to have that, too")
     wait_archived(node)
     run_recipe(pool.directory, load, server)
     assert "A forced source switch gave up" in refusal(pool.directory, server)

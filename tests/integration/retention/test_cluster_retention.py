@@ -153,7 +153,7 @@ def test_unresponsive_node_blocks_retention(lab: Lab, monkeypatch: pytest.Monkey
     def hang(_connection: socket.socket, _peer: Hello) -> None:
         released.wait(60)
 
-    follower.cluster.serve_streams(connected_replicas.STREAM, hang)
+    follower.cluster.serve_streams(connected_replicas._RPC, hang)
     try:
         assert EVERYTHING in RequiredIndexes(leader.cluster, list)()
         assert cluster.controllers[leader.name].run_once().cut is None

@@ -21,7 +21,7 @@ from support.servers.raw import fetch_files
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect, text
-from kingbus_node.demo.servers.replication import FilePosition, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, replicate, wait_caught_up
 
 pytestmark = [pytest.mark.exec_nodes, pytest.mark.on_request]
 
@@ -78,7 +78,7 @@ def test_file_over_4_gib_matches_source_and_replicates(chain: Chain, tmp_path: P
     behind.sql(f"STOP {word}")
     source.sql("FLUSH BINARY LOGS", *rows(0, BEFORE))
     source.sql("BEGIN", *rows(BEFORE, ROWS), "COMMIT")
-    left_out = executed(source)
+    left_out = executed_gtids(source)
     work.small()
 
     sizes = listed(source.port)

@@ -22,7 +22,7 @@ from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType, F
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 
 HEARTBEAT_V2 = 0x02
 CRC32 = ("SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'",)
@@ -85,9 +85,9 @@ def sample(values: Sequence[int], count: int) -> list[int]:
 
 
 def mysql_gtid_requests(chain: Chain) -> Iterator[Request]:
-    everything = GtidSet.parse(executed(chain.source))
+    everything = GtidSet.parse(executed_gtids(chain.source))
     uuid = text(chain.source.value("SELECT @@server_uuid"))
-    count = int(executed(chain.source).replace(uuid, "").split(":")[1].split(",")[0].partition("-")[2])
+    count = int(executed_gtids(chain.source).replace(uuid, "").split(":")[1].split(",")[0].partition("-")[2])
     parts = {f"1-{n}": f"{uuid}:1-{n}" for n in sample(range(1, count + 1), 12)}
     parts |= {"with a hole": f"{uuid}:1-5:9-{count - 7}", "only a late one": f"{uuid}:{count - 3}"}
     parts |= {"tagged": f"{uuid}:1-{count // 2}:blue:1-2"}
@@ -134,7 +134,7 @@ def sample_files(names: Sequence[str]) -> list[str]:
 
 def mariadb_gtid_requests(chain: Chain) -> Iterator[Request]:
     source = chain.source
-    states = {"nothing": "", "everything": executed(source)}
+    states = {"nothing": "", "everything": executed_gtids(source)}
     for file in source.binary_logs():
         for start in sample(positions(chain, file)[3:], 4):
             state = text(source.value(f"SELECT BINLOG_GTID_POS('{file}', {start})"))
@@ -229,7 +229,7 @@ def test_mysql_gtid_dumps_match_source(mysql: Chain) -> None:
 
 
 def test_replica_ahead_of_source_gets_same_error_as_from_source(mysql: Chain) -> None:
-    ahead = GtidSet.parse(executed(mysql.source))
+    ahead = GtidSet.parse(executed_gtids(mysql.source))
     uuid = text(mysql.source.value("SELECT @@server_uuid"))
     ahead |= GtidSet.parse(f"{uuid}:1-1000000")
     natively, refused = (

@@ -18,7 +18,7 @@ from support.servers.switching import start_candidate, switch_to
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import Command
@@ -177,11 +177,11 @@ def test_prepared_statements_get_the_nodes_values_or_are_refused(session):
 
 
 def test_reset_never_deletes_the_sources_binlogs(chain, session):
-    before = executed(chain.source)
+    before = executed_gtids(chain.source)
     for statement in ("RESET MASTER", "RESET BINARY LOGS AND GTIDS"):
         assert failure(rows, session, statement)[0] == 1227
     assert exchange(session, b"\x07\x80")[0].payload[0] == 0xFF  # COM_REFRESH
-    assert executed(chain.source) == before
+    assert executed_gtids(chain.source) == before
 
 
 def test_show_grants_combines_the_sources_privileges_with_the_nodes(session):
@@ -351,12 +351,12 @@ def test_switch_ends_sessions_and_positions_lead_to_the_next_transaction(pool, k
     with closing(connect(chain.node)) as session:
         file, position, *rest = rows(session, statement)[0]
         if kind is Flavor.MYSQL:
-            assert rest[-1].replace("\n", "") == executed(chain.source).replace("\n", "")
+            assert rest[-1].replace("\n", "") == executed_gtids(chain.source).replace("\n", "")
         else:
             rows(session, "START TRANSACTION WITH CONSISTENT SNAPSHOT")
             assert dict(rows(session, "SHOW STATUS LIKE 'binlog_snapshot_%'"))["Binlog_snapshot_file"] == file
             assert rows(session, "SHOW STATUS LIKE 'binlog_snapshot_file'") == [("Binlog_snapshot_file", file)]
-            assert rows(session, f"SELECT BINLOG_GTID_POS('{file}', '{position}')") == [(executed(chain.source),)]
+            assert rows(session, f"SELECT BINLOG_GTID_POS('{file}', '{position}')") == [(executed_gtids(chain.source),)]
     with ThreadPoolExecutor() as threads:
         waiting = threads.submit(dump_after, file, position, "second")
         wait_until(lambda: chain.node.status()["replicas"], 60, "the dump to wait")

@@ -34,7 +34,7 @@ from unit.serve.dumps import ServedLog
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.store.entry import Json
 from kingbus_node.wire.commands import parse_binlog_dump, parse_binlog_dump_gtid
 from kingbus_node.wire.errors import MySQLError
@@ -131,7 +131,7 @@ def mariadb(module_pool: Pool, tmp_path_factory: pytest.TempPathFactory) -> Orig
 
 def test_random_mysql_gtid_requests_match_source(mysql: Origin) -> None:
     random = Random(SEED)
-    everything, purged = GtidSet.parse(executed(mysql.server)), GtidSet.parse(mysql.purged)
+    everything, purged = GtidSet.parse(executed_gtids(mysql.server)), GtidSet.parse(mysql.purged)
     mysql.check(mysql_by_gtid(random, everything, purged, mysql.positions) for _ in range(150))
 
 

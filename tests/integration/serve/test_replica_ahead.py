@@ -17,7 +17,14 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, status, wait_caught_up
+from kingbus_node.demo.servers.replication import (
+    FilePosition,
+    Upstream,
+    executed_gtids,
+    replicate,
+    status,
+    wait_caught_up,
+)
 from kingbus_node.demo.waiting import wait_until
 
 ATTEMPTS = 3
@@ -70,12 +77,12 @@ def retryable_errors(node: NodeProcess) -> float:
 def dump_ahead(port: int, source: Server) -> Dump:
     """Request a dump as a replica that has one more of the source's own transactions than the source has."""
     if source.flavor is Flavor.MYSQL:
-        held = GtidSet.parse(executed(source))
+        held = GtidSet.parse(executed_gtids(source))
         uuid = text(source.value("SELECT @@server_uuid"))
         last = int(text(source.value("SELECT @@gtid_executed")).split("-")[-1])
         held |= GtidSet.parse(f"{uuid}:{last + 1}")
         return dump(port, gtid_command(held.encode()), ["SET @source_binlog_checksum = 'CRC32'"])
-    domain, server, sequence = executed(source).split("-")
+    domain, server, sequence = executed_gtids(source).split("-")
     state = f"SET @slave_connect_state = '{domain}-{server}-{int(sequence) + 1}'"
     capable = ["SET @master_binlog_checksum = 'CRC32'", "SET @mariadb_slave_capability = 4"]
     return dump(port, file_command("", 4), [*capable, state])

@@ -75,7 +75,10 @@ def test_replica_by_position_skips_duplicate_range_after_switch(chain: Chain, tm
     moved.converge(*replicas)
     whole = exported(moved.node, file)
     wait_until(
-        lambda: exported(downstream, file) == whole, 60, f"{downstream!r} to hold the same", found=downstream.executed
+        lambda: exported(downstream, file) == whole,
+        60,
+        f"{downstream!r} to hold the same",
+        found=downstream.executed_gtids,
     )
 
     # The API reports the stored size. SHOW BINARY LOGS reports the end position, for clients that use positions.
@@ -106,7 +109,7 @@ def test_replica_disconnected_at_rotate_resumes_in_next_file(chain: Chain) -> No
     moved = switch_to(chain, second)
     moved.workload.small(3)
     moved.converge(replica)
-    following = next(names.following(moved.source.binary_logs()[-1], 1))
+    following = next(names.next_file_names(moved.source.binary_logs()[-1], 1))
     checksum = 4
     proxy.cut_after_match(FIRST_POSITION.to_bytes(8, "little") + following.encode(), checksum)
     moved.workload.flush_logs()

@@ -14,7 +14,7 @@ from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.scalar import ScalarParser
 
@@ -87,10 +87,10 @@ def test_keywords_in_ddl_and_comments_move_no_boundary(release, pool):
         for statement in generated_statements(source):
             session.query(statement)
             # Before the next one is written: a transaction that is taken to be open would be withheld.
-            gtids = executed(source)
+            gtids = executed_gtids(source)
             wait_until(lambda: chain.holds(gtids), 60, f"the node to serve {statement!r}", interval=0.002)  # noqa: B023
     wait_caught_up(source, control)
-    assert chain.node.executed() == executed(control)
+    assert chain.node.executed_gtids() == executed_gtids(control)
     assert_files_equal(chain)
 
     transactions = transactions_in(source.data / source.binary_logs()[-1])

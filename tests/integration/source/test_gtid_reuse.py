@@ -11,7 +11,7 @@ from support.servers.switching import restart_receiver, restore, snapshot
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import executed, wait_caught_up
+from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 
 RESTORED = "aaaaaaaa-0000-0000-0000-000000000001"
 
@@ -27,13 +27,13 @@ def test_restored_source_must_skip_lost_gtids_before_switch(pool: Pool, flavor: 
     before = snapshot(source)
     chain.workload.small(4)
     chain.converge(replica)
-    held = chain.node.executed()
+    held = chain.node.executed_gtids()
     restore(source, before)
 
     refused = run_source_command(chain.node, "switch", endpoint, "--force")
     assert refused.returncode == 1, refused.stdout
     assert "would reuse GTIDs that the log holds" in refused.stderr
-    assert chain.node.executed() == held
+    assert chain.node.executed_gtids() == held
     wait_source_status(chain.node, state="refused")
 
     statement = re.search(r"SET GLOBAL [a-z_]+ = '[^']+'", refused.stderr)
@@ -47,7 +47,7 @@ def test_restored_source_must_skip_lost_gtids_before_switch(pool: Pool, flavor: 
         restart_receiver(replica)
     wait_caught_up(source, replica)
     assert written(replica) == written(source) == ["one", "two", "three"]
-    assert chain.node.executed() == executed(source)
+    assert chain.node.executed_gtids() == executed_gtids(source)
 
 
 def written(server: Server) -> list[str]:
@@ -92,7 +92,7 @@ def test_restored_source_that_reused_gtids_is_refused(pool: Pool, flavor: Flavor
         source.sql(f"INSERT INTO w.events (what) VALUES ('{what}')")
     chain.converge(replica)
     second = wait_next_second(source)
-    held = chain.node.executed()
+    held = chain.node.executed_gtids()
     chain.node.pause()
     restore(source, before)
     for what in ("new", "new", "new", "new"):
@@ -104,7 +104,7 @@ def test_restored_source_that_reused_gtids_is_refused(pool: Pool, flavor: Flavor
         refused = run_source_command(chain.node, "switch", endpoint)
         assert refused.returncode == 1, refused.stdout
         assert "for a different transaction" in refused.stderr
-    assert chain.node.executed() == held
+    assert chain.node.executed_gtids() == held
     assert written(replica) == ["old", "old", "old"]
 
 

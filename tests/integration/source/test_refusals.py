@@ -117,7 +117,7 @@ def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
     chain.workload.everything()
     chain.source.sql("DROP DATABASE w")
     chain.wait_node()
-    before = chain.node.executed()
+    before = chain.node.executed_gtids()
     chain.node.stop()
     chain.source.sql("RESET BINARY LOGS AND GTIDS" if chain.source.flavor is Flavor.MYSQL else "RESET MASTER")
     workload = Workload(chain.source).create()
@@ -125,7 +125,7 @@ def test_a_source_that_was_reset_is_refused(rounds: int, chain: Chain) -> None:
         workload.everything()
     chain.node.start(ready=False)
     wait_refused(chain.node, "reset")
-    assert chain.node.executed() == before
+    assert chain.node.executed_gtids() == before
 
 
 @pytest.mark.long(but="mariadb")

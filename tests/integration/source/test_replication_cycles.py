@@ -10,7 +10,7 @@ from support.servers.chain import Chain
 
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
 
@@ -41,8 +41,8 @@ def source_status(node: NodeProcess) -> dict[str, object]:
 
 
 def wait_has_all(node: NodeProcess, source: Server) -> None:
-    wanted = executed(source)
-    wait_until(lambda: node.executed() == wanted, 60, f"{node!r} to have it all", found=node.executed)
+    wanted = executed_gtids(source)
+    wait_until(lambda: node.executed_gtids() == wanted, 60, f"{node!r} to have it all", found=node.executed_gtids)
 
 
 @pytest.mark.long(but="mysql")

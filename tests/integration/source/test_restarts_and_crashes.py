@@ -96,12 +96,12 @@ def test_replication_survives_kill_of_source_and_node(chain: Chain) -> None:
 def test_node_restarts_and_accepts_replica_while_source_is_down(chain: Chain) -> None:
     chain.workload.everything()
     chain.wait_node()
-    gtids = chain.node.executed()
+    gtids = chain.node.executed_gtids()
     chain.source.stop()
     late = chain.replica()
     chain.node.stop()
     chain.node.start()
-    assert chain.node.executed() == gtids
+    assert chain.node.executed_gtids() == gtids
     chain.source.start()
     chain.workload.small()
     chain.converge(late)

@@ -17,7 +17,7 @@ from support.servers.semi_sync import OPTIONS, variable, wait_for_node, wait_wit
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
 ROUNDS = 5
@@ -47,10 +47,10 @@ def test_acknowledged_commits_survive_kill_of_source_and_node(synchronous: Chain
     for _ in range(ROUNDS):
         synchronous.workload.small(count=3)
         synchronous.node.kill()
-        gtids = executed(synchronous.source)
+        gtids = executed_gtids(synchronous.source)
         synchronous.source.kill()
         synchronous.node.start()
-        assert synchronous.node.executed() == gtids
+        assert synchronous.node.executed_gtids() == gtids
         synchronous.source.start()
         wait_for_node(synchronous.source)
 
@@ -118,7 +118,7 @@ def test_semi_sync_can_be_enabled_while_the_node_is_connected(pool, release):
     source = pool.server(release, {"plugin-load-add": "semisync_source.so"})
     source.sql("CREATE DATABASE before_it")
     node = pool.node(source)
-    wait_until(lambda: node.executed() == executed(source), 60, "the node to catch up")
+    wait_until(lambda: node.executed_gtids() == executed_gtids(source), 60, "the node to catch up")
     assert (node.status()["source"]["semi_sync"], node.status()["verdict"]["state"]) == (False, "healthy")
 
     source.sql("SET GLOBAL rpl_semi_sync_source_enabled = ON", "CREATE DATABASE after_it")

@@ -23,7 +23,7 @@ from support.servers.workload import Workload
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, status, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.names import comes_after
 from kingbus_node.source.reader import SourceState
@@ -112,7 +112,7 @@ def test_errant_transactions_of_former_source_are_reported(pool: Pool) -> None:
     assert run_source_command(node, "stop").returncode == 0
     second.sql("STOP REPLICA")
     work.small(1)
-    lost = f"{text(former.value('SELECT @@server_uuid'))}:{last_of(executed(former))}"
+    lost = f"{text(former.value('SELECT @@server_uuid'))}:{last_of(executed_gtids(former))}"
     promote(second)
     assert run_source_command(node, "switch", f"127.0.0.1:{second.port}").returncode == 0
     wait_source_status(node, state="connected")
@@ -181,10 +181,10 @@ def test_switch_to_server_that_lacks_transactions_needs_force(chain: Chain, read
     chain.workload.small(3)
     second = caught_up_replica(chain.source, chain.pool)
     promote(second)
-    has = last_of(executed(chain.source))
+    has = last_of(executed_gtids(chain.source))
     chain.workload.small(4)
     chain.wait_node()
-    held = chain.node.executed()
+    held = chain.node.executed_gtids()
     refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
     assert refused.returncode == 1
     missing = f"{held.split(':')[0]}:{has + 1}-{has + 4}" if chain.source.flavor is Flavor.MYSQL else held
@@ -198,12 +198,16 @@ def test_switch_to_server_that_lacks_transactions_needs_force(chain: Chain, read
     wait_source_status(chain.node, state="connected", endpoint=f"127.0.0.1:{second.port}")
     shown = json.loads(run_source_command(chain.node, "show", "-o", "json").stdout)
     assert shown["settings"]["accept_missing"] == (
-        f"{held.split(':')[0]}:{has + 1}-{has + 5}" if chain.source.flavor is Flavor.MYSQL else chain.node.executed()
+        f"{held.split(':')[0]}:{has + 1}-{has + 5}"
+        if chain.source.flavor is Flavor.MYSQL
+        else chain.node.executed_gtids()
     )
     chain.workload.at(second).small(2)
     mysql = chain.source.flavor is Flavor.MYSQL
-    own = f"{text(second.value('SELECT @@server_uuid'))}:1-2" if mysql else executed(second)
-    wait_until(lambda: own in chain.node.executed(), 60, f"{own} of the new source", found=chain.node.executed)
+    own = f"{text(second.value('SELECT @@server_uuid'))}:1-2" if mysql else executed_gtids(second)
+    wait_until(
+        lambda: own in chain.node.executed_gtids(), 60, f"{own} of the new source", found=chain.node.executed_gtids
+    )
     reads(second, "lacks transactions at a switch: refused unless forced")
 
 
@@ -215,7 +219,7 @@ def test_switch_over_purged_binlogs_needs_accept_purged(chain: Chain) -> None:
     chain.converge(replica)
     chain.node.command("POST", "/v1/source/stop")
     second = caught_up_replica(chain.source, chain.pool)
-    first = last_of(executed(chain.source)) + 1
+    first = last_of(executed_gtids(chain.source)) + 1
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
     purge(second)
@@ -226,11 +230,16 @@ def test_switch_over_purged_binlogs_needs_accept_purged(chain: Chain) -> None:
         assert f"has purged binary logs that Kingbus needs (missing: {wanted})." in refused.stderr
     done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--accept-purged")
     assert done.returncode == 0, done.stderr
-    assert executed(second) == chain.node.executed()
+    assert executed_gtids(second) == chain.node.executed_gtids()
     wait_refused(replica, wanted)
     promote(second)
     chain.workload.at(second).small(3)
-    wait_until(lambda: chain.holds(executed(second)), 60, "what the new source has written", found=chain.node.executed)
+    wait_until(
+        lambda: chain.holds(executed_gtids(second)),
+        60,
+        "what the new source has written",
+        found=chain.node.executed_gtids,
+    )
 
 
 def test_switch_detects_gap_after_mariadb_reset_master(pool: Pool) -> None:
@@ -240,7 +249,7 @@ def test_switch_detects_gap_after_mariadb_reset_master(pool: Pool) -> None:
     chain.wait_node()
     second = caught_up_replica(chain.source, pool)
     chain.node.command("POST", "/v1/source/stop")
-    first = last_of(executed(chain.source)) + 1
+    first = last_of(executed_gtids(chain.source)) + 1
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
     second.sql("STOP SLAVE", "RESET MASTER", "START SLAVE")
@@ -320,7 +329,7 @@ def test_purged_gtids_are_reported_until_an_endpoint_has_them(pool: Pool, flavor
     workload.small(3)
     chain.converge(replica)
     node.stop()
-    first = last_of(executed(source)) + 1
+    first = last_of(executed_gtids(source)) + 1
     workload.small(5)
     wait_caught_up(source, second)
     second.stop()
@@ -362,15 +371,15 @@ def test_next_endpoint_is_used_once_it_has_caught_up(pool: Pool, flavor: Flavor,
     node = pool.node(source, {"source": {"endpoints": endpoints, "retry": {"initial": "50ms", "max": "500ms"}}})
     chain = Chain(pool, workload, node)
     replica = chain.replica()
-    has = last_of(executed(source))
+    has = last_of(executed_gtids(source))
     workload.small(5)
     chain.converge(replica)
-    held = node.executed()
+    held = node.executed_gtids()
     wait_until(lambda: has_received(second, source), 60, "the second to have received what it does not execute")
     source.kill()
     lacking = f"{held.split(':')[0]}:{has + 1}-{has + 5}" if flavor is Flavor.MYSQL else held
     wait_source_status(node, state="refused", missing=lacking)
-    assert node.executed() == held
+    assert node.executed_gtids() == held
 
     second.sql(f"START {word} SQL_THREAD")
     wait_source_status(node, state="connected", endpoint=endpoints[1], missing=None)
@@ -446,7 +455,7 @@ def test_dns_change_is_followed_only_to_a_caught_up_server(
         before = file.stat().st_size
         names["db.example"] = second.port
         work.at(second).small(5)
-        wait_until(lambda: str(running.log.state.executed) == executed(second), 60, "what the second has written")
+        wait_until(lambda: str(running.log.state.executed) == executed_gtids(second), 60, "what the second has written")
         stored = running.files(served=True)
         assert_rising(list(stored))
         assert list(stored.values())[-1].endswith(file.read_bytes()[before:])

@@ -11,7 +11,7 @@ from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 
@@ -31,7 +31,7 @@ def test_up_to_date_replica_converges_for_each_start_position(
     workload.everything()
     wait_caught_up(source, replica)
     replica.sql("STOP REPLICA" if flavor is Flavor.MYSQL else "STOP SLAVE")
-    before = executed(source)
+    before = executed_gtids(source)
     node = pool.node(source, {"source": {"start": before if start == "a GTID set" else start}})
     chain = Chain(pool, workload, node)
     wait_until(lambda: chain.holds(before), 60, "the node to begin")

@@ -12,7 +12,7 @@ from support.servers.switching import promote, purge, replica_keyword, start_can
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import FilePosition, executed, status, wait_caught_up
+from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source import names
 
@@ -28,15 +28,20 @@ def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
     downstream = chain.pool.node(chain.source, {"source": {"endpoints": [endpoint], "server_id": 4321}})
     chain.workload.small(3)
     chain.converge(live, stopped)
-    held = chain.node.executed()
-    wait_until(lambda: downstream.executed() == held, 60, f"{downstream!r} to have it all", found=downstream.executed)
+    held = chain.node.executed_gtids()
+    wait_until(
+        lambda: downstream.executed_gtids() == held,
+        60,
+        f"{downstream!r} to have it all",
+        found=downstream.executed_gtids,
+    )
     stopped.sql(f"STOP {replica_keyword(stopped)}")
     chain.node.command("POST", "/v1/source/stop")
     chain.workload.small(3)
     wait_caught_up(chain.source, second)
     missing = lost(chain, held)
     # Make the new source's first file have the same name as the old source's next file.
-    announced = next(names.following(chain.source.binary_logs()[-1], 1))
+    announced = next(names.next_file_names(chain.source.binary_logs()[-1], 1))
     while second.binary_logs()[-1] < announced:
         second.sql("FLUSH BINARY LOGS")
     purge(second, to=announced)
@@ -54,7 +59,7 @@ def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
         "the other cluster to say so",
         found=downstream.log_tail,
     )
-    assert downstream.executed() == held
+    assert downstream.executed_gtids() == held
 
     before = dumped(chain, "")
     assert before.end is not None
@@ -72,7 +77,10 @@ def test_position_based_readers_cannot_cross_accepted_gap(chain: Chain) -> None:
         wait_until(lambda: purged(chain, behind[1]), 60, "the files before the gap to go")
     downstream.command("POST", "/v1/source/switch", request | {"endpoints": [endpoint]})
     wait_until(
-        lambda: downstream.executed() == executed(second), 60, "the other cluster to go on", found=downstream.executed
+        lambda: downstream.executed_gtids() == executed_gtids(second),
+        60,
+        "the other cluster to go on",
+        found=downstream.executed_gtids,
     )
 
 
@@ -84,7 +92,7 @@ def purged(chain: Chain, to: str) -> bool:
 
 def lost(chain: Chain, held: str) -> str:
     """Return the source's transactions beyond `held`, formatted as in a refusal."""
-    now = executed(chain.source)
+    now = executed_gtids(chain.source)
     if chain.source.flavor is Flavor.MARIADB:
         return f"up to {now}"
     return text(chain.source.value(f"SELECT GTID_SUBTRACT('{now}', '{held}')"))

@@ -12,7 +12,7 @@ from support.servers.switching import caught_up_replica, promote
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.replication import executed
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 
 
@@ -43,8 +43,10 @@ def test_new_source_need_not_know_a_deleted_domain(chain: Chain) -> None:
     chain.wait_node()
     wait_until(lambda: try_delete_domain(source, 7), 60, "the source to forget domain 7")
     chain.workload.small(1)
-    held = executed(source)
-    wait_until(lambda: held in chain.node.executed(), 60, f"the node to have {held}", found=chain.node.executed)
+    held = executed_gtids(source)
+    wait_until(
+        lambda: held in chain.node.executed_gtids(), 60, f"the node to have {held}", found=chain.node.executed_gtids
+    )
     host = from_backup(backup(source), Flavor.MARIADB, chain.pool)
     assert "7-" not in text(host.value("SELECT @@gtid_slave_pos"))
     chain.node.stop()

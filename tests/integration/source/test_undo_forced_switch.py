@@ -11,7 +11,7 @@ from support.servers.switching import purge, replica_keyword
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import FilePosition, executed, status
+from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, status
 from kingbus_node.demo.waiting import wait_until
 
 
@@ -52,7 +52,7 @@ def test_log_reset_undoes_switch_to_wrong_server(chain: Chain) -> None:
     chain.workload.small(3)
     chain.converge(careful, careless, by_position)
     wrong.sql(*(f"CREATE DATABASE wrong_{number}" for number in range(30)))
-    old = executed(wrong)
+    old = executed_gtids(wrong)
     purge(wrong)
     switch(chain, wrong, force=True, accept_purged=True)
     wrong.sql("CREATE DATABASE wrong")
@@ -69,7 +69,7 @@ def test_log_reset_undoes_switch_to_wrong_server(chain: Chain) -> None:
     restart(careful)
     chain.workload.small(3)
     chain.converge(careful, chain.replica())
-    assert chain.node.executed() == executed(right)
+    assert chain.node.executed_gtids() == executed_gtids(right)
     restart(careless)
     error = wait_refused(careless)
     if right.flavor is Flavor.MYSQL:

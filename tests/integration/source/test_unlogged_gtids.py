@@ -13,7 +13,7 @@ from support.servers.switching import follow, promote, start_candidate
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 ELSEWHERE = "8a94f357-aab4-11df-86ab-c80aa9429562:1-100"
@@ -89,7 +89,7 @@ def test_domain_unknown_to_source_from_backup_is_not_sent_again(pool: Pool) -> N
     second.sql("STOP SLAVE", "RESET SLAVE ALL")
     endpoint = f"127.0.0.1:{second.port}"
     chain.node.command("POST", "/v1/source/switch", {"endpoints": [endpoint], "force": True})
-    edge = ",".join(gtid for gtid in chain.node.executed().split(",") if not gtid.startswith("7-"))
+    edge = ",".join(gtid for gtid in chain.node.executed_gtids().split(",") if not gtid.startswith("7-"))
     assert any(gtid.startswith("7-") for gtid in gtids_from(chain.node.port, edge)), "who was cut off there may lack it"
     assert_answers_alike(Chain(pool, chain.workload.at(second), chain.node))
 
@@ -105,7 +105,7 @@ def test_dropped_domain_is_sent_once_a_later_source_has_it(pool: Pool) -> None:
     chain.wait_node()
     node.command("POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{second.port}"], "force": True})
     assert_answers_alike(Chain(pool, chain.workload.at(second), node))
-    position = executed(second)
+    position = executed_gtids(second)
     follow(first, second)
     wait_caught_up(second, first)
     promote(first)
@@ -120,11 +120,11 @@ def test_dropped_domain_is_sent_once_a_later_source_has_it(pool: Pool) -> None:
 def assert_answers_alike(chain: Chain) -> None:
     """Assert that a replica built from a fresh dump of the source gets the same GTIDs from node and source."""
     chain.workload.small(1)
-    position = executed(chain.source)
+    position = executed_gtids(chain.source)
     assert "7-" not in position
     chain.workload.small(2)
     expected = gtids_from(chain.source.port, position)
     assert expected
-    last = chain.node.executed
+    last = chain.node.executed_gtids
     wait_until(lambda: expected[-1] in last(), 60, f"the node to have {expected[-1]}", found=last)
     assert gtids_from(chain.node.port, position) == expected

@@ -19,7 +19,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.releases import ensure
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 
 ENCRYPTED = "binlog encrypted at rest"
 
@@ -204,7 +204,7 @@ def test_mysql_source_with_hundreds_of_server_uuids(pool: Pool, reads: Reads) ->
     chain.workload.everything()
     chain.converge(replica)
     assert_files_equal(chain)
-    assert executed(replica) == executed(source) == chain.node.executed()
+    assert executed_gtids(replica) == executed_gtids(source) == chain.node.executed_gtids()
     reads(source, "sets of hundreds of UUIDs, with gaps")
 
 

@@ -318,7 +318,7 @@ def _disk_rolled_back(context: RoundContext) -> Iterator[None]:
 def node_executed(node: NodeProcess) -> str:
     """Return the node's executed GTID set, or '' if it does not respond."""
     try:
-        return node.executed()
+        return node.executed_gtids()
     except OSError:
         return ""
 

@@ -9,7 +9,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Options, Server, text
-from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from support.servers.workload import Workload
 
@@ -61,7 +61,7 @@ class Chain:
     def holds(self, gtids: str) -> bool:
         """Return whether the node's executed set is exactly `gtids`; False if it does not respond."""
         try:
-            return self.node.executed() == gtids
+            return self.node.executed_gtids() == gtids
         except OSError:
             self.node.check()
             return False
@@ -97,9 +97,9 @@ class Chain:
     def wait_node(self, timeout: float = 90.0) -> None:
         """Wait until the node has the source's executed set and binlog position, which hold until the next write."""
         wait_until(self.is_quiet, timeout, f"{self.source!r} to write the checkpoint of its last file")
-        target = executed(self.source)
+        target = executed_gtids(self.source)
         what = f"{self.node!r} to hold {target}"
-        wait_until(lambda: self.holds(target), timeout, what, interval=0.05, found=self.node.executed)
+        wait_until(lambda: self.holds(target), timeout, what, interval=0.05, found=self.node.executed_gtids)
         what = f"{self.node!r} to come to the end of the source's binlog"
         wait_until(self.at_end, timeout, what, interval=0.05, found=lambda: str(self.node.status(local=True)))
 

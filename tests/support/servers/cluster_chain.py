@@ -11,7 +11,7 @@ from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.node_process import NodeProcess, Placement, Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Options, Server
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from support.servers.chain import SOURCE, Chain
 from support.servers.compare_files import assert_files_equal
@@ -84,7 +84,9 @@ class ClusterChain:
         for replica in replicas:
             assert differences(self.source, replica) == []
             if replica.flavor is Flavor.MYSQL:
-                assert executed(replica) == executed(self.source), "promise 5: each GTID once, and none of its own"
+                assert executed_gtids(replica) == executed_gtids(self.source), (
+                    "promise 5: each GTID once, and none of its own"
+                )
 
     def assert_files_equal(self, since: str = "") -> None:
         """Assert that every node serves the source's files byte for byte, starting with the file `since`."""
@@ -100,7 +102,7 @@ class ClusterChain:
                 timeout,
                 f"{node!r} to hold {gtids}",
                 interval=0.05,
-                found=node.executed,
+                found=node.executed_gtids,
             )
 
 

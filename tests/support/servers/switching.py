@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server, text
-from kingbus_node.demo.servers.replication import Upstream, executed, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
@@ -41,7 +41,7 @@ def switch_to(chain: Chain, replica: Server) -> Chain:
 def reset_binlogs(source: Server) -> None:
     """Restart the binlog numbering at 1, keeping the GTID state."""
     if source.flavor is Flavor.MYSQL:
-        gtids = executed(source)
+        gtids = executed_gtids(source)
         source.sql("RESET BINARY LOGS AND GTIDS", f"SET GLOBAL gtid_purged = '{gtids}'")
     else:
         state = text(source.value("SELECT @@gtid_binlog_state"))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.admin.status import bytes_after, ends_of, leader_fields, merge_leader_fields, source_unknown
+from kingbus_node.admin.status import bytes_after, file_ends, leader_fields, merge_leader_fields, status_without_leader
 from kingbus_node.admin.views import Binlog
 from kingbus_node.ingest.status import source_view
 from kingbus_node.source.reader import SourceState, SourceStatus
@@ -19,15 +19,15 @@ FILES = [Binlog("b.000001", 500, True), Binlog("b.000002", 800, True), Binlog("b
     [("b.000003", 1000, 0), ("b.000003", 900, 100), ("b.000002", 800, 1000), ("b.000001", 4, 496 + 800 + 1000)],
 )
 def test_lag_counts_the_rest_of_the_file_and_all_later_files(name: str, position: int, behind: int) -> None:
-    assert bytes_after(name, position, ends_of(FILES)) == behind
+    assert bytes_after(name, position, file_ends(FILES)) == behind
 
 
 def test_lag_in_a_purged_file_is_unknown() -> None:
-    assert bytes_after("b.000000", 4, ends_of(FILES)) is None
+    assert bytes_after("b.000000", 4, file_ends(FILES)) is None
 
 
 def test_lag_is_not_negative_if_the_file_list_is_stale() -> None:
-    assert bytes_after("b.000003", 1200, ends_of(FILES)) == 0
+    assert bytes_after("b.000003", 1200, file_ends(FILES)) == 0
 
 
 @pytest.mark.parametrize(
@@ -79,5 +79,5 @@ def test_malformed_leader_response_is_ignored(told: object) -> None:
 
 
 def test_source_is_shown_as_not_running_without_a_leader() -> None:
-    status = source_unknown(HERE, "there is no leader now")
+    status = status_without_leader(HERE, "there is no leader now")
     assert (status["io_running"], status["error_code"], status["error"]) == ("No", 2003, "there is no leader now")

@@ -128,7 +128,7 @@ def test_no_message_crashes_a_node(messages: list[Message], leads: bool, seed: i
                 raft.tick(now)
             for _, answer in raft.messages(now):
                 encode_frame(answer)
-            if raft.unsynced:
+            if raft.needs_sync:
                 raft.sync_started()
                 log.sync()
                 raft.sync_finished(now)

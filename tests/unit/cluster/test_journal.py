@@ -616,7 +616,7 @@ class Cluster:
                     if peer in self.up:
                         data = b"".join(bytes(part) for part in encode(message))
                         self.members[peer].raft.step(address, decode(data), self.now)
-                if member.syncing and raft.unsynced:
+                if member.syncing and raft.needs_sync:
                     raft.sync_started()
                     member.disk.log.sync()
                     raft.sync_finished(self.now)

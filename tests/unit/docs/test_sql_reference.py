@@ -123,7 +123,10 @@ def test_sql_page_is_current():
         net=variable_tables.MAX_NET_TIMEOUT,
         wait=variable_tables.MAX_WAIT_TIMEOUT,
         flavoured=", ".join(f"`{name}` ({'MariaDB' if own else 'MySQL'})" for name, own in TWO_ARGUMENTS.items()),
-        **{only.name: listed(v.name for v in variable_tables.OWN if v.only is only) for only in variable_tables.Only},
+        **{
+            only.name: listed(v.name for v in variable_tables.OWN if v.only is only)
+            for only in variable_tables.Availability
+        },
     )
     golden.check(ROOT / "docs/sql.md", page)
 

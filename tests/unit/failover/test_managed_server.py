@@ -33,8 +33,8 @@ def test_commit_awaiting_semi_sync_ack_is_not_reported_lost() -> None:
     """The log has a commit before the source gets the acknowledgement; long before, in a large commit group."""
     executed, waiting = GtidSet.parse(f"{A}:1-8"), parse_gtid_owned(f"{A}:10#31:9#30")
     status = ServerStatus(Flavor.MYSQL, "9.7.4", "1", f"uuid:{A}", AccessMode.READ_WRITE, executed, committing=waiting)
-    assert status.lost(GtidSet.parse(f"{A}:1-9")) == ""
-    assert status.lost(GtidSet.parse(f"{A}:1-11")) == f"{A}:11"
+    assert status.lost_gtids(GtidSet.parse(f"{A}:1-9")) == ""
+    assert status.lost_gtids(GtidSet.parse(f"{A}:1-11")) == f"{A}:11"
 
 
 @pytest.mark.parametrize(

@@ -24,7 +24,7 @@ def test_failed_change_of_one_server_keeps_source_status(monkeypatch: pytest.Mon
     monkeypatch.setattr(Topology, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(status, None, time.monotonic() - 1)))
     monkeypatch.setattr(Topology, "connect", Mock(side_effect=Disconnected("it does not answer")))
     servers = Topology(Mock(), Mock(), Mock(), Mock())
-    with pytest.raises(Disconnected), servers.changing(OTHER):
+    with pytest.raises(Disconnected), servers.connect_for_changes(OTHER):
         pass
     assert servers.status(OTHER) is None
     assert servers.status(SOURCE) is status

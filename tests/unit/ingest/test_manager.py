@@ -29,7 +29,7 @@ from kingbus_node.raft.errors import (
     NotLeaderError,
 )
 from kingbus_node.source.reader import SourceReader, SourceState
-from kingbus_node.source.settings import Switch, changed, seed, stopped, switched
+from kingbus_node.source.settings import Switch, after_switch, seed, with_changes, with_stopped
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS
 from kingbus_node.util.addresses import Address
@@ -263,7 +263,7 @@ def test_stopped_source_is_not_read_until_started(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(setup.caught_up, "the log to hold the source's file")
     metadata = setup.cluster.state.metadata
-    setup.change_settings(stopped(setup.config, metadata, True))
+    setup.change_settings(with_stopped(setup.config, metadata, True))
     assert setup.manager.await_applied(setup.cluster.leader_term(), 60)
     assert not is_reading(setup)
     setup.write(b"two")
@@ -271,7 +271,7 @@ def test_stopped_source_is_not_read_until_started(setup: Setup) -> None:
     setup.cluster.lead(2)
     assert not setup.caught_up()
     metadata = setup.cluster.state.metadata
-    setup.change_settings(stopped(setup.config, metadata, False))
+    setup.change_settings(with_stopped(setup.config, metadata, False))
     eventually(setup.caught_up, "the second transaction")
 
 
@@ -309,7 +309,7 @@ def test_timed_out_pause_resumes_reading(setup: Setup) -> None:
 
 
 def switch_to(setup: Setup, endpoint: Address) -> Switch:
-    return Switch(switched(setup.config, setup.cluster.state.metadata, {"endpoints": [str(endpoint)]}), endpoint)
+    return Switch(after_switch(setup.config, setup.cluster.state.metadata, {"endpoints": [str(endpoint)]}), endpoint)
 
 
 def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> None:
@@ -324,7 +324,7 @@ def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> Non
         assert setup.manager.status().endpoint == other.endpoint
         assert setup.cluster.state.metadata[KEY_SETTINGS] == switch.settings
         assert len(setup.cluster.files()) == 2, "what the log held is not looked for in its files"
-        later = changed(setup.config, setup.cluster.state.metadata, {"server_id": 77})
+        later = with_changes(setup.config, setup.cluster.state.metadata, {"server_id": 77})
         connections = setup.manager.status().reconnects
         setup.change_settings(later)
         eventually(lambda: is_reading(setup) and setup.manager.status().reconnects > connections, "a new connection")
@@ -374,7 +374,7 @@ def test_settings_take_effect_only_once_committed(setup: Setup) -> None:
     setup.cluster.lead(1)
     eventually(lambda: setup.caught_up() and is_reading(setup), "the log to hold the source's file")
     setup.cluster.held_back = True
-    setup.change_settings(stopped(setup.config, setup.cluster.state.metadata, True))
+    setup.change_settings(with_stopped(setup.config, setup.cluster.state.metadata, True))
     assert not setup.manager._restart
     assert is_reading(setup)
     setup.cluster.release()

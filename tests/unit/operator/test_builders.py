@@ -22,7 +22,7 @@ from kingbus_operator.build.configmap import FILE, USERS, config_digest, users_f
 from kingbus_operator.build.objects import objects
 from kingbus_operator.build.statefulset import pod_template, template_version
 from kingbus_operator.kube.resources import OPTIONAL
-from kingbus_operator.planning.difference import differences, stamped
+from kingbus_operator.planning.difference import differences, with_digest
 from kingbus_operator.planning.observed import dig
 
 
@@ -322,7 +322,7 @@ def test_all_objects_have_cluster_prefix_owner_and_label() -> None:
 
 def test_comparison_ignores_server_defaults_and_normalization() -> None:
     spec: Json = {"requests": {"storage": "1024Mi"}, "off": False, "none": {}, "list": [{"a": 1}]}
-    wanted = stamped({"metadata": {"name": "a"}, "spec": spec})
+    wanted = with_digest({"metadata": {"name": "a"}, "spec": spec})
     found: Json = {"requests": {"storage": "1Gi"}, "list": [{"a": 1, "defaulted": True}], "defaulted": 5}
     live = {**wanted, "spec": found}
     assert not differences(wanted, live)
@@ -332,8 +332,8 @@ def test_comparison_ignores_server_defaults_and_normalization() -> None:
 
 
 def test_removed_field_counts_as_difference() -> None:
-    before = stamped({"metadata": {"name": "a"}, "spec": {"x": 1, "y": 2}})
-    assert differences(stamped({"metadata": {"name": "a"}, "spec": {"x": 1}}), before)
+    before = with_digest({"metadata": {"name": "a"}, "spec": {"x": 1, "y": 2}})
+    assert differences(with_digest({"metadata": {"name": "a"}, "spec": {"x": 1}}), before)
 
 
 def test_pod_template_adds_fields_but_overrides_none() -> None:

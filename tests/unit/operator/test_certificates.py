@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from cryptography import x509
 
-from kingbus_operator.build.certificates import CA_LIFE, LEAF_LIFE, OVERLAP, expires, host_names, renew
+from kingbus_operator.build.certificates import CA_LIFE, LEAF_LIFE, OVERLAP, certificate_expiry, host_names, renew
 from kingbus_operator.build.common import Certificates, Names
 
 START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -43,7 +43,7 @@ def test_a_new_cluster_gets_a_ca_and_a_certificate_for_all_its_names() -> None:
     assert {"localhost", "orders", "orders.shop.svc", "orders-replicas.shop.svc.cluster.local"} <= set(found)
     assert "*.orders-nodes.shop.svc" in found
     assert verifies(issued, issued, START)
-    assert expires(issued) == START + LEAF_LIFE
+    assert certificate_expiry(issued) == START + LEAF_LIFE
     usage = leaf.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     assert len(list(usage)) == 2, "pods are servers and, toward one another, clients"
 

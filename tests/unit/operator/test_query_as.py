@@ -19,7 +19,7 @@ from kingbus_operator.build.statefulset import pod_template
 from kingbus_operator.planning.actions import Apply
 from kingbus_operator.planning.observed import dig
 from kingbus_operator.planning.plan import plan
-from kingbus_operator.shell.observe import values
+from kingbus_operator.shell.observe import secret_values
 
 READER = {"name": "reader"}
 
@@ -93,7 +93,7 @@ def test_an_unusable_account_is_reported_and_left_out_of_the_users_file(account,
 
     actions = plan(replace(desired(), cluster=cluster), observed).actions
     (admin,) = [one.manifest for one in actions if isinstance(one, Apply) and one.name == "orders-admin"]
-    enabled = {user["user"]: "query_as" in user for user in yaml.safe_load(values(admin)[USERS])}
+    enabled = {user["user"]: "query_as" in user for user in yaml.safe_load(secret_values(admin)[USERS])}
     assert enabled == {"cdc": reason is None, "dump": True}
 
 

@@ -33,7 +33,7 @@ from kingbus_node.restore.target import RestoreError
 from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log
-from kingbus_node.store.transfer import StagedLog, offers, stage
+from kingbus_node.store.transfer import StagedLog, segment_offers, stage
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -91,7 +91,7 @@ def test_bootstrap_keeps_complete_transactions_and_drops_members(lost: LostClust
         assert "ends at 2023-11-14 22:13:40 UTC" in result.warnings[0]
         assert (str(log.state.executed), log.state.file, log.state.open_index) == (executed(20), end.file, None)
         assert (cluster.cluster_id, len(cluster.members()), cluster.expected_voters) == ("new", 1, 3)
-        assert offers(log)[-1].last_index > end.index, "others can copy it"
+        assert segment_offers(log)[-1].last_index > end.index, "others can copy it"
         assert not is_stopped(log.state.metadata)
         with pytest.raises(CommandRejected, match="already belongs to a running cluster"):
             node.start(BootstrapRequest(from_archive=True))

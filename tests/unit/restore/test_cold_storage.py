@@ -11,7 +11,7 @@ from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.timeline import file_start, oldest_file_object
 from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.restore.script import statements
+from kingbus_node.restore.script import restore_script
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget
@@ -69,7 +69,7 @@ def test_restore_script_names_objects_to_thaw_for_an_older_backup(cold):
         cold.add(name := objects(directory)[3])
         with closing(Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget())) as found:
             assert (str(found.state.purged), found.cold.name) == (gtids_up_to(source, 3), name)
-            assert f"thaw {name} and older objects" in statements(found, "host", 3307, "user", "password")
+            assert f"thaw {name} and older objects" in restore_script(found, "host", 3307, "user", "password")
 
 
 def test_a_cold_start_of_the_only_file_is_named(cold):

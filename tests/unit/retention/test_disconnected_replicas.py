@@ -4,7 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from kingbus_node.retention.disconnected_replicas import DisconnectedReader, ReaderAtRisk, at_risk, resumable_readers
+from kingbus_node.retention.disconnected_replicas import (
+    DisconnectedReader,
+    ReaderAtRisk,
+    readers_at_risk,
+    resumable_readers,
+)
 from kingbus_node.retention.policy import RetentionPolicy, SegmentUse
 from kingbus_node.serve.connections import ReplicaReport
 
@@ -37,10 +42,10 @@ def test_at_risk_reports_the_time_until_binlogs_are_purged() -> None:
         (RetentionPolicy(max_age=8 * HOUR, max_bytes=600), 2),
         (RetentionPolicy(max_bytes=100, keep_for_replicas_for=10 * HOUR), 7),
     ):
-        assert at_risk(reader, SEGMENTS, policy) == [ReaderAtRisk("x", "cdc", hours * HOUR)]
-    assert at_risk(reader, SEGMENTS, RetentionPolicy(max_age=100 * HOUR)) == []
+        assert readers_at_risk(reader, SEGMENTS, policy) == [ReaderAtRisk("x", "cdc", hours * HOUR)]
+    assert readers_at_risk(reader, SEGMENTS, RetentionPolicy(max_age=100 * HOUR)) == []
     assert (
-        at_risk(
+        readers_at_risk(
             [DisconnectedReader("x", "cdc", 450, HOUR), DisconnectedReader("y", "cdc", 1, 30)],
             SEGMENTS,
             RetentionPolicy(max_age=1),

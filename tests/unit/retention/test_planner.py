@@ -28,7 +28,7 @@ def test_enospc_in_the_catalogue_does_not_block_purge_planning(tmp_path: Path, m
         cut = seen[2].file_start
         assert cut is not None
         assert planner.plan_at(cut).oldest.start_index == cut
-        for plan in (planner.to_file("binlog.000007"), planner.before(2e9), planner.before(2e9, [cut])):
+        for plan in (planner.plan_to_file("binlog.000007"), planner.plan_before(2e9), planner.plan_before(2e9, [cut])):
             assert isinstance(plan, PurgePlan)
             assert plan.oldest.id <= 7
     log.commit(log.last_index)
@@ -37,7 +37,7 @@ def test_enospc_in_the_catalogue_does_not_block_purge_planning(tmp_path: Path, m
     # That file's segment must not be cached as one without a file start.
     write(log, source.file(), *(source.transaction([20_000]) for _ in range(4)))
     assert last.start_index in [use.file_start for use in planner.segments()]
-    plan = planner.before(2e9)
+    plan = planner.plan_before(2e9)
     assert isinstance(plan, PurgePlan)
     assert plan.oldest.id == 9
     log.close()
@@ -52,7 +52,7 @@ def test_recently_applied_old_events_do_not_make_a_file_old(tmp_path: Path) -> N
         )
     planner = PurgePlanner(log)
     for before, oldest in ((1_800, 3), (2_500, 6)):
-        plan = planner.before(1_700_000_000 + before)
+        plan = planner.plan_before(1_700_000_000 + before)
         assert isinstance(plan, PurgePlan)
         assert plan.oldest.id == oldest
     log.close()
@@ -64,7 +64,7 @@ def test_purge_before_allows_for_a_source_clock_that_is_ahead(tmp_path: Path) ->
     for later in (3600, 10 * 365 * 86400):
         write(log, *(replace(entry, timestamp=now + later) for entry in (source.file(), source.transaction())))
     write(log, source.file())
-    plan = PurgePlanner(log).before(now - 60)
+    plan = PurgePlanner(log).plan_before(now - 60)
     assert isinstance(plan, PurgePlan)
     assert plan.oldest.id == 2, "the source's clock is an hour ahead"
     log.close()

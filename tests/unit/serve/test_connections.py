@@ -18,7 +18,7 @@ from kingbus_node.serve.sql.view import (
     ConnectedReplica,
     Process,
 )
-from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, number_of, text_of
+from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, int_field, str_field
 
 
 def open_dump(table: ConnectionTable, worker: int, *, uuid: str = "", server_id: int = 0) -> int:
@@ -31,14 +31,14 @@ def open_dump(table: ConnectionTable, worker: int, *, uuid: str = "", server_id:
 
 def test_least_loaded_worker_has_the_fewest_dumps() -> None:
     table = ConnectionTable()
-    assert table.least_loaded([0, 1]) == 0
+    assert table.least_loaded_worker([0, 1]) == 0
     open_dump(table, 0)
     for _ in range(3):
-        assert table.least_loaded([0, 1]) == 1
+        assert table.least_loaded_worker([0, 1]) == 1
         table.open(1, "h", 1)
     open_dump(table, 1)
-    assert table.least_loaded([0, 1]) == 0
-    assert table.least_loaded([1]) == 1
+    assert table.least_loaded_worker([0, 1]) == 0
+    assert table.least_loaded_worker([1]) == 1
 
 
 def test_ids_are_unique_and_wrap_at_32_bits() -> None:
@@ -172,7 +172,7 @@ def test_control_socket_keeps_message_boundaries_and_passes_sockets() -> None:
     with pytest.raises(ControlClosedError):
         theirs.send({"op": "c"})
     theirs.close()
-    assert (text_of(message, "op"), text_of(message, "n"), number_of(message, "op")) == ("b", "", 0)
+    assert (str_field(message, "op"), str_field(message, "n"), int_field(message, "op")) == ("b", "", 0)
 
 
 def test_control_socket_queues_in_order_when_full() -> None:
@@ -245,7 +245,7 @@ def test_disconnected_replica_history_is_bounded() -> None:
         number = open_dump(table, 0, server_id=server_id)
         table.apply_message(0, {"op": "undump", "id": number, "code": 1236, "sent": 1})
         table.apply_message(0, {"op": "closed", "id": number})
-    assert len(table.disconnected()) == 1000
+    assert len(table.disconnected_replicas()) == 1000
     assert table.sent_bytes() == 1101
     assert table.dump_errors == {1236: 1101}
 
@@ -259,17 +259,17 @@ def test_disconnected_replica_keeps_position_or_error_until_reconnect() -> None:
     table = ConnectionTable()
     first = open_dump(table, 0, uuid="u", server_id=7)
     table.apply_message(0, {"op": "progress", "id": first, "file": "b.1", "position": 99, "gtid_sent": "u:1-5"})
-    assert table.disconnected() == []
+    assert table.disconnected_replicas() == []
     disconnect(table, first)
-    (left,) = table.disconnected()
+    (left,) = table.disconnected_replicas()
     assert (left.identity, left.user, left.file, left.position, left.error) == ("u", "repl", "b.1", 99, "")
     again = open_dump(table, 0, uuid="u", server_id=7)
-    assert table.disconnected() == []
+    assert table.disconnected_replicas() == []
     disconnect(table, again)
-    (left,) = table.disconnected()
+    (left,) = table.disconnected_replicas()
     assert (left.file, left.position, left.gtid_sent) == ("b.1", 99, "u:1-5"), "it was sent nothing the second time"
     disconnect(table, open_dump(table, 0, uuid="u", server_id=7), "purged" * 1000)
-    (left,) = table.disconnected()
+    (left,) = table.disconnected_replicas()
     assert (left.file, left.gtid_sent) == ("", ""), "it has said that it is somewhere else"
     assert left.error == ("purged" * 1000)[:512]
 
@@ -277,20 +277,20 @@ def test_disconnected_replica_keeps_position_or_error_until_reconnect() -> None:
 def test_merged_replica_history_applies_only_if_newer() -> None:
     table, other = ConnectionTable(), ConnectionTable()
     disconnect(other, open_dump(other, 0, uuid="u", server_id=7))
-    (reported,) = other.disconnected()
+    (reported,) = other.disconnected_replicas()
     here = open_dump(table, 0, uuid="u", server_id=7)
     table.merge_disconnected([reported])
     assert table.reports()[0].sent_before == 0, "nothing is counted twice"
     disconnect(table, here)
     assert other.forget("u")
     assert not other.forget("u")
-    assert other.disconnected() == []
-    table.merge_disconnected(other.disconnected(forgotten=True))
-    assert table.disconnected() == [], "it is forgotten everywhere"
+    assert other.disconnected_replicas() == []
+    table.merge_disconnected(other.disconnected_replicas(forgotten=True))
+    assert table.disconnected_replicas() == [], "it is forgotten everywhere"
     table.merge_disconnected([reported])
-    assert table.disconnected() == []
+    assert table.disconnected_replicas() == []
     disconnect(table, open_dump(table, 0, uuid="u", server_id=7))
-    assert [left.identity for left in table.disconnected()] == ["u"], "it has come back"
+    assert [left.identity for left in table.disconnected_replicas()] == ["u"], "it has come back"
 
 
 def test_one_shot_and_churning_clients_evict_no_replica_history() -> None:
@@ -301,11 +301,11 @@ def test_one_shot_and_churning_clients_evict_no_replica_history() -> None:
     once = table.open(0, "10.0.0.1", 5000)
     table.apply_message(0, {"op": "dump", "id": once, "uuid": "", "server_id": 2, "once": True})
     disconnect(table, once)
-    assert [left.identity for left in table.disconnected()] == ["u"]
+    assert [left.identity for left in table.disconnected_replicas()] == ["u"]
     for server_id in range(1100):
         disconnect(table, open_dump(table, 0, server_id=server_id))
-    assert [left.identity for left in table.disconnected()][:2] == ["u", "server-101"]
-    assert len(table.disconnected()) == 1000
+    assert [left.identity for left in table.disconnected_replicas()][:2] == ["u", "server-101"]
+    assert len(table.disconnected_replicas()) == 1000
 
 
 def test_control_message_may_be_of_any_size() -> None:

@@ -21,7 +21,7 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.serve.dump.refusals import (
-    diverged,
+    diverged_error,
     not_in_binlog,
     sequence_gap,
     state_not_found,
@@ -216,7 +216,7 @@ def test_mariadb_dump_skips_transactions_the_replica_has(
     if refused is None:
         assert answer.error is None
     else:
-        texts = {"hole": sequence_gap, "ahead": not_in_binlog, "diverged": diverged}
+        texts = {"hole": sequence_gap, "ahead": not_in_binlog, "diverged": diverged_error}
         error = state_not_found() if refused.gtid is None else texts[refused.reason](refused.gtid)
         assert answer.message == error.message
     assert answer.sequences == [number % 256 for number in range(1, len(answer.sequences) + 1)]

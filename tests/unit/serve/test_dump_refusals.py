@@ -15,7 +15,7 @@ from unit.store.samples import append
 
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.serve.dump.refusals import purged
+from kingbus_node.serve.dump.refusals import purged_gtids_error
 from kingbus_node.serve.dump.start import (
     MaybeLateError,
     check_position,
@@ -164,13 +164,13 @@ def test_purged_transactions_are_named(mysql: ServedLog) -> None:
 def test_purged_error_lists_gtids_only_within_mysql_length_limit(length: int, shown: int) -> None:
     """The lengths were captured from MySQL 9.7.4."""
     missing = GtidSet.parse(f"{UUID}:2-5")
-    more = length - len(purged(GtidSet.parse(f"{UUID}:1"), missing).message)
+    more = length - len(purged_gtids_error(GtidSet.parse(f"{UUID}:1"), missing).message)
     threes, fours = next(
         (threes, fours) for fours in range(9) for threes in range(46) if 3 * threes + 4 * fours == more
     )
     numbers = [1, *range(10, 10 + 2 * threes, 2), *range(100, 100 + 2 * fours, 2)]
     held = GtidSet.parse(f"{UUID}:{':'.join(map(str, numbers))}")
-    assert len(purged(held, missing).message) == shown
+    assert len(purged_gtids_error(held, missing).message) == shown
 
 
 def test_gtid_dump_with_file_name_skips_the_purged_check(mysql: ServedLog) -> None:

@@ -20,7 +20,7 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.connection_info import UserValue
-from kingbus_node.serve.dump.live import LiveLoop, Member
+from kingbus_node.serve.dump.live import LiveDump, LiveLoop
 from kingbus_node.serve.dump.registry import Dump, StopReason
 from kingbus_node.store import tail
 from kingbus_node.store.cursor import Cursor
@@ -160,7 +160,7 @@ def test_dump_that_is_a_few_commits_behind_joins_from_recent_entries(
     join = LiveLoop.join
     missed: list[bytes] = []
 
-    def join_late(loop: LiveLoop, member: Member, reader: LogReader) -> bool:
+    def join_late(loop: LiveLoop, member: LiveDump, reader: LogReader) -> bool:
         monkeypatch.setattr(LiveLoop, "join", join)
         forbid_cursor_reads(monkeypatch)
         missed.extend(log.transaction() + log.transaction())

@@ -156,13 +156,13 @@ VALUES = st.one_of(st.none(), st.binary(max_size=10), st.integers(), st.decimals
 def test_any_user_variable_reads_as_number_and_text(value: object) -> None:
     info = ConnectionInfo(1)
     info.user_variables["x"] = value  # type: ignore[assignment]
-    number, text = info.number("x"), info.text("x")
+    number, text = info.int_variable("x"), info.text_variable("x")
     assert (number is None) == (text is None) == (value is None)
 
 
 def test_first_listed_variable_name_takes_precedence() -> None:
     info = ConnectionInfo(1)
     info.user_variables |= {"master_heartbeat_period": 1, "source_heartbeat_period": b"2000"}
-    assert info.number("source_heartbeat_period", "master_heartbeat_period") == 2000
-    assert info.number("nope", "master_heartbeat_period") == 1
-    assert info.number("nope") is None
+    assert info.int_variable("source_heartbeat_period", "master_heartbeat_period") == 2000
+    assert info.int_variable("nope", "master_heartbeat_period") == 1
+    assert info.int_variable("nope") is None

@@ -34,7 +34,7 @@ class Source:
         self.asked += 1
         return self.index
 
-    def unlogged_gtids_index(self, seconds: float) -> int | None:
+    def unlogged_changes(self, seconds: float) -> int | None:
         raise AssertionError(f"nobody asks for that within {seconds} s")
 
 

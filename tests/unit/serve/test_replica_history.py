@@ -30,7 +30,7 @@ class Supervisor:
     def replicas(self) -> list[ReplicaReport]:
         return self.connected
 
-    def disconnected(self, *, forgotten: bool) -> list[ReplicaReport]:
+    def disconnected_replicas(self, *, forgotten: bool) -> list[ReplicaReport]:
         assert forgotten
         return self.left
 

@@ -437,7 +437,7 @@ def test_process_list_shows_an_idle_connection_as_sleep(server: TestServer) -> N
     with server.connect() as connection:
         query_value(connection, "SELECT 1")
         deadline = time.monotonic() + 60
-        while (process := server.sessions[0].process()).command != "Sleep":
+        while (process := server.sessions[0].processlist_row()).command != "Sleep":
             assert time.monotonic() < deadline
         assert (process.user, process.connection_id, process.info) == ("repl", 1, None)
 
@@ -454,7 +454,7 @@ def test_process_list_survives_invalid_utf8_database_name(server: TestServer, co
     with server.connect() as odd, server.connect() as administrator:
         odd.command(command[0], command[1:])
         assert odd.receive()[0] == 0
-        server.neighbours.connections = [session.process() for session in server.sessions]
+        server.neighbours.connections = [session.processlist_row() for session in server.sessions]
         with administrator.cursor() as cursor:
             cursor.execute("SHOW PROCESSLIST")
             assert [row[3] for row in cursor.fetchall()] == [shown, None]

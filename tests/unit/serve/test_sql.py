@@ -63,15 +63,15 @@ def test_mysql_9_7_replica_setup_queries(mysql: Connection) -> None:
     uuid = "AAAAAAAA-e696-11f1-83d2-02fc00000001"
     mysql.ok(f"SET @slave_uuid = '{uuid}', @replica_uuid = '{uuid}'")
     assert mysql.info.replica_uuid == "aaaaaaaa-e696-11f1-83d2-02fc00000001"
-    assert mysql.info.number("source_heartbeat_period", "master_heartbeat_period") == 30000001024
-    assert mysql.info.text("source_binlog_checksum") == "CRC32"
+    assert mysql.info.int_variable("source_heartbeat_period", "master_heartbeat_period") == 30000001024
+    assert mysql.info.text_variable("source_binlog_checksum") == "CRC32"
 
 
 def test_semi_sync_is_offered_under_old_and_new_variable_names(mysql: Connection, mariadb: Connection) -> None:
     assert mysql.row("SELECT @@global.rpl_semi_sync_source_enabled") == ("1",)
     assert mysql.types("SELECT @@global.rpl_semi_sync_source_enabled") == [ColumnType.LONGLONG]
     mysql.ok("SET @rpl_semi_sync_replica = 1")
-    assert mysql.info.number("rpl_semi_sync_replica", "rpl_semi_sync_slave") == 1
+    assert mysql.info.int_variable("rpl_semi_sync_replica", "rpl_semi_sync_slave") == 1
     for client in (mysql, mariadb):
         found = client.rows("SHOW VARIABLES LIKE 'rpl_semi_sync_master_enabled'")
         assert found == [("rpl_semi_sync_master_enabled", "ON")]
@@ -97,8 +97,8 @@ def test_mariadb_replica_setup_queries(mariadb: Connection) -> None:
     mariadb.ok("SET @slave_connect_state='0-11-7'")
     mariadb.ok("SET @slave_gtid_strict_mode=0")
     mariadb.ok("SET @slave_gtid_ignore_duplicates=0")
-    assert mariadb.info.text("slave_connect_state") == "0-11-7"
-    assert mariadb.info.number("mariadb_slave_capability") == 4
+    assert mariadb.info.text_variable("slave_connect_state") == "0-11-7"
+    assert mariadb.info.int_variable("mariadb_slave_capability") == 4
 
 
 def test_gtid_mode_is_unknown_in_the_mariadb_flavour(mariadb: Connection) -> None:
@@ -130,7 +130,7 @@ def test_binlog_gtid_pos_is_null_for_an_invalid_position(mariadb: Connection) ->
 def test_mysqlbinlog_setup_queries(mysql: Connection) -> None:
     assert mysql.row("SELECT VERSION()") == ("9.7.4-2",)
     mysql.ok("SET @master_binlog_checksum = 'NONE', @source_binlog_checksum = 'NONE'")
-    assert mysql.info.text("source_binlog_checksum", "master_binlog_checksum") == "NONE"
+    assert mysql.info.text_variable("source_binlog_checksum", "master_binlog_checksum") == "NONE"
 
 
 def test_python_mysql_replication_setup_queries(mysql: Connection) -> None:

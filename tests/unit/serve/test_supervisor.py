@@ -47,7 +47,7 @@ def test_connections_on_all_workers_appear_in_the_process_list(node: Node) -> No
     assert {row[0] for row in rows(clients[3], "SHOW PROCESSLIST")} == {client.id for client in clients}
     for client in clients:
         client.close()
-    wait_for(lambda: node.supervisor.connections() == 0, "the connections to end")
+    wait_for(lambda: node.supervisor.connection_count() == 0, "the connections to end")
 
 
 def test_dump_streams_new_events_and_reports_progress(node: Node) -> None:
@@ -105,7 +105,7 @@ def test_only_the_owner_and_an_administrator_may_kill_a_connection(node: Node) -
     for one in mine[1:]:
         mine[0].kill_connection(one.id)
         assert wait_closed(one)
-    wait_for(lambda: node.supervisor.connections() == 5, "only those to end")
+    wait_for(lambda: node.supervisor.connection_count() == 5, "only those to end")
     for other in others:
         assert rows(other, "SELECT 1") == [(1,)]
 
@@ -210,7 +210,7 @@ def test_crashed_worker_loses_only_its_connections_and_restarts(node: Node) -> N
     before = workers()
     assert len(before) == 2
     os.kill(before[0], signal.SIGKILL)
-    wait_for(lambda: node.supervisor.connections() == 1, "its connection to be gone")
+    wait_for(lambda: node.supervisor.connection_count() == 1, "its connection to be gone")
     assert sorted([is_alive(first), is_alive(second)]) == [False, True]
     wait_for(lambda: node.supervisor.workers_ready() == 2, "another worker")
     assert len(set(workers()) - set(before)) == 1
@@ -229,7 +229,7 @@ def test_worker_out_of_descriptors_keeps_existing_connections(node: Node) -> Non
             address = ("127.0.0.1", node.supervisor.address[1])
             client = stack.enter_context(socket.create_connection(address, timeout=TIMEOUT))
             assert not client.recv(1)
-        wait_for(lambda: node.supervisor.connections() == 2, "the connections to be gone")
+        wait_for(lambda: node.supervisor.connection_count() == 2, "the connections to be gone")
     for pid, limit in limits.items():
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limit)
     node.grow()

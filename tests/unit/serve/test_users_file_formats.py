@@ -12,7 +12,7 @@ from unit.serve.clients import Keys, TestServer
 
 from kingbus_node.serve import users as module
 from kingbus_node.serve.sql.privileges import Privilege
-from kingbus_node.serve.users import UsersError, clear_password, load_users
+from kingbus_node.serve.users import UsersError, load_users, plaintext_password
 from kingbus_node.wire.auth import sha2_digest
 
 WITH_FILE = "- user: repl\n  password_file: repl.password\n"
@@ -110,7 +110,7 @@ def test_merged_keys_may_be_overridden(file):
 def test_password_that_yaml_would_convert_is_read_as_typed(file, password):
     file.write_text(f"- user: a\n  password: {password}\n")
     assert load_users(file)[0]["a"].sha2 == sha2_digest(password.encode())
-    assert clear_password(file, "a") == password
+    assert plaintext_password(file, "a") == password
 
 
 @in_every_encoding
@@ -120,7 +120,7 @@ def test_users_and_passwords_are_read_in_every_encoding(file, encode):
         (file.parent / name).write_bytes(encode("sécret\n"))
     for path, user in ((file, "repl"), (file.parent, "repl"), (file.parent, "cdc")):
         assert load_users(path)[0][user].sha2 == sha2_digest("sécret".encode())
-        assert clear_password(path, user) == "sécret"
+        assert plaintext_password(path, user) == "sécret"
 
 
 def test_utf16_without_byte_order_mark_is_refused(file):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.source.names import comes_after, following, served_name, split
+from kingbus_node.source.names import comes_after, next_file_names, served_name, split
 
 
 def test_split_returns_basename_and_number() -> None:
@@ -29,9 +29,9 @@ def test_a_later_file_has_a_higher_number_or_another_base(name: str, other: str,
 
 
 def test_following_names_keep_width_until_overflow() -> None:
-    assert list(following("b.098", 3)) == ["b.099", "b.100", "b.101"]
-    assert list(following("b.999999", 1)) == ["b.1000000"]
-    assert list(following("b", 3)) == []
+    assert list(next_file_names("b.098", 3)) == ["b.099", "b.100", "b.101"]
+    assert list(next_file_names("b.999999", 1)) == ["b.1000000"]
+    assert list(next_file_names("b", 3)) == []
 
 
 @pytest.mark.parametrize(

@@ -118,11 +118,11 @@ def test_ack_position_is_returned_once_its_entry_commits() -> None:
         )
         queue.put(batch(INLINE, 300))
         queue.drain()
-        assert queue.committed(2) is None
-        assert queue.committed(3) == ("file", 200)
-        assert queue.committed(4) is None
-        assert queue.committed(5) == ("file", 300)
-        assert queue.committed(9) is None
+        assert queue.take_ack_position(2) is None
+        assert queue.take_ack_position(3) == ("file", 200)
+        assert queue.take_ack_position(4) is None
+        assert queue.take_ack_position(5) == ("file", 300)
+        assert queue.take_ack_position(9) is None
 
 
 def test_wakes_reader_when_commit_precedes_propose_return() -> None:
@@ -133,7 +133,7 @@ def test_wakes_reader_when_commit_precedes_propose_return() -> None:
         queue.put(batch(INLINE, 100))
         assert woken.wait(TIMEOUT)
         assert queue.idle
-        assert queue.committed(1) == ("file", 100)
+        assert queue.take_ack_position(1) == ("file", 100)
 
 
 def test_background_error_is_raised_by_every_later_call() -> None:

@@ -18,7 +18,7 @@ from kingbus_node.source import batch, resume
 from kingbus_node.source.errors import Disconnected, Diverged, Refused, StreamError
 from kingbus_node.source.gtid_gaps import deleted_domains, describe_purged, missing_gtids, purged_position
 from kingbus_node.source.gtid_reuse import find_reuse_risk
-from kingbus_node.source.names import following
+from kingbus_node.source.names import next_file_names
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
 from kingbus_node.store.state import KEY_SETTINGS
@@ -681,7 +681,7 @@ def test_crash_after_recording_gap_still_skips_next_file_name() -> None:
     """A replica that uses file positions already has the next file's name, and would silently continue there."""
     origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
-    (announced,) = following(origin.files[-1].name, 1)
+    (announced,) = next_file_names(origin.files[-1].name, 1)
     second = SourceModel(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, executed=origin.executed.copy())
     second.write(b"purged")
     while second.files[-1].name < announced:

@@ -33,7 +33,7 @@ def as_metadata(value: dict[str, Json]) -> dict[str, Json]:
 
 def test_config_file_applies_when_log_has_no_settings() -> None:
     ours = config()
-    assert settings.effective(ours, {}) == ours.source
+    assert settings.effective_settings(ours, {}) == ours.source
     assert not settings.is_seeded({})
     assert not settings.is_stopped({})
 
@@ -41,7 +41,7 @@ def test_config_file_applies_when_log_has_no_settings() -> None:
 def test_seed_matches_config_and_omits_secrets_and_paths() -> None:
     ours = config()
     seed = settings.seed(ours)
-    assert settings.effective(ours, as_metadata(seed)) == ours.source
+    assert settings.effective_settings(ours, as_metadata(seed)) == ours.source
     assert settings.is_seeded(as_metadata(seed))
     assert "/etc" not in json.dumps(seed)
     assert "pw" not in json.dumps(seed)
@@ -49,7 +49,7 @@ def test_seed_matches_config_and_omits_secrets_and_paths() -> None:
 
 def test_stored_settings_win_but_paths_come_from_config_file() -> None:
     known = as_metadata(settings.seed(config(endpoints=["db2:3307", "db3:3308"], user="other")))
-    found = settings.effective(config(), known)
+    found = settings.effective_settings(config(), known)
     assert found.endpoints == (Address("db2", 3307), Address("db3", 3308))
     assert found.user == "other"
     assert found.password_file == Path("/etc/kingbus/pw")
@@ -58,21 +58,21 @@ def test_stored_settings_win_but_paths_come_from_config_file() -> None:
 
 def test_overridden_config_file_values_are_reported() -> None:
     known = as_metadata(settings.seed(config()))
-    assert settings.ignored(config(), known) == []
-    assert settings.ignored(config(), {}) == []
-    (sentence,) = settings.ignored(config(endpoints=["db9:3306"]), known)
+    assert settings.override_warnings(config(), known) == []
+    assert settings.override_warnings(config(), {}) == []
+    (sentence,) = settings.override_warnings(config(endpoints=["db9:3306"]), known)
     assert sentence.startswith("source.endpoints is db9:3306 in the configuration file, but the cluster uses db1:3306")
 
 
 def test_change_keeps_other_settings() -> None:
     known = as_metadata(settings.seed(config()))
-    after = settings.changed(config(), known, {"semi_sync": False, "retry": {"max": "20s"}})
-    found = settings.effective(config(), as_metadata(after))
+    after = settings.with_changes(config(), known, {"semi_sync": False, "retry": {"max": "20s"}})
+    found = settings.effective_settings(config(), as_metadata(after))
     assert (found.semi_sync, found.retry.initial, found.retry.max) == (False, 1.0, 20.0)
     assert found.endpoints == (Address("db1", 3306),)
-    again = settings.changed(config(), as_metadata(after), {"tls": {"mode": "verify-identity"}})
-    assert settings.effective(config(), as_metadata(again)).tls.mode == "verify-identity"
-    assert settings.effective(config(), as_metadata(again)).retry.max == 20.0
+    again = settings.with_changes(config(), as_metadata(after), {"tls": {"mode": "verify-identity"}})
+    assert settings.effective_settings(config(), as_metadata(again)).tls.mode == "verify-identity"
+    assert settings.effective_settings(config(), as_metadata(again)).retry.max == 20.0
 
 
 @pytest.mark.parametrize(
@@ -93,7 +93,7 @@ def test_change_keeps_other_settings() -> None:
 )
 def test_invalid_change_is_rejected_naming_its_key(change: dict[str, Json], told: str) -> None:
     with pytest.raises(ConfigError) as refused:
-        settings.changed(config(), as_metadata(settings.seed(config())), change)
+        settings.with_changes(config(), as_metadata(settings.seed(config())), change)
     assert told in str(refused.value)
     assert "hunter2" not in str(refused.value)
 
@@ -101,19 +101,19 @@ def test_invalid_change_is_rejected_naming_its_key(change: dict[str, Json], told
 def test_stored_settings_cannot_weaken_configured_tls_mode() -> None:
     lax = settings.seed(config(tls={"mode": "disabled"}))
     ours = config(get_public_key=True)
-    found = settings.effective(ours, as_metadata(lax))
+    found = settings.effective_settings(ours, as_metadata(lax))
     assert found.tls == ours.source.tls
     assert found.get_public_key
-    assert settings.ignored(ours, as_metadata(lax)) == []  # the file's value is in effect
+    assert settings.override_warnings(ours, as_metadata(lax)) == []  # the file's value is in effect
     # A node with a laxer file may lead later, so the stored mode must survive other changes.
-    assert settings.changed(ours, as_metadata(lax), {"semi_sync": False})["tls"] == {"mode": "disabled"}
-    assert settings.stopped(ours, as_metadata(lax), value=True)["tls"] == {"mode": "disabled"}
+    assert settings.with_changes(ours, as_metadata(lax), {"semi_sync": False})["tls"] == {"mode": "disabled"}
+    assert settings.with_stopped(ours, as_metadata(lax), value=True)["tls"] == {"mode": "disabled"}
 
 
 def test_stored_settings_cannot_replace_tls_ca() -> None:
     """The system's CAs sign a certificate for any owner of a host name."""
     stored = settings.seed(config()) | {"tls": {"mode": "verify-identity", "ca": "/etc/ssl/certs/ca-certificates.crt"}}
-    found = settings.effective(config(), as_metadata(stored)).tls
+    found = settings.effective_settings(config(), as_metadata(stored)).tls
     assert (found.mode, found.ca) == ("verify-identity", Path("/etc/kingbus/ca.pem"))
 
 
@@ -128,37 +128,37 @@ def test_get_public_key_applies_only_to_configured_endpoints() -> None:
     ]
     for endpoints, trusted in cases:
         for ours in (explicit_opt_in, verify_identity):
-            known = as_metadata(settings.switched(ours, {}, {"endpoints": endpoints}))
-            assert settings.effective(ours, known).get_public_key is trusted
+            known = as_metadata(settings.after_switch(ours, {}, {"endpoints": endpoints}))
+            assert settings.effective_settings(ours, known).get_public_key is trusted
     verify_ca = config(endpoints=["db1:3306"])
     assert verify_ca.source.tls.mode == "verify-ca"
-    assert not settings.effective(verify_ca, {}).get_public_key
+    assert not settings.effective_settings(verify_ca, {}).get_public_key
 
 
 def test_stopped_flag_persists_until_start_or_switch() -> None:
     ours = config()
-    known = as_metadata(settings.stopped(ours, {}, value=True))
+    known = as_metadata(settings.with_stopped(ours, {}, value=True))
     assert settings.is_stopped(known)
-    assert settings.is_stopped(as_metadata(settings.changed(ours, known, {"user": "other"})))
-    assert not settings.is_stopped(as_metadata(settings.stopped(ours, known, value=False)))
-    assert not settings.is_stopped(as_metadata(settings.switched(ours, known, {"endpoints": ["db2:3306"]})))
+    assert settings.is_stopped(as_metadata(settings.with_changes(ours, known, {"user": "other"})))
+    assert not settings.is_stopped(as_metadata(settings.with_stopped(ours, known, value=False)))
+    assert not settings.is_stopped(as_metadata(settings.after_switch(ours, known, {"endpoints": ["db2:3306"]})))
 
 
 def test_repeated_switches_to_same_source_are_distinct() -> None:
     ours = config()
     known = as_metadata(settings.seed(ours))
-    first = settings.switched(ours, known, {"endpoints": ["db1:3306"]})
-    second = settings.switched(ours, as_metadata(first), {"endpoints": ["db1:3306"]})
+    first = settings.after_switch(ours, known, {"endpoints": ["db1:3306"]})
+    second = settings.after_switch(ours, as_metadata(first), {"endpoints": ["db1:3306"]})
     assert not settings.Switch(first, DB1).is_committed(known)
     assert settings.Switch(first, DB1).is_committed(as_metadata(first))
     assert not settings.Switch(second, DB1).is_committed(as_metadata(first))
-    assert settings.changed(ours, as_metadata(second), {"user": "other"})["switches"] == 2
+    assert settings.with_changes(ours, as_metadata(second), {"user": "other"})["switches"] == 2
 
 
 def test_accept_missing_is_cleared_when_endpoints_change() -> None:
     ours = config()
-    known = as_metadata(settings.switched(ours, {}, {"endpoints": ["db2:3306"]}, accept_missing="0-1-7"))
+    known = as_metadata(settings.after_switch(ours, {}, {"endpoints": ["db2:3306"]}, accept_missing="0-1-7"))
     assert settings.accepted_missing(known) == "0-1-7"
-    assert settings.accepted_missing(as_metadata(settings.changed(ours, known, {"user": "other"}))) == "0-1-7"
-    assert settings.accepted_missing(as_metadata(settings.changed(ours, known, {"endpoints": ["db3:3306"]}))) == ""
+    assert settings.accepted_missing(as_metadata(settings.with_changes(ours, known, {"user": "other"}))) == "0-1-7"
+    assert settings.accepted_missing(as_metadata(settings.with_changes(ours, known, {"endpoints": ["db3:3306"]}))) == ""
     assert settings.for_display(ours, known)["accept_missing"] == "0-1-7"

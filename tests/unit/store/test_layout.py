@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
 from kingbus_node.store.durable import FileHandle, HardState
 from kingbus_node.store.errors import CorruptLogError, FormatVersionError
-from kingbus_node.store.index import RECORD, checks, is_intact, pack_record, set_checks
+from kingbus_node.store.index import RECORD, compute_checks, is_intact, pack_record, set_checks
 from kingbus_node.store.marks import Mark, MarkFile, read_hard_state, write_hard_state
 from kingbus_node.store.segment import SegmentHeader, list_segments, read_header
 from kingbus_node.store.watermark import Watermark
@@ -73,7 +73,7 @@ def test_zeroed_or_changed_index_record_is_detected() -> None:
         data = bytearray(records.tobytes())
         data[64 * 5 + at] ^= 0x40
         assert not is_intact(np.frombuffer(data, RECORD), 10)
-    assert (checks(records) > 0).all()
+    assert (compute_checks(records) > 0).all()
 
 
 def test_the_mark_alternates_between_two_slots_and_survives_a_torn_one(tmp_path: Path) -> None:

@@ -265,8 +265,8 @@ def test_truncated_catalogue_is_rebuilt_on_read(tmp_path: Path) -> None:
         lambda: reader.file(20) == files[19],
         lambda: reader.file_by_name(files[19].name) == files[19],
         lambda: planner.segments()[-1].file_start,
-        lambda: planner.to_file(files[19].name),
-        lambda: planner.before(2e9),
+        lambda: planner.plan_to_file(files[19].name),
+        lambda: planner.plan_before(2e9),
     )
     for use in uses:
         os.truncate(path, len(whole) // 2 + 100)

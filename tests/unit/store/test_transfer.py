@@ -32,7 +32,14 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.segment import SegmentHeader, list_segments, log_path
 from kingbus_node.store.segments import Segments
 from kingbus_node.store.state import LogState
-from kingbus_node.store.transfer import CopyError, SegmentOffer, SegmentReader, SegmentReceiver, StagedLog, offers
+from kingbus_node.store.transfer import (
+    CopyError,
+    SegmentOffer,
+    SegmentReader,
+    SegmentReceiver,
+    StagedLog,
+    segment_offers,
+)
 
 
 def peer(directory: Path, *, purge: int = 0) -> tuple[Log, Source]:
@@ -52,7 +59,7 @@ def peer(directory: Path, *, purge: int = 0) -> tuple[Log, Source]:
 
 def copy(origin: Log, directory: Path, block: int = 1000) -> StagedLog:
     """Copy all offered segments in blocks, as over a network."""
-    receiver = SegmentReceiver(directory, offers(origin))
+    receiver = SegmentReceiver(directory, segment_offers(origin))
     while (wanted := receiver.next()) is not None:
         offer, offset = wanted
         reader = SegmentReader(origin.directory, offer.first_index)
@@ -66,7 +73,7 @@ def copy(origin: Log, directory: Path, block: int = 1000) -> StagedLog:
 
 
 def same_segments(one: Log, other: Log) -> None:
-    for offer in offers(one):
+    for offer in segment_offers(one):
         name = log_path(Path(), offer.first_index).name
         assert (one.directory / name).read_bytes() == (other.directory / name).read_bytes()
 
@@ -82,7 +89,7 @@ def test_installed_copy_matches_original_log(tmp_path: Path, purge: int) -> None
     assert log.last_index == 0
     log.install(staged.first_indexes, staged.state)
     same_segments(origin, log)
-    last = offers(origin)[-1].last_index
+    last = segment_offers(origin)[-1].last_index
     assert (log.first_index, log.last_index, log.commit_index, log.durable_index) == (origin.first_index, *[last] * 3)
     assert log.state == origin.state_at(last)
     assert log.hard_state.term == 7
@@ -113,7 +120,7 @@ def test_enospc_on_catalogue_fails_copy_but_keeps_segments(tmp_path: Path, monke
         patched.setattr(catalogue_module, "write_at", no_space)
         with pytest.raises(LogFullError, match="out of disk space"):
             copy(origin, tmp_path / "new")
-    done = SegmentReceiver(tmp_path / "new", offers(origin))
+    done = SegmentReceiver(tmp_path / "new", segment_offers(origin))
     assert done.next() is None  # nothing needs to be fetched again
     staged = done.complete(4096)
     log.install(staged.first_indexes, staged.state)
@@ -125,7 +132,7 @@ def test_enospc_on_catalogue_fails_copy_but_keeps_segments(tmp_path: Path, monke
 
 def test_interrupted_copy_resumes(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
-    wanted = offers(origin)
+    wanted = segment_offers(origin)
     first, second = wanted[:2]
     receiver = SegmentReceiver(tmp_path, wanted)
     data = SegmentReader(origin.directory, first.first_index).read(0, first.size)
@@ -146,7 +153,7 @@ def test_interrupted_copy_resumes(tmp_path: Path) -> None:
 @pytest.mark.parametrize("at", [5, 20, 300, 2000, -1])
 def test_corrupt_copy_is_detected_and_fetched_again(tmp_path: Path, at: int) -> None:
     origin, _ = peer(tmp_path / "origin")
-    wanted = offers(origin)
+    wanted = segment_offers(origin)
     receiver = SegmentReceiver(tmp_path, wanted)
     good = SegmentReader(origin.directory, wanted[0].first_index).read(0, wanted[0].size)
     bad = bytearray(good)
@@ -165,7 +172,7 @@ def test_corrupt_copy_is_detected_and_fetched_again(tmp_path: Path, at: int) -> 
 
 def test_discontinuous_segments_are_rejected(tmp_path: Path) -> None:
     origin, _ = peer(tmp_path / "origin")
-    wanted = offers(origin)
+    wanted = segment_offers(origin)
     receiver = SegmentReceiver(tmp_path, wanted)
     for offer in wanted:
         receiver.write(offer, 0, SegmentReader(origin.directory, offer.first_index).read(0, offer.size))
@@ -186,14 +193,14 @@ def test_discontinuous_segments_are_rejected(tmp_path: Path) -> None:
 
 def test_only_sealed_and_committed_segments_are_offered(tmp_path: Path) -> None:
     log, source = new_log(tmp_path, segment_bytes=4096, transactions=5)
-    assert offers(log) == []
+    assert segment_offers(log) == []
     append(log, [source.transaction() for _ in range(60)], 1)
-    assert offers(log) == []
+    assert segment_offers(log) == []
     firsts = list_segments(tmp_path)
     log.sync()
     log.commit(firsts[2])
-    assert [offer.first_index for offer in offers(log)] == firsts[:2]
-    assert offers(log)[0].last_index == firsts[1] - 1
+    assert [offer.first_index for offer in segment_offers(log)] == firsts[:2]
+    assert segment_offers(log)[0].last_index == firsts[1] - 1
     with pytest.raises(PurgedError):
         SegmentReader(tmp_path, 2)
     log.close()
@@ -270,7 +277,7 @@ def test_copy_may_start_inside_cancelled_transaction(tmp_path: Path) -> None:
     source.position, source.number = position, number
     write(origin, source.end_of_file(), source.file())
     write(origin, origin.purge_entry(2))
-    while len(offers(origin)) == 0:
+    while len(segment_offers(origin)) == 0:
         write(origin, source.transaction())
     assert parts > 1
     assert origin.first_index > 1
@@ -309,7 +316,7 @@ def test_any_log_can_be_copied_with_any_block_size(data: st.DataObject) -> None:
                     write(origin, origin.purge_entry(file_id), term=origin.last_term)
                 case _:
                     pass
-        if offers(origin):
+        if segment_offers(origin):
             log = Log.open(directory / "new", segment_bytes=4096)
             staged = copy(origin, directory / "new", data.draw(st.sampled_from([100, 999, 4096, 1 << 20])))
             log.install(staged.first_indexes, staged.state)
@@ -329,7 +336,7 @@ def test_any_log_can_be_copied_with_any_block_size(data: st.DataObject) -> None:
 def test_copy_preserves_segment_mtime(tmp_path: Path) -> None:
     """Retention by age uses each segment's mtime, and a leader on a new disk has only its own copies to go by."""
     origin, _ = peer(tmp_path / "origin")
-    for number, offer in enumerate(offers(origin)):
+    for number, offer in enumerate(segment_offers(origin)):
         written = 1_600_000_000 + 86_400 * number
         os.utime(log_path(origin.directory, offer.first_index), (written, written))
     log = Log.open(tmp_path / "new", segment_bytes=4096)

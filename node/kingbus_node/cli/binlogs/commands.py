@@ -51,7 +51,7 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
     left this node's disk.
     """
     response = client.get("/v1/binlogs")
-    show(response, form, _binlogs)
+    show(response, form, _binlogs_report)
     if unknown := sum(bool(field(file, "archived")) and field(file, "last_time") is None for file in items(response)):
         click.echo(
             f"Archived files whose times and GTIDs are not known yet: {unknown}. The node reads them in the "
@@ -60,7 +60,7 @@ def list_binlogs(client: AdminClient, form: Format) -> None:
         )
 
 
-def _binlogs(response: object) -> Report:
+def _binlogs_report(response: object) -> Report:
     files = items(response)
     source_names = [field(file, "source_name") for file in files]
     switched = any(source_names) and source_names != [field(file, "name") for file in files]
@@ -140,18 +140,18 @@ def purge(
     if before is not None:
         click.echo(f"Files that ended before {utc(body['before'])}:", err=True)  # reveals a wrong time zone
     if keep_archived:
-        show(_free_disk(client, {**body, "dry_run": dry_run}), form, partial(_freed, dry_run=dry_run))
+        show(_free_disk(client, {**body, "dry_run": dry_run}), form, partial(_freed_report, dry_run=dry_run))
         return
     if dry_run or prompts:
         plan = client.send("POST", "/v1/binlogs/purge", {**body, "dry_run": True}, COMMAND_TIMEOUT)
         if dry_run or not field(plan, "files"):
-            show(plan, form, _plan)
+            show(plan, form, _plan_report)
             return
-        click.echo(_plan(plan).plain, err=True)
+        click.echo(_plan_report(plan).plain, err=True)
         click.confirm("Purge them?", abort=True, err=True)
         body = {"to": field(plan, "oldest")}  # only what was confirmed, even if a replica has disconnected since
     result = client.send("POST", "/v1/binlogs/purge", body, COMMAND_TIMEOUT)
-    show(result, form, _purged)
+    show(result, form, _purged_report)
     if not prompts and (field(result, "cut_off") or field(result, "silent")):
         click.echo(_add_affected(Report(), result).plain, err=True)
 
@@ -167,7 +167,7 @@ def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
         ) from error
 
 
-def _freed(response: object, *, dry_run: bool) -> Report:
+def _freed_report(response: object, *, dry_run: bool) -> Report:
     freed = field(response, "freed_bytes")
     amount = (
         f"{size(freed)} on the leader; the other nodes follow within about 10 s"
@@ -195,7 +195,7 @@ def _can_prompt() -> bool:
     return sys.stdin.isatty()
 
 
-def _plan(response: object) -> Report:
+def _plan_report(response: object) -> Report:
     names, bytes_ = [text(name) for name in items(field(response, "names"))], size(field(response, "bytes"))
     report = Report().pairs(
         {
@@ -220,7 +220,7 @@ def _add_affected(report: Report, response: object) -> Report:
     return report
 
 
-def _purged(response: object) -> Report:
+def _purged_report(response: object) -> Report:
     return Report().pairs(
         {
             "Files purged": text(field(response, "files")),

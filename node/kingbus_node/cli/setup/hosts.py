@@ -205,10 +205,10 @@ def read_shared(home: Path) -> SharedSettings:
 
 def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None:
     """Write the directories of all new hosts, or of none. Raises CertificatesError, ConfigError or OSError."""
-    taken = {_name(host) for host in known_hosts(directory)}
+    taken = {_node_name(host) for host in known_hosts(directory)}
     documents = {}
     for host in hosts:
-        name = host if _name(host) in taken else _name(host)
+        name = host if _node_name(host) in taken else _node_name(host)
         taken.add(name)
         documents[host] = _configuration(host, name, shared)
         parse(documents[host], directory / host, {})  # validate before writing anything
@@ -229,7 +229,7 @@ def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None
             (Path(staging) / host).rename(directory / host)
 
 
-def _name(host: str) -> str:
+def _node_name(host: str) -> str:
     try:
         return str(ipaddress.ip_address(host)).replace(":", "-").strip("-")
     except ValueError:

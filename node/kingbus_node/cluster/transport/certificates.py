@@ -52,7 +52,7 @@ def create_certificates(directory: Path, hosts: Sequence[str]) -> datetime.datet
     The CA is created if it is missing. Raises OSError, or CertificatesError if the CA is unusable or a host is invalid
     or already has a directory; nothing is written for such a host or any other.
     """
-    names = [_name(host) for host in dict.fromkeys(hosts)]
+    names = [_subject_alt_name(host) for host in dict.fromkeys(hosts)]
     existing = [host for host in hosts if (directory / host).exists()]
     if existing:
         raise CertificatesError(f"{directory / existing[0]} already exists: move it away to create a new certificate")
@@ -68,7 +68,7 @@ def create_certificates(directory: Path, hosts: Sequence[str]) -> datetime.datet
     return authority.certificate.not_valid_after_utc
 
 
-def _name(host: str) -> x509.GeneralName:
+def _subject_alt_name(host: str) -> x509.GeneralName:
     """Return the subjectAltName for the host of a node's ``raft.advertise``."""
     try:
         return x509.IPAddress(ipaddress.ip_address(host))

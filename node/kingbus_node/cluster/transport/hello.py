@@ -96,14 +96,14 @@ class Refusal:
 def encode(greeting: Hello | Refusal) -> bytes:
     """Encode a greeting. Raises ValueError if a string is longer than `MAX_TEXT`."""
     if isinstance(greeting, Refusal):
-        return _framed(_Kind.REFUSAL, greeting.reason.encode()[:MAX_TEXT])
+        return _add_preamble(_Kind.REFUSAL, greeting.reason.encode()[:MAX_TEXT])
     g = greeting
     texts = [g.sender, g.receiver, g.name, g.cluster, json.dumps(dict(g.info), sort_keys=True)]
     encoded = [text.encode() for text in texts]
     if max(map(len, encoded)) > MAX_TEXT:
         raise ValueError(f"greeting fields are limited to {MAX_TEXT} bytes each, found {list(map(len, encoded))}")
     numbers = (g.oldest, g.newest, g.purpose, g.link, g.incarnation, g.priority, *map(len, encoded))
-    return _framed(_Kind.HELLO, _HELLO.pack(*numbers) + b"".join(encoded) + _encode_history(g.history))
+    return _add_preamble(_Kind.HELLO, _HELLO.pack(*numbers) + b"".join(encoded) + _encode_history(g.history))
 
 
 def _encode_history(history: PeerHistory) -> bytes:
@@ -122,7 +122,7 @@ def _decode_history(data: bytes) -> PeerHistory:
     return PeerHistory(known, struct.unpack_from(f"<{retired}Q", data, at), index)
 
 
-def _framed(kind: _Kind, body: bytes) -> bytes:
+def _add_preamble(kind: _Kind, body: bytes) -> bytes:
     return _PREAMBLE.pack(MAGIC, kind, 0, len(body), crc32(body)) + body
 
 

@@ -82,7 +82,7 @@ class Lane:
             self.queued += len(part)
             if not isinstance(part, FileSlice):
                 queue.append(memoryview(part))
-            elif queue and isinstance(last := queue[-1], FileSlice) and (joined := last.joined(part)) is not None:
+            elif queue and isinstance(last := queue[-1], FileSlice) and (joined := last.try_join(part)) is not None:
                 queue[-1] = joined
             else:
                 queue.append(part)
@@ -102,7 +102,7 @@ class Lane:
                 clear_tls_errors()
                 raise
             else:
-                self._sent(count)
+                self._dequeue_sent(count)
 
     def _send(self) -> int:
         """Send the head of the queue and return the byte count. Without TLS, the kernel sends file slices directly."""
@@ -123,7 +123,7 @@ class Lane:
             buffers.append(part)
         return self.connection.sendmsg(buffers)
 
-    def _sent(self, count: int) -> None:
+    def _dequeue_sent(self, count: int) -> None:
         self.sent_bytes += count
         self.queued -= count
         queue = self._queue

@@ -55,7 +55,7 @@ class PeerTls:
         """Check that the peer's certificate is that of the node at `address` (``host:port``). Raises ProtocolError."""
         if not isinstance(connection, ssl.SSLSocket):
             raise ProtocolError("the peer presented no certificate")
-        check_names(_names(connection), address)
+        check_names(_certificate_names(connection), address)
         der = connection.getpeercert(binary_form=True)
         try:
             remote = key_usages(x509.load_der_x509_certificate(der or b""))
@@ -93,7 +93,7 @@ class PeerTls:
             raise PeerTlsError(f"raft.tls.cert {path}: expected a certificate in PEM: {error}") from error
 
 
-def _names(connection: ssl.SSLSocket) -> list[str]:
+def _certificate_names(connection: ssl.SSLSocket) -> list[str]:
     """Return the DNS names and IP addresses in the peer's certificate."""
     certificate: dict[str, Any] = connection.getpeercert() or {}
     return [name for kind, name in certificate.get("subjectAltName", ()) if kind in ("DNS", "IP Address")]

@@ -292,7 +292,7 @@ class Transport:
         try:
             self.fetch_greeting(peer.sender, time.monotonic() + handshake.CONNECT_SECONDS)
         except (OSError, RaftError) as error:
-            connection.sendall(_text(error).encode()[:_MAX_ERROR_BYTES])
+            connection.sendall(_error_text(error).encode()[:_MAX_ERROR_BYTES])
 
     # Connecting
 
@@ -307,7 +307,7 @@ class Transport:
             except _BusyError:
                 continue
             except (OSError, RaftError) as error:
-                text = _text(error)
+                text = _error_text(error)
                 level = logging.DEBUG if text == last_error or self._closing else logging.WARNING
                 logger.log(level, "cannot connect to %s: %s", address, text)
                 last_error = text
@@ -355,7 +355,7 @@ class Transport:
                 self._check_link(peer)
                 peer.link, peer.since = number, time.monotonic()
                 attempt.release()
-            return _ready(remote, local, number, control, bulk)
+            return _finish_link(remote, local, number, control, bulk)
 
     def _open(
         self,
@@ -466,7 +466,7 @@ class Transport:
             logger.debug("closed a connection from %s: %s", host, error)
         except (OSError, RaftError) as error:
             if not self._closing:
-                self._warnings.warn("closed a connection from %s: %s", host, _text(error))
+                self._warnings.warn("closed a connection from %s: %s", host, _error_text(error))
         finally:
             with self._changed:
                 self._handshakes.pop(attempt, None)
@@ -503,7 +503,7 @@ class Transport:
 
         def proceed() -> None:
             attempt.release()
-            self._on_link(_ready(half.peer, half.local, remote.link, half.control, connection))
+            self._on_link(_finish_link(half.peer, half.local, remote.link, half.control, connection))
 
         return proceed
 
@@ -560,13 +560,13 @@ class Transport:
                 self._attempts.discard(attempt)
 
 
-def _ready(peer: Hello, local: Hello, number: int, control: socket.socket, bulk: socket.socket) -> NewLink:
+def _finish_link(peer: Hello, local: Hello, number: int, control: socket.socket, bulk: socket.socket) -> NewLink:
     control.setblocking(False)
     bulk.setblocking(False)
     return NewLink(peer, local, number, control, bulk)
 
 
-def _text(error: Exception) -> str:
+def _error_text(error: Exception) -> str:
     return str(error) or type(error).__name__
 
 

@@ -220,7 +220,7 @@ class NodeProcess:
         """Return whether the node serves committed data. Raises ``NodeFailed`` if it has exited unexpectedly."""
         return self._probe("/readyz") == 200
 
-    def reasons(self) -> str:
+    def unready_reasons(self) -> str:
         """Return the node's reasons for not being ready, or '' if it is. Raises OSError if it does not respond."""
         try:
             with urllib.request.urlopen(self._build_request("/readyz"), timeout=30):
@@ -269,7 +269,7 @@ class NodeProcess:
         url = f"http://{self.place.host}:{self.admin_port}{path}"
         return urllib.request.Request(url, data=data, headers=headers, method=method)
 
-    def executed(self) -> str:
+    def executed_gtids(self) -> str:
         """Return the node's executed GTID set on one line. Raises OSError if the node does not respond."""
         gtid = self.status(local=True)["gtid"]
         return str(gtid["executed"] or "").replace("\n", "") if isinstance(gtid, dict) else ""

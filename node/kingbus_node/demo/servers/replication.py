@@ -122,14 +122,14 @@ def status(replica: Server) -> ReplicaStatus | None:
     )
 
 
-def executed(source: Server) -> str:
+def executed_gtids(source: Server) -> str:
     """Return a source's gtid_executed, or MariaDB's gtid_binlog_pos."""
     variable = "gtid_executed" if source.flavor is Flavor.MYSQL else "gtid_binlog_pos"
     return text(source.value(f"SELECT @@GLOBAL.{variable}")).replace("\n", "")
 
 
 def caught_up(replica: Server, gtids: str) -> bool:
-    """Return whether the replica has executed all of `gtids`, a result of `executed`."""
+    """Return whether the replica has executed all of `gtids`, a result of `executed_gtids`."""
     if replica.flavor is Flavor.MYSQL:
         return replica.value(f"SELECT GTID_SUBSET('{gtids}', @@GLOBAL.gtid_executed)") == 1
     reached = _sequence_numbers(text(replica.value("SELECT @@GLOBAL.gtid_slave_pos")))
@@ -144,7 +144,7 @@ def _sequence_numbers(position: str) -> dict[str, int]:
 
 def wait_caught_up(source: Server, replica: Server, timeout: float = 120.0) -> None:
     """Wait until the replica has all that the source has written so far. Raises ReplicationBroken or Timeout."""
-    target = executed(source)
+    target = executed_gtids(source)
 
     def reached() -> bool:
         current = status(replica)

@@ -26,7 +26,7 @@ _DUPLICATE = 1062
 
 
 class Ledger:
-    """Client threads that write inside the context and record their commits, so that `missing` can find lost ones.
+    """Client threads that write inside the context and record their commits, so that `lost_commits` can find lost ones.
 
     `app_port`: the port through which applications reach the current source.
     `direct`: ports of individual servers; one more client keeps writing to each, whatever that server's role.
@@ -83,7 +83,7 @@ class Ledger:
         known = self.confirmed
         return min(known.get(number, 0) for number in range(self._clients))
 
-    def missing(self, source: Server) -> list[str]:
+    def lost_commits(self, source: Server) -> list[str]:
         """Describe the confirmed entries that `source` lacks, and any gaps in its lists."""
         known = self.confirmed  # before the query, because the clients may still be writing
         rows = source.sql(f"SELECT list, MAX(entry), COUNT(*) FROM {TABLE} GROUP BY list")

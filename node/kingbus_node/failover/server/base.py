@@ -206,7 +206,7 @@ class ManagedServer(ABC):
         with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
             disabled = tuple(sorted(event.name for event in self._events("STATUS <> 'ENABLED'", self._short_timeout)))
         # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
-        committing, executed, applied = self._executed()
+        committing, executed, applied = self._read_gtids()
         return ServerStatus(
             flavor=self.flavor,
             version=self.version,
@@ -231,12 +231,12 @@ class ManagedServer(ABC):
             upstream=upstream,
             disabled_events=disabled,
             read_only=is_read_only(variables),
-            backup="" if upstream is None else self._backup(),
+            backup="" if upstream is None else self._backup_blocker(),
             old_plugin=self._has_old_plugin(),
             unproven_boot=self._unproven_boot(status),
         )
 
-    def _backup(self) -> str:
+    def _backup_blocker(self) -> str:
         return ""
 
     def _unproven_boot(self, status: Mapping[str, str]) -> int | None:  # noqa: ARG002
@@ -286,7 +286,7 @@ class ManagedServer(ABC):
         """Describe other readers of the binlog. They receive unacknowledged transactions, and may acknowledge them."""
         readers = self._readers()
         others = sorted({*readers} - self._cluster.accounts) or [
-            name for name, is_ours in self._registered() if not is_ours
+            name for name, is_ours in self._registered_replicas() if not is_ours
         ]
         if not others and len(readers) > self._max_readers:
             time.sleep(_RECHECK_DELAY)  # one of them may be disconnecting
@@ -404,7 +404,7 @@ class ManagedServer(ABC):
     def make_writable(self, deadline: float | None = None, *, events: bool = False) -> None:
         """Unfence the server and make it writable. With `events`, also start the event scheduler."""
         writable = {**self._writable, **self._unfenced}
-        running = {"event_scheduler": "1"} if events and self._scheduler() != "DISABLED" else {}
+        running = {"event_scheduler": "1"} if events and self._scheduler_state() != "DISABLED" else {}
         try:
             self._set(deadline, {**running, **writable})
         except QueryError as error:
@@ -416,7 +416,7 @@ class ManagedServer(ABC):
                 "the server was not made writable in time, and another node may be the leader by now"
             )
 
-    def _scheduler(self) -> str | None:
+    def _scheduler_state(self) -> str | None:
         """Return event_scheduler: ON, OFF, or DISABLED, which cannot be changed at run time."""
         return self._show_global("VARIABLES").get("event_scheduler")
 
@@ -521,11 +521,11 @@ class ManagedServer(ABC):
     def _access_mode(self, variables: Mapping[str, str]) -> AccessMode: ...
 
     @abstractmethod
-    def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
+    def _read_gtids(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         """Return the server's GTIDs, as the `ServerStatus` fields `committing`, `executed` and `applied`."""
 
     @abstractmethod
-    def _registered(self) -> list[tuple[str, bool]]:
+    def _registered_replicas(self) -> list[tuple[str, bool]]:
         """Return the name of each registered replica, and whether it is this cluster."""
 
     @abstractmethod

@@ -60,11 +60,11 @@ class MariadbServer(ManagedServer):
             return AccessMode.FENCED
         return AccessMode.READ_ONLY if is_read_only(variables) else AccessMode.READ_WRITE
 
-    def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
+    def _read_gtids(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         applied = MariadbState.parse(self._query_value("SELECT @@GLOBAL.gtid_slave_pos"))
         return GtidSet(), MariadbState.parse(self._query_value("SELECT @@GLOBAL.gtid_binlog_state")), applied
 
-    def _registered(self) -> list[tuple[str, bool]]:
+    def _registered_replicas(self) -> list[tuple[str, bool]]:
         ids = [int(row["Server_id"] or 0) for row in self._statements.table("SHOW SLAVE HOSTS")]
         return [(f"server_id {id_}", (id_ - self._cluster.server_id) % STRIDE == 0) for id_ in ids]
 
@@ -95,7 +95,7 @@ class MariadbServer(ManagedServer):
 
     def set_read_only(self, deadline: float | None = None) -> None:
         super().set_read_only(deadline)
-        if self._scheduler() == "ON":
+        if self._scheduler_state() == "ON":
             self._set(deadline, {"event_scheduler": "0"})  # read_only does not stop events that are defined by root
 
     def disable_semi_sync(self, deadline: float | None = None) -> None:
@@ -125,7 +125,7 @@ class MariadbServer(ManagedServer):
         change = ", ".join(f"{name} = {value}" for name, value in options.items())
         # Its own writes are only in its binlog, and gtid_current_pos finds them only under its current server_id.
         _, executed, applied = (
-            self._executed() if self._cluster.connection_id else (None, MariadbState(), MariadbState())
+            self._read_gtids() if self._cluster.connection_id else (None, MariadbState(), MariadbState())
         )
         assert isinstance(executed, MariadbState)
         newest: dict[int, MariadbGtid] = {}

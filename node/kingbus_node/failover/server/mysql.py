@@ -64,7 +64,7 @@ class MysqlServer(ManagedServer):
         shown = self._statements.table("SHOW GLOBAL VARIABLES LIKE 'rpl_semi_sync_master_enabled'")
         return self._old_plugin or bool(shown)
 
-    def _backup(self) -> str:
+    def _backup_blocker(self) -> str:
         holder = blockers.backup_lock_holder(self._statements.table)
         return holder and f"cannot stop replication while {holder} holds LOCK INSTANCE FOR BACKUP: end the backup first"
 
@@ -83,13 +83,13 @@ class MysqlServer(ManagedServer):
             return AccessMode.FENCED
         return AccessMode.READ_ONLY if variables.get("read_only") == "ON" else AccessMode.READ_WRITE
 
-    def _executed(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
+    def _read_gtids(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
         committing = parse_gtid_owned(
             self._query_value("SELECT @@GLOBAL.gtid_owned")
         )  # must be read first: see `checks`
         return committing, GtidSet.parse(self._query_value("SELECT @@GLOBAL.gtid_executed")), MariadbState()
 
-    def _registered(self) -> list[tuple[str, bool]]:
+    def _registered_replicas(self) -> list[tuple[str, bool]]:
         rows = self._statements.table("SHOW REPLICAS")
         known = [((row["Replica_UUID"] or "").lower(), row["Server_Id"]) for row in rows]
         return [(uuid or f"server_id {server_id}", uuid == self._cluster.uuid.lower()) for uuid, server_id in known]

@@ -84,7 +84,7 @@ class ServerStatus:
     would ignore ``SET PERSIST``, and that cannot be distinguished from an empty my.cnf.
     """
 
-    def unapplied(self, log_gtids: ExecutedSet) -> str:
+    def unapplied_gtids(self, log_gtids: ExecutedSet) -> str:
         if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
             return str(log_gtids - self.executed)
         assert isinstance(log_gtids, MariadbState)
@@ -94,11 +94,11 @@ class ServerStatus:
         known = [gtid for gtid in newest if self.executed.newest(gtid.domain) or self.applied.newest(gtid.domain)]
         return ",".join(str(gtid) for gtid in known or newest if not self._has(gtid))
 
-    def lost(self, log_gtids: ExecutedSet) -> str:
+    def lost_gtids(self, log_gtids: ExecutedSet) -> str:
         """Return the GTIDs in `log_gtids` that a source has lost, as text. Commits that wait for an ack are not
         lost.
         """
-        return self.unapplied(log_gtids - self.committing if isinstance(log_gtids, GtidSet) else log_gtids)
+        return self.unapplied_gtids(log_gtids - self.committing if isinstance(log_gtids, GtidSet) else log_gtids)
 
     def _has(self, gtid: MariadbGtid) -> bool:
         applied = self.applied.newest(gtid.domain)
@@ -120,7 +120,7 @@ class ServerStatus:
         assert isinstance(self.executed, MariadbState)
         return (self.executed.last_sequence(gtid.domain, gtid.server) or 0) >= gtid.sequence
 
-    def errant(self, log_gtids: ExecutedSet, unlogged: GtidSet) -> str:
+    def errant_gtids(self, log_gtids: ExecutedSet, unlogged: GtidSet) -> str:
         """Return the errant transactions (those not in `log_gtids`), as text. For `unlogged`, see `unlogged_gtids`."""
         if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
             return str((self.executed | self.committing) - log_gtids - unlogged)

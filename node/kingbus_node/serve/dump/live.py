@@ -34,7 +34,7 @@ _MAX_COMPRESSED_BLOCK: Final = 32 * 1024  # bytes; compressing more would delay 
 
 
 @dataclass(slots=True, eq=False)
-class Member:
+class LiveDump:
     """A dump's state in the shared send loop. The dump's thread may read it at any time; it is final after `leave`."""
 
     dump: Dump
@@ -53,44 +53,44 @@ class LiveLoop:
     def __init__(self) -> None:
         self._latency = LatencyHistogram()
         self._lock = threading.Lock()
-        self._members: dict[Member, None] = {}  # an ordered set
+        self._dumps: dict[LiveDump, None] = {}  # an ordered set
         self._tail: Tail | None = None  # open only while the loop has dumps
         # The entries before `_tail.next_index`. Without them a dump could join only at the exact end of the log, which
         # its slower thread may never reach while commits keep coming.
         self._recent: deque[TailEntry] = deque()
         self._recent_bytes = 0
 
-    def join(self, member: Member, reader: LogReader) -> bool:
+    def join(self, live_dump: LiveDump, reader: LogReader) -> bool:
         """Take over a dump whose channel is non-blocking and has nothing pending.
 
         Return False, with nothing sent, if the dump has to read on by itself. After True, call `leave` before using the
         channel again.
         """
-        if reader.visible_index - member.next_index >= MAX_ENTRIES:
+        if reader.visible_index - live_dump.next_index >= MAX_ENTRIES:
             return False
         # Opening a segment may wait, so it is done outside the lock.
-        tail = reader.tail(member.next_index, member.position) if self._tail is None else None
+        tail = reader.tail(live_dump.next_index, live_dump.position) if self._tail is None else None
         with self._lock:
             self._tail = self._tail or tail
             self._advance()
             if self._tail is None:
                 return False
-            missing = self._tail.next_index - member.next_index
+            missing = self._tail.next_index - live_dump.next_index
             if not 0 <= missing <= len(self._recent):
                 self._close_if_empty()
                 return False
-            self._members[member] = None
-            member.dump.live = True
+            self._dumps[live_dump] = None
+            live_dump.dump.live = True
             if missing:
                 entries = list(islice(self._recent, len(self._recent) - missing, None))
-                self._deliver(entries, self._tail.next_index, [member])
+                self._deliver(entries, self._tail.next_index, [live_dump])
             return True
 
-    def leave(self, member: Member) -> None:
+    def leave(self, live_dump: LiveDump) -> None:
         """Remove a dump from the loop, so that its own thread may use the channel again. It may be dropped already."""
         with self._lock:
-            self._members.pop(member, None)
-            member.dump.live = False
+            self._dumps.pop(live_dump, None)
+            live_dump.dump.live = False
             self._close_if_empty()
 
     def advance(self) -> None:
@@ -111,33 +111,35 @@ class LiveLoop:
         first_index = tail.next_index
         entries = tail.read()
         if entries is None:
-            self._drop(list(self._members))
+            self._drop(list(self._dumps))
         elif entries:
-            block = self._deliver(entries, tail.next_index, self._members) if self._members else None
+            block = self._deliver(entries, tail.next_index, self._dumps) if self._dumps else None
             if block is not None:
                 self._record_latency(block, tail, first_index)
             if self._tail is not None:
                 self._add_recent(entries)
 
-    def _deliver(self, entries: Sequence[TailEntry], next_index: int, members: Iterable[Member]) -> LiveBlock | None:
+    def _deliver(
+        self, entries: Sequence[TailEntry], next_index: int, live_dumps: Iterable[LiveDump]
+    ) -> LiveBlock | None:
         """Send `entries`, which end before `next_index`. Return them as a block if any dump is still in the loop."""
-        members = list(members)
+        live_dumps = list(live_dumps)
         with_events = [entry for entry in entries if entry.packets]
         if not with_events:
-            for member in members:
-                member.next_index = next_index
-                member.dump.index = next_index - 1
+            for live_dump in live_dumps:
+                live_dump.next_index = next_index
+                live_dump.dump.index = next_index - 1
             return None
         try:
-            block = LiveBlock(with_events, checksum=members[0].checksum)
-            dropped = _send(block, next_index, members)
+            block = LiveBlock(with_events, checksum=live_dumps[0].checksum)
+            dropped = _send(block, next_index, live_dumps)
         except Exception:  # the calling thread serves the whole process; each dump's own thread reports its error
             logger.warning("the shared send loop failed; the dumps continue in their own threads", exc_info=True)
-            self._drop(members)
+            self._drop(live_dumps)
             return None
         if dropped:
             self._drop(dropped)
-        return block if len(dropped) < len(members) else None
+        return block if len(dropped) < len(live_dumps) else None
 
     def _record_latency(self, block: LiveBlock, tail: Tail, first_index: int) -> None:
         try:
@@ -158,53 +160,53 @@ class LiveLoop:
         while len(recent) > MAX_ENTRIES or self._recent_bytes > MAX_BYTES:
             self._recent_bytes -= len(recent.popleft().payload)
 
-    def _drop(self, members: Iterable[Member]) -> None:
-        for member in members:
-            del self._members[member]
-            member.dump.live = False
-            member.dump.wakeup.set()
+    def _drop(self, live_dumps: Iterable[LiveDump]) -> None:
+        for live_dump in live_dumps:
+            del self._dumps[live_dump]
+            live_dump.dump.live = False
+            live_dump.dump.wakeup.set()
         self._close_if_empty()
 
     def _close_if_empty(self) -> None:
-        if not self._members:
+        if not self._dumps:
             self._tail = None
             self._recent.clear()
             self._recent_bytes = 0
 
 
-def _send(block: LiveBlock, next_index: int, members: Iterable[Member]) -> list[Member]:
+def _send(block: LiveBlock, next_index: int, live_dumps: Iterable[LiveDump]) -> list[LiveDump]:
     """Send a block to each of the given dumps, and return those that have to leave the loop."""
-    dropped: list[Member] = []
+    dropped: list[LiveDump] = []
     encoded: dict[StreamFormat, Packets] = {}
     start_pos, end_pos, timestamp, index = block.start_pos, block.end_pos, block.timestamp, next_index - 1
     slow_to_compress = block.size > _MAX_COMPRESSED_BLOCK
     now = time.monotonic()
-    for member in members:
-        dump = member.dump
+    for live_dump in live_dumps:
+        dump = live_dump.dump
         channel = dump.channel
-        packets = encoded.get(member.stream_format)
+        packets = encoded.get(live_dump.stream_format)
         if packets is None:
-            packets = encoded[member.stream_format] = block.encode(member.stream_format)
+            packets = encoded[live_dump.stream_format] = block.encode(live_dump.stream_format)
         if (
             dump.stop is not None
-            or member.position != start_pos
+            or live_dump.position != start_pos
             or (slow_to_compress and channel.compression is not None)
-            or (member.admit is not None and not member.admit(block))  # last: it changes the filter's state
+            or (live_dump.admit is not None and not live_dump.admit(block))  # last: it changes the filter's state
         ):
-            dropped.append(member)
+            dropped.append(live_dump)
             continue
         channel.sequence = packets.renumber(channel.sequence)
         complete = channel.send_nowait(packets.data)
         if packets.requests_ack:
             channel.reset_compressed_sequence()
-        member.next_index = next_index
-        member.position = end_pos
-        member.last_sent = now
-        member.last_block = block
+        live_dump.next_index = next_index
+        live_dump.position = end_pos
+        live_dump.last_sent = now
+        live_dump.last_block = block
         if complete:
             dump.index_cell[0] = index
             dump.position = end_pos
             dump.timestamp = timestamp or dump.timestamp
         else:
-            dropped.append(member)
+            dropped.append(live_dump)
     return dropped

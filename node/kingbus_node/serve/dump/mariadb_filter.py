@@ -34,7 +34,13 @@ from kingbus_node.serve.dump.blockview import BlockView, Bools, Ints
 from kingbus_node.serve.dump.filters import BlockPlan
 from kingbus_node.serve.dump.live_block import LiveBlock
 from kingbus_node.serve.dump.old_replicas import MariadbCapability, OldReplica
-from kingbus_node.serve.dump.refusals import IRREPLACEABLE_GTID, diverged, not_in_binlog, retryable, sequence_gap
+from kingbus_node.serve.dump.refusals import (
+    IRREPLACEABLE_GTID,
+    diverged_error,
+    not_in_binlog,
+    retryable_error,
+    sequence_gap,
+)
 from kingbus_node.wire.errors import MySQLError
 
 _UNGROUPED: Final = (
@@ -66,7 +72,7 @@ def missing_gtid_error(gtid: MariadbGtid, executed: MariadbState) -> MySQLError 
     if executed.has(gtid):
         return None
     newest = executed.newest(gtid.domain)
-    return diverged(gtid) if newest is not None and newest.sequence >= gtid.sequence else not_in_binlog(gtid)
+    return diverged_error(gtid) if newest is not None and newest.sequence >= gtid.sequence else not_in_binlog(gtid)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -95,18 +101,18 @@ class _Groups:
         gtids = view.mariadb_groups(rows[is_gtid], checksum)
         return cls(view, rows, is_gtid, gtids, np.zeros(len(gtids), np.bool_))
 
-    def begin(self, group: int) -> int:
+    def first_row(self, group: int) -> int:
         """Return the row of the group's GTID event."""
         return int(self.rows[np.flatnonzero(self.is_gtid)[group]])
 
-    def end(self, group: int) -> int | None:
+    def end_row(self, group: int) -> int | None:
         """Return the row after the group's last event, or None if the group continues in the next block."""
-        following = 0 if group < 0 else int(np.searchsorted(self.rows, self.begin(group))) + 1
+        following = 0 if group < 0 else int(np.searchsorted(self.rows, self.first_row(group))) + 1
         if following < len(self.rows):
             return int(self.rows[following])
         return None if self.view.ends_in_transaction else len(self.view)
 
-    def skipped(self, carried: bool) -> Bools:
+    def skipped_events(self, carried: bool) -> Bools:
         """Return for each event whether it is skipped. `carried`: the group from the previous block is skipped."""
         decided = np.zeros(len(self.rows) + 1, np.bool_)
         decided[0] = carried
@@ -188,7 +194,7 @@ class MariadbFilter:
     def plan(self, view: BlockView) -> BlockPlan | None:
         plan = self._plan(view)
         if self._old_replica is not None:
-            plan.keep &= ~self._old_replica.omitted(view)
+            plan.keep &= ~self._old_replica.omitted_events(view)
             row = self._old_replica.replace(
                 view, plan.keep, annotate=self._annotate, checksum=self._artificial.checksum
             )
@@ -207,7 +213,7 @@ class MariadbFilter:
         if self._until is not None:
             pending += self._reach_until(groups, self._until)
         self._insert_gtid_lists(groups, pending, plan)
-        keep &= ~groups.skipped(self._skipping)
+        keep &= ~groups.skipped_events(self._skipping)
         if len(groups.rows):
             self._skipping = bool(groups.is_gtid[-1] and groups.skip[-1])
         self._skipping = self._skipping and view.ends_in_transaction
@@ -226,7 +232,7 @@ class MariadbFilter:
             if domain in self._start.unknown_domains:
                 error = missing_gtid_error(gtid, self._executed())
                 if error is not None:
-                    self._refuse(plan, groups.begin(int(in_domain[0])), retryable(error))
+                    self._refuse(plan, groups.first_row(int(in_domain[0])), retryable_error(error))
                     continue
                 self._start.unknown_domains.discard(domain)
             reached = in_domain[(gtids.server[in_domain] == gtid.server) & (gtids.sequence[in_domain] >= gtid.sequence)]
@@ -238,7 +244,7 @@ class MariadbFilter:
             groups.skip[in_domain[in_domain < first]] = True
             groups.skip[first] = exact
             if self._strict and not exact:
-                self._refuse(plan, groups.begin(first), sequence_gap(gtid))
+                self._refuse(plan, groups.first_row(first), sequence_gap(gtid))
             out.append(_PendingList(first))
             del self._start.gtids[domain]
         return out
@@ -281,9 +287,9 @@ class MariadbFilter:
         for item in sorted(pending):
             self._mark_passed(groups.gtids, upto + 1, item.group + 1)
             upto = item.group
-            row = groups.end(item.group)
+            row = groups.end_row(item.group)
             if not item.until and item.group >= 0 and not groups.skip[item.group]:
-                row = groups.begin(item.group) + 1  # rule 2: the group itself is sent
+                row = groups.first_row(item.group) + 1  # rule 2: the group itself is sent
             if row is None:
                 self._pending.append(_PendingList(-1, item.until))
                 continue

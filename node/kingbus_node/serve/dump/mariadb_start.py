@@ -41,34 +41,34 @@ def start_by_gtid_position(
 ) -> Start:
     """Return where a MariaDB GTID dump starts, and its filter. Raises `MySQLError` or `MaybeLateError`."""
     start = parse_position(connect_state)
-    until_text = info.text("slave_until_gtid")
+    until_text = info.text_variable("slave_until_gtid")
     until = None if until_text is None else parse_position(until_text)
     forgotten = assume_forgotten_domains(reader, start)
     check_start(
         start,
         until,
-        _state(reader.state().executed),
+        _as_state(reader.state().executed),
         forgotten,
-        ignore_duplicates=bool(info.number("slave_gtid_ignore_duplicates")),
+        ignore_duplicates=bool(info.int_variable("slave_gtid_ignore_duplicates")),
     )
-    file = reader.newest_file_where(lambda before: has_all_before(start, _state(before)))
+    file = reader.newest_file_where(lambda before: has_all_before(start, _as_state(before)))
     gaps = accepted_purged(Flavor.MARIADB, reader.metadata()).values()
-    if file is None or not all(_is_past(start, _state(gap).position().values()) for gap in gaps):  # rule 6
+    if file is None or not all(_is_past(start, _as_state(gap).position().values()) for gap in gaps):  # rule 6
         raise state_not_found()
-    drop_reached_domains(start, until, _state(reader.executed_at_file_start(file.id)))
+    drop_reached_domains(start, until, _as_state(reader.executed_at_file_start(file.id)))
     filter_ = MariadbFilter(
         artificial,
         annotate=annotate,
         start=start,
         until=until,
-        strict=bool(info.number("slave_gtid_strict_mode")),
-        capability=info.number("mariadb_slave_capability") or 0,
-        executed=lambda: _state(reader.state().executed),
+        strict=bool(info.int_variable("slave_gtid_strict_mode")),
+        capability=info.int_variable("mariadb_slave_capability") or 0,
+        executed=lambda: _as_state(reader.state().executed),
     )
     return Start(file, FIRST_POSITION, filter_)
 
 
-def _state(executed: ExecutedSet | None) -> MariadbState:
+def _as_state(executed: ExecutedSet | None) -> MariadbState:
     return executed if isinstance(executed, MariadbState) else MariadbState()
 
 
@@ -100,7 +100,7 @@ def assume_forgotten_domains(reader: LogReader, start: Position) -> set[MariadbG
                 forgotten[gtid.domain] = gtid, position, file
     for domain, (gtid, position, file) in forgotten.items():
         if domain not in start.gtids:
-            point = MariadbState.parse(position) if position else _state(_executed_before(reader, file))
+            point = MariadbState.parse(position) if position else _as_state(_executed_before(reader, file))
             passed = [g for g in point.position().values() if g.domain not in forgotten]
             # A replica exactly at that point may have missed the domain's last transaction: resend, do not skip.
             if _is_past(start, passed) and any(start.gtids.get(g.domain) != g for g in passed):

@@ -42,7 +42,7 @@ from kingbus_node.serve.dump.refusals import (
     discarded_transactions,
     malformed_gtid_set,
     past_restore_target,
-    purged,
+    purged_gtids_error,
     replica_ahead,
     same_identity_as_source,
 )
@@ -91,7 +91,7 @@ def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
             raise discarded_transactions(overlap)
 
 
-def writers(state: LogState) -> set[str]:
+def writer_uuids(state: LogState) -> set[str]:
     """Return the server_uuids of the source and all earlier writers; in a restore, of later writers too."""
     source, executed = state.metadata.get(KEY_SOURCE), state.executed
     found = {str(UUID(bytes=uuid)) for (uuid, _), _ in executed.sources()} if isinstance(executed, GtidSet) else set()
@@ -102,7 +102,7 @@ def writers(state: LogState) -> set[str]:
 
 def check_restore_target(request: DumpRequest, info: ConnectionInfo, state: LogState) -> None:
     """Refuse to restore a server that has a source's server_uuid, or has transactions past the restore target."""
-    known = writers(state)
+    known = writer_uuids(state)
     if info.replica_uuid in known:
         raise same_identity_as_source(info.replica_uuid)
     if request.kind is DumpKind.GTID and isinstance(state.executed, GtidSet):
@@ -130,10 +130,12 @@ def find_start(reader: LogReader, replica_gtids: GtidSet) -> FileInfo:
     """Return the newest file before which the replica lacks nothing. Refuse it if it needs purged or unlogged GTIDs."""
     required = unavailable_gtids(reader)
     if not replica_gtids >= required:
-        raise purged(replica_gtids, required - replica_gtids)
+        raise purged_gtids_error(replica_gtids, required - replica_gtids)
     file = reader.newest_file_where(lambda executed: isinstance(executed, GtidSet) and replica_gtids >= executed)
     if file is None:
-        raise purged(replica_gtids, unavailable_gtids(reader) - replica_gtids)  # a purge ran between the two checks
+        raise purged_gtids_error(
+            replica_gtids, unavailable_gtids(reader) - replica_gtids
+        )  # a purge ran between the two checks
     return file
 
 

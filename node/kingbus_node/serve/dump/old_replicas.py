@@ -55,7 +55,7 @@ class OldReplica:
 
     capability: int
 
-    def omitted(self, view: BlockView) -> Bools:
+    def omitted_events(self, view: BlockView) -> Bools:
         """Return which events of a block are not sent. `replace` rewrites the others in place."""
         kind = view.types
         hidden = np.zeros(len(kind), np.bool_)

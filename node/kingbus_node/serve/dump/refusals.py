@@ -38,7 +38,7 @@ IRREPLACEABLE_GTID: Final = "Failed to replace GTID event with backwards-compati
 _NOT_IN_BINLOG: Final = "Error: connecting slave requested to start from GTID {}, which is not in the master's binlog"
 
 
-def fatal(message: str) -> MySQLError:
+def fatal_dump_error(message: str) -> MySQLError:
     """Return error 1236 (ER_MASTER_FATAL_ERROR_READING_BINLOG), on which the replica stops and shows `message`."""
     return error(ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG, message)
 
@@ -64,15 +64,15 @@ class Coordinates:
             f"{self.before}, the last byte read from '{path}' at {self.last}."
         )
 
-    def fatal(self, message: str) -> MySQLError:
+    def fatal_error(self, message: str) -> MySQLError:
         """Return error 1236 with `message` and the coordinates."""
-        return fatal(self.append_to(message))
+        return fatal_dump_error(self.append_to(message))
 
 
 # -- both flavors ------------------------------------------------------------------------------------------------------
 
 
-def retryable(cause: MySQLError) -> MySQLError:
+def retryable_error(cause: MySQLError) -> MySQLError:
     """Return ER_SERVER_SHUTDOWN in place of `cause`, so that the replica reconnects: the data may still arrive."""
     text = f"The requested binlogs may not have reached this node yet; reconnect. If they never do: {cause.message}"
     return error(ErrorCode.SERVER_SHUTDOWN, text[:_MESSAGE_LIMIT])
@@ -82,7 +82,7 @@ def purged_between(flavor: Flavor, missing: ExecutedSet, next_file: str) -> MySQ
     """Return the error for a client that uses file and position and may lack the gap before the file `next_file`."""
     gtids = f"up to {missing}" if flavor is Flavor.MARIADB else str(missing)
     listed = f"'{gtids}'" if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
-    return fatal(
+    return fatal_dump_error(
         f"Cannot replicate because the {_source(flavor)} purged required binary logs: the missing transactions are "
         f"{listed}. Replicate them from elsewhere, or provision a new {_replica(flavor)} from backup. Then resume "
         f"at {next_file}, position {FIRST_POSITION}"
@@ -105,11 +105,11 @@ def same_identity_as_source(name: str) -> MySQLError:
     """Return the error for a restored server whose server_id or server_uuid, `name`, is that of a source."""
     if name.isdecimal():
         advice = "set another server_id in its my.cnf"
-        return fatal(
+        return fatal_dump_error(
             f"This server has server_id {name}, like the source of these binlogs, and would skip them: {advice}"
         )
     advice = "delete auto.cnf from its data directory, and restart it"
-    return fatal(
+    return fatal_dump_error(
         f"This server has server_uuid {name}, like the source of these binlogs, and would reuse GTIDs: {advice}"
     )
 
@@ -117,7 +117,9 @@ def same_identity_as_source(name: str) -> MySQLError:
 def past_restore_target(gtids: str) -> MySQLError:
     """Return the error for a restored server that already has transactions past the restore target."""
     listed = gtids if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
-    return fatal(f"This server already has transactions past the end of the restore ({listed}): use an older backup")
+    return fatal_dump_error(
+        f"This server already has transactions past the end of the restore ({listed}): use an older backup"
+    )
 
 
 def _source(flavor: Flavor) -> str:
@@ -130,7 +132,7 @@ def _replica(flavor: Flavor) -> str:
 
 def unknown_file() -> MySQLError:
     """Return the error for a file name that no retained binlog has."""
-    return fatal("Could not find first log file name in binary log index file")
+    return fatal_dump_error("Could not find first log file name in binary log index file")
 
 
 def checksum_unknown(at: Coordinates) -> MySQLError:
@@ -139,37 +141,39 @@ def checksum_unknown(at: Coordinates) -> MySQLError:
     message = (
         f"{client} can not handle replication events with the checksum that {_source(at.flavor)} is configured to log"
     )
-    return at.fatal(message)
+    return at.fatal_error(message)
 
 
-def same_replica(at: Coordinates) -> MySQLError:
+def duplicate_replica_error(at: Coordinates) -> MySQLError:
     """Return the error for the older connection of a replica that has reconnected."""
     if at.flavor is Flavor.MARIADB:
         text = at.append_to("A slave with the same server_uuid/server_id is already connected")
         return error(ErrorCode.SLAVE_SAME_ID, text)
-    return at.fatal("A replica with the same server_uuid/server_id as this replica has connected to the source")
+    return at.fatal_error("A replica with the same server_uuid/server_id as this replica has connected to the source")
 
 
 def bogus_event(at: Coordinates) -> MySQLError:
     """Return the error for a position inside an event, where the length read is less than an event header."""
-    return at.fatal("bogus data in log event")
+    return at.fatal_error("bogus data in log event")
 
 
 def oversized_event(at: Coordinates) -> MySQLError:
     """Return the error for a position inside an event, where the length read exceeds the maximum."""
     server = _source(at.flavor)
-    return at.fatal(f"log event entry exceeded max_allowed_packet; Increase max_allowed_packet on {server}")
+    return at.fatal_error(f"log event entry exceeded max_allowed_packet; Increase max_allowed_packet on {server}")
 
 
 def truncated_event(at: Coordinates) -> MySQLError:
     """Return the error for a position inside an event, where the length read extends past the end of the file."""
-    return at.fatal(f"binlog truncated in the middle of event; consider out of disk space on {_source(at.flavor)}")
+    return at.fatal_error(
+        f"binlog truncated in the middle of event; consider out of disk space on {_source(at.flavor)}"
+    )
 
 
 def skipped_range(flavor: Flavor, file: str, position: int, before: int) -> MySQLError:
     """Return the error for a position in a range that the source skipped because the log had those transactions."""
     option = "MASTER_USE_GTID = slave_pos" if flavor is Flavor.MARIADB else "SOURCE_AUTO_POSITION = 1"
-    return fatal(
+    return fatal_dump_error(
         f"Position {position} of {file} is not available: the transactions after position {before} are in earlier "
         f"files on this server. A replica that moves here from another server must use GTIDs ({option})"
     )
@@ -179,11 +183,11 @@ def skipped_range(flavor: Flavor, file: str, position: int, before: int) -> MySQ
 
 
 def position_before_first() -> MySQLError:
-    return fatal("Client requested source to start replication from position < 4")
+    return fatal_dump_error("Client requested source to start replication from position < 4")
 
 
 def position_past_end() -> MySQLError:
-    return fatal("Client requested source to start replication from position > file size")
+    return fatal_dump_error("Client requested source to start replication from position > file size")
 
 
 def malformed_gtid_set() -> MySQLError:
@@ -191,7 +195,7 @@ def malformed_gtid_set() -> MySQLError:
     return error(ErrorCode.MALFORMED_GTID_SET_ENCODING, "Malformed GTID set encoding.")
 
 
-def purged(replica: GtidSet, missing: GtidSet) -> MySQLError:
+def purged_gtids_error(replica: GtidSet, missing: GtidSet) -> MySQLError:
     """Return the error for a replica that lacks `missing`, which are in purged files."""
     sets = (
         f"The GTID set sent by the replica is '{replica.format(_UUID_SEPARATOR)}', and the missing transactions are "
@@ -202,7 +206,7 @@ def purged(replica: GtidSet, missing: GtidSet) -> MySQLError:
             "The GTID sets and the missing purged transactions are too long to print in this message. For more "
             "information, please see the source's error log or the manual for GTID_SUBTRACT"
         )
-    return fatal((_PURGED + sets)[:_MESSAGE_LIMIT])
+    return fatal_dump_error((_PURGED + sets)[:_MESSAGE_LIMIT])
 
 
 _UUID_SEPARATOR: Final = ",\n"  # as MySQL separates uuids in messages
@@ -211,7 +215,7 @@ _UUID_SEPARATOR: Final = ",\n"  # as MySQL separates uuids in messages
 def discarded_transactions(gtids: GtidSet) -> MySQLError:
     """Return the error for a replica that has transactions which a log reset discarded."""
     listed = f"'{gtids}'" if len(str(gtids)) <= _GTIDS_LIMIT else "(too many to print here)"
-    return fatal(
+    return fatal_dump_error(
         f"Replica has transactions that the source never had and that this server discarded in a log reset: {listed}. "
         "Rebuild the replica from a backup of the source"
     )
@@ -219,12 +223,14 @@ def discarded_transactions(gtids: GtidSet) -> MySQLError:
 
 def replica_ahead() -> MySQLError:
     """Return the error for a replica that has GTIDs with the source's UUID that the source lacks."""
-    return fatal(_AHEAD[:_MESSAGE_LIMIT])
+    return fatal_dump_error(_AHEAD[:_MESSAGE_LIMIT])
 
 
 def anonymous_transaction(file: str, position: int) -> MySQLError:
     """Return the error for a transaction without a GTID in a GTID dump."""
-    return fatal(f"Cannot replicate anonymous transaction when AUTO_POSITION = 1, at file {file}, position {position}.")
+    return fatal_dump_error(
+        f"Cannot replicate anonymous transaction when AUTO_POSITION = 1, at file {file}, position {position}."
+    )
 
 
 # -- MariaDB -----------------------------------------------------------------------------------------------------------
@@ -232,7 +238,7 @@ def anonymous_transaction(file: str, position: int) -> MySQLError:
 
 def impossible_position(requested: str, position: int) -> MySQLError:
     """Return the error for a position below 4 or past the end of the file."""
-    return fatal(
+    return fatal_dump_error(
         f"Client requested master to start replication from impossible position; the first event '{requested}' at "
         f"{position}, the last event read from '{requested}' at 4, the last byte read from '{requested}' at 4."
     )
@@ -251,7 +257,7 @@ def duplicate_domain(gtid: MariadbGtid, other: MariadbGtid) -> MySQLError:
 
 def state_not_found() -> MySQLError:
     """Return the error for a GTID position that is older than the oldest file."""
-    return fatal(
+    return fatal_dump_error(
         "Could not find GTID state requested by slave in any binlog files. Probably the slave state is too old and "
         "required binlog files have been purged."
     )
@@ -259,12 +265,12 @@ def state_not_found() -> MySQLError:
 
 def not_in_binlog(gtid: MariadbGtid) -> MySQLError:
     """Return the error for a replica that is ahead."""
-    return fatal(_NOT_IN_BINLOG.format(gtid))
+    return fatal_dump_error(_NOT_IN_BINLOG.format(gtid))
 
 
-def diverged(gtid: MariadbGtid) -> MySQLError:
+def diverged_error(gtid: MariadbGtid) -> MySQLError:
     """Return the error for a missing GTID whose domain has already reached its sequence number."""
-    return fatal(
+    return fatal_dump_error(
         _NOT_IN_BINLOG.format(gtid)
         + ". Since the master's binlog contains GTIDs with higher sequence numbers, it probably means that the slave "
         "has diverged due to executing extra erroneous transactions"
@@ -273,7 +279,7 @@ def diverged(gtid: MariadbGtid) -> MySQLError:
 
 def sequence_gap(gtid: MariadbGtid) -> MySQLError:
     """Return the gtid_strict_mode error for a GTID that falls in a gap of the sequence numbers."""
-    return fatal(
+    return fatal_dump_error(
         f"The binlog on the master is missing the GTID {gtid} requested by the slave (even though both a prior and a "
         "subsequent sequence number does exist), and GTID strict mode is enabled"
     )

@@ -74,7 +74,7 @@ class Dump:
     @property
     def by_gtid(self) -> bool:
         """Whether the client connected by GTID rather than by file and position."""
-        return self.request.kind is DumpKind.GTID or self.info.text("slave_connect_state") is not None
+        return self.request.kind is DumpKind.GTID or self.info.text_variable("slave_connect_state") is not None
 
     def request_stop(self, reason: StopReason) -> None:
         """Ask the dump to stop, from any thread. The first reason wins. KILLED also aborts a blocked send."""

@@ -27,7 +27,7 @@ class SourceQueries(Protocol):
     def source_catch_up_index(self, seconds: float) -> int | None:
         """Return the log index at which the log has everything that the source has now."""
 
-    def unlogged_gtids_index(self, seconds: float) -> int | None:
+    def unlogged_changes(self, seconds: float) -> int | None:
         """Return the log index by which the log lists all GTIDs that the source counts as executed but never logged."""
 
 

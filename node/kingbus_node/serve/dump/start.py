@@ -73,7 +73,7 @@ def check_position(flavor: Flavor, file: FileInfo, requested: str, position: int
         raise error if file.closed else MaybeLateError(error)
 
 
-def _rotated_to(reader: LogReader, name: str) -> FileInfo | None:
+def _file_rotating_to(reader: LogReader, name: str) -> FileInfo | None:
     """Return the file that ends with a ROTATE to `name`, if the source went away before that file arrived.
 
     A replica that received the ROTATE asks for `name`. It continues with the next file, whatever its name.
@@ -101,7 +101,7 @@ def start_at_position(
     reader: LogReader, flavor: Flavor, requested: str, position: int, filter_: Filter | None
 ) -> Start:
     """Return the start of a dump by file and position."""
-    if position == FIRST_POSITION and (previous := _rotated_to(reader, requested)) is not None:
+    if position == FIRST_POSITION and (previous := _file_rotating_to(reader, requested)) is not None:
         return Start(previous, previous.end_pos, filter_, mid_file=True)
     file = find_file(reader, requested)
     check_position(flavor, file, requested, position)

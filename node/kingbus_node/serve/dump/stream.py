@@ -46,7 +46,7 @@ from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.filters import BlockPlan, Filter
-from kingbus_node.serve.dump.live import Member
+from kingbus_node.serve.dump.live import LiveDump
 from kingbus_node.serve.dump.live_block import StreamFormat
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter
 from kingbus_node.serve.dump.mariadb_start import start_by_gtid_position
@@ -58,11 +58,11 @@ from kingbus_node.serve.dump.refusals import (
     archive_unavailable,
     checksum_unknown,
     corrupt_entry,
-    purged,
+    duplicate_replica_error,
     purged_between,
-    retryable,
+    purged_gtids_error,
+    retryable_error,
     same_identity_as_source,
-    same_replica,
     skipped_range,
     unknown_file,
 )
@@ -163,9 +163,9 @@ class _Stream:
         self._registry = registry
         self._catching_up = False
         self._flavor = flavor
-        period = max(info.number("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
+        period = max(info.int_variable("source_heartbeat_period", "master_heartbeat_period") or 0, 0) / 1e9
         self._period = max(period, _MIN_PERIOD) if period else 0.0
-        checksum = info.text("source_binlog_checksum", "master_binlog_checksum")
+        checksum = info.text_variable("source_binlog_checksum", "master_binlog_checksum")
         self._checksum_known = checksum is not None
         heartbeat_v2 = flavor is Flavor.MYSQL and bool(request.flags & DumpFlag.MYSQL_HEARTBEAT_V2)
         wants_checksum = checksum is not None and checksum.upper() == "CRC32"
@@ -180,7 +180,7 @@ class _Stream:
         self._last_size = 0  # of the last event that was sent
         self._start_file_id = 0  # the id of the file in which the dump started
         self._known_gaps: frozenset[int] = frozenset()  # the gaps that existed when the dump started: see `_check_gap`
-        dump.semi_sync = bool(info.number("rpl_semi_sync_replica", "rpl_semi_sync_slave"))
+        dump.semi_sync = bool(info.int_variable("rpl_semi_sync_replica", "rpl_semi_sync_slave"))
         self._out = SemiSyncOutgoing(dump.channel) if dump.semi_sync else Outgoing(dump.channel)
         self._last_sent = time.monotonic()
         self._poll = select.poll()
@@ -222,7 +222,7 @@ class _Stream:
         purges = 0
         while True:
             self._dump.wakeup.clear()
-            if self._stopped():
+            if self._handle_stop_request():
                 return None
             seen = self._reader.visible_index
             self._known_gaps = frozenset(self._gaps())
@@ -234,7 +234,7 @@ class _Stream:
                 wait = policy.next_delay(late, seen)
                 if wait is None:
                     self._send_initial_rotate()
-                    raise retryable(late.error) from None
+                    raise retryable_error(late.error) from None
                 if wait > 0:
                     self._wait(wait)
             except PurgedError:
@@ -250,7 +250,7 @@ class _Stream:
         if self._source is None or not self._dump.by_gtid:
             return
         deadline = time.monotonic() + _UNLOGGED_TIMEOUT
-        index = self._source.unlogged_gtids_index(_UNLOGGED_TIMEOUT) or 0
+        index = self._source.unlogged_changes(_UNLOGGED_TIMEOUT) or 0
         while self._reader.visible_index < index and (remaining := deadline - time.monotonic()) > 0:
             self._dump.wakeup.clear()
             if self._reader.visible_index < index and not self._wait(remaining):
@@ -273,10 +273,10 @@ class _Stream:
                 return start_by_gtid_set(self._reader, request, self._artificial)
             return start_at_position(self._reader, self._flavor, request.file, request.position, None)
         annotate = bool(request.flags & DumpFlag.MARIADB_ANNOTATE_ROWS)
-        connect_state = info.text("slave_connect_state")
+        connect_state = info.text_variable("slave_connect_state")
         if connect_state is not None:
             return start_by_gtid_position(self._reader, info, self._artificial, connect_state, annotate=annotate)
-        capability = info.number("mariadb_slave_capability") or 0
+        capability = info.int_variable("mariadb_slave_capability") or 0
         filter_ = MariadbFilter(self._artificial, annotate=annotate, capability=capability)
         return start_at_position(self._reader, self._flavor, request.file, request.position, filter_)
 
@@ -315,7 +315,7 @@ class _Stream:
 
     def _purged_error(self) -> MySQLError:
         """Return the error for binlogs that were purged during the dump. It is retryable if the archive has entries."""
-        return shutting_down() if self._reader.has_remote_entries else self._at.fatal("could not find next log")
+        return shutting_down() if self._reader.has_remote_entries else self._at.fatal_error("could not find next log")
 
     def _enter_file(self, file: FileInfo, position: int) -> None:
         """Make `file` the current file and send its ROTATE."""
@@ -356,12 +356,12 @@ class _Stream:
 
     def _step(self, cursor: Cursor) -> bool:
         """Send a block or wait for one. Return False when the stream has ended."""
-        if self._stopped():
+        if self._handle_stop_request():
             return False
         block = self._read(cursor)
         if block is None:
             self._dump.wakeup.clear()
-            if self._stopped():  # a cleared wakeup meant either a stop or new data, so check both
+            if self._handle_stop_request():  # a cleared wakeup meant either a stop or new data, so check both
                 return False
             block = self._read(cursor)
         if block is None:
@@ -428,7 +428,7 @@ class _Stream:
         if not self._may_go_live():
             return False
         dump, filter_, live = self._dump, self._filter, self._registry.live
-        member = Member(
+        live_dump = LiveDump(
             dump,
             StreamFormat(dump.semi_sync, filter_ is not None and filter_.omits_annotations),
             None if filter_ is None else filter_.admit,
@@ -439,33 +439,33 @@ class _Stream:
         )
         dump.channel.set_blocking(False)
         try:
-            if not live.join(member, self._reader):
+            if not live.join(live_dump, self._reader):
                 return False
             cursor.seek(cursor.next_index)  # a sleeping cursor must not keep a purged segment open
-            has_input = self._sleep_while_live(member)
+            has_input = self._sleep_while_live(live_dump)
         finally:
-            live.leave(member)
+            live.leave(live_dump)
             dump.channel.set_blocking(True)
-        cursor.seek(member.next_index)
+        cursor.seek(live_dump.next_index)
         dump.channel.flush()
-        if (block := member.last_block) is not None:
-            self._last_sent, self._last_size = member.last_sent, block.last_event_size
-            self._record_progress(member.next_index - 1, block.end_pos, block.timestamp)
+        if (block := live_dump.last_block) is not None:
+            self._last_sent, self._last_size = live_dump.last_sent, block.last_event_size
+            self._record_progress(live_dump.next_index - 1, block.end_pos, block.timestamp)
         if has_input:
             self._next_input = time.monotonic() + _INPUT_INTERVAL
             self._read_input()
-        if member.next_index > self._reader.visible_index:
+        if live_dump.next_index > self._reader.visible_index:
             self._heartbeat_if_due()
         return True
 
-    def _sleep_while_live(self, member: Member) -> bool:
+    def _sleep_while_live(self, live_dump: LiveDump) -> bool:
         """Sleep until the dump is dropped or stopped, a heartbeat is due or there is input. Return True for input."""
         socket_fd = self._dump.channel.fileno()
         poll = select.poll()
         poll.register(self._dump.wakeup.fileno(), select.POLLIN)
         while self._dump.live and self._dump.stop is None:
             now = time.monotonic()
-            seconds = member.last_sent + self._period - now if self._period else math.inf
+            seconds = live_dump.last_sent + self._period - now if self._period else math.inf
             if seconds <= 0:
                 break
             if now < self._next_input:  # a semi-sync replica would wake this thread for every commit
@@ -491,7 +491,7 @@ class _Stream:
             file = self._reader.file(block.file_id)
             self._check_log_reset()
             self._check_gap(file)
-            chain = self._dump.info.text(CLUSTERS)
+            chain = self._dump.info.text_variable(CLUSTERS)
             if chain is not None and chain != cluster_chain(self._reader.metadata()):
                 self._flush()
                 raise shutting_down()  # the client is another cluster, and must repeat its check for a replication loop
@@ -503,7 +503,7 @@ class _Stream:
         if self._filter is not None and self._filter.done:
             self._filter = None
         if self._settings.finite:
-            self._check_writers(view, plan)
+            self._check_own_server_id(view, plan)
         if self._renamed and view.ends_file and view.types[-1] == EventType.ROTATE:
             plan = plan or BlockPlan(np.ones(len(view), np.bool_), carried=True)
             plan.keep[-1] = False
@@ -518,7 +518,7 @@ class _Stream:
             self._out.add_stored(whole, request_ack=self._wants_ack(view))
         return True
 
-    def _check_writers(self, view: BlockView, plan: BlockPlan | None) -> None:
+    def _check_own_server_id(self, view: BlockView, plan: BlockPlan | None) -> None:
         """Fail if an event to send has the client's own server_id, because the client would silently skip it."""
         own = view.server_ids() == self._dump.request.server_id
         if (own if plan is None else own & plan.keep).any():
@@ -543,7 +543,9 @@ class _Stream:
                 raise shutting_down()  # the client's GTIDs are checked against the gap when it reconnects
             request = self._dump.request
             if isinstance(gap, GtidSet) and not (gtids := decode_set(request.gtid_set)) >= gap:
-                raise purged(gtids, gap - gtids)  # it also named a file, so its set was not checked at the start
+                raise purged_gtids_error(
+                    gtids, gap - gtids
+                )  # it also named a file, so its set was not checked at the start
             return
         raise purged_between(self._flavor, gap, file.name)
 
@@ -584,7 +586,7 @@ class _Stream:
             return error
         self._at.last = view.end_position(row)
         self._at.before = self._at.last - view.size(row)
-        return self._at.fatal(error)
+        return self._at.fatal_error(error)
 
     def _send_rows(self, plan: BlockPlan, view: BlockView, first: int, stop: int) -> None:
         packets, starts, ends = view.select(plan.keep, first, stop, carried=plan.carried)
@@ -630,7 +632,7 @@ class _Stream:
             self._read_input()
         return bool(ready)
 
-    def _stopped(self) -> bool:
+    def _handle_stop_request(self) -> bool:
         """Handle a stop request. Return whether the dump has to end."""
         match self._dump.stop:
             case None:
@@ -640,7 +642,7 @@ class _Stream:
             case StopReason.DUPLICATE | StopReason.SHUTDOWN | StopReason.INTERRUPTED if self._event_left:
                 return False  # stop after the event has been sent
             case StopReason.DUPLICATE:
-                raise same_replica(self._at)
+                raise duplicate_replica_error(self._at)
             case StopReason.NOT_SERVING:
                 raise shutting_down()
             case StopReason.SHUTDOWN | StopReason.INTERRUPTED:

@@ -13,7 +13,7 @@ from kingbus_node.source.connection import read_user
 from kingbus_node.source.errors import Refused
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_SOURCE
-from kingbus_node.util.control import Message, text_of
+from kingbus_node.util.control import Message, str_field
 
 
 class UnavailableError(Exception):
@@ -44,7 +44,7 @@ class Route:
         """Decode the result of `to_message`."""
         users = message["reserved_users"]
         reserved = tuple(map(str, users)) if isinstance(users, list) else ()
-        return cls(SourceSettings.model_validate(message["settings"]), text_of(message, "identity"), reserved)
+        return cls(SourceSettings.model_validate(message["settings"]), str_field(message, "identity"), reserved)
 
 
 def current_route(config: Config, metadata: Mapping[str, Json], *, writable: bool) -> Route:
@@ -55,7 +55,7 @@ def current_route(config: Config, metadata: Mapping[str, Json], *, writable: boo
     if not isinstance(source, dict):
         raise UnavailableError("the cluster has not reached its source yet")
     try:
-        effective = settings.effective(config, metadata)
+        effective = settings.effective_settings(config, metadata)
     except ConfigError as exc:
         raise UnavailableError(str(exc)) from exc
     return Route(effective, str(source.get("identity")), reserved_users(effective))

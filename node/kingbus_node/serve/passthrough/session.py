@@ -26,7 +26,7 @@ from kingbus_node.serve.users import QueryAccount
 from kingbus_node.source.connection import ClientLogin
 from kingbus_node.source.errors import SourceError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.control import Message, text_of
+from kingbus_node.util.control import Message, str_field
 from kingbus_node.wire.capabilities import Capability, ServerStatus
 from kingbus_node.wire.commands import Command, parse_query
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
@@ -99,7 +99,7 @@ class PassThrough:
         login = ClientLogin(account.user, account.password, capabilities & _RELAYED_FLAGS, collation)
         try:
             admission = self._services.admit()
-            if problem := text_of(admission, "problem"):
+            if problem := str_field(admission, "problem"):
                 raise UnavailableError(problem)
             self._upstream = upstream = Upstream.connect(Route.from_message(admission), login)
         except (UnavailableError, MySQLError) as problem:
@@ -144,7 +144,7 @@ class PassThrough:
         command, upstream = payload[0], self._upstream
         if upstream is None:
             if command in _SOURCE_COMMANDS or command == Command.PING:
-                raise self._unavailable()
+                raise self._offline_error()
             if command == Command.QUERY:
                 self._check_offline(parse_query(payload[1:], attributes=self._attributes))
             return False
@@ -170,17 +170,17 @@ class PassThrough:
     def explain(self, exc: MySQLError) -> MySQLError:
         """Return the error to send after the node refused a statement: `exc`, or that the source is unavailable."""
         is_final = self._node_answered_last or exc.code == ErrorCode.UNKNOWN_SYSTEM_VARIABLE  # replicas probe
-        return exc if is_final else self._unavailable()
+        return exc if is_final else self._offline_error()
 
     def _check_offline(self, statement: bytes) -> None:
         self._node_answered_last = plan(statement, self._dialect, lambda _: None).kind is Kind.NODE
         if not self._node_answered_last and (
             not _OFFLINE_ALLOWED.match(statement) or _OFFLINE_REFUSED.search(statement)
         ):
-            raise self._unavailable()
+            raise self._offline_error()
 
-    def _unavailable(self) -> MalformedError:
-        return _fatal(f"Kingbus could not connect this session to the source at login: {self._offline_reason}")
+    def _offline_error(self) -> MalformedError:
+        return _fatal_error(f"Kingbus could not connect this session to the source at login: {self._offline_reason}")
 
     @contextlib.contextmanager
     def _fatal_on_source_error(self) -> Iterator[None]:
@@ -189,7 +189,7 @@ class PassThrough:
         except SourceError as exc:
             if self._upstream is not None:
                 self._upstream.busy = False  # there is nothing left to interrupt
-            raise _fatal(f"Kingbus lost its query connection: {exc}. Reconnect to try again") from exc
+            raise _fatal_error(f"Kingbus lost its query connection: {exc}. Reconnect to try again") from exc
 
     def _plan(self, upstream: Upstream, statement: bytes, evaluate: Evaluate) -> Plan:
         escapes = not upstream.status & ServerStatus.NO_BACKSLASH_ESCAPES
@@ -222,12 +222,12 @@ class PassThrough:
     def _prepare(self, upstream: Upstream, payload: bytes) -> None:
         def evaluate(expression: str) -> str | None:
             if "gtid" in expression.lower():  # the value would be frozen at the time of PREPARE
-                raise _not_preparable()
+                raise _not_preparable_error()
             return self._node_values.evaluate(expression)
 
         planned = self._plan(upstream, payload[1:], evaluate)
         if planned.kind in (Kind.NODE, Kind.POSITION):
-            raise _not_preparable()
+            raise _not_preparable_error()
         if planned.kind is Kind.SOURCE and not planned.node_settings:
             self._relay(upstream, payload[:1] + planned.statement)
             return
@@ -263,14 +263,14 @@ class PassThrough:
                 text = b"NULL" if value is None else value if number else b"X'%s'" % value.hex().encode()
                 self._sql.execute(b"SET %s = %s" % (name.encode(), text))
         except MySQLError as exc:  # the client has its OK already, so only a closed connection can tell it
-            raise _fatal(f"Kingbus cannot apply {', '.join(names)}: {exc.message}") from exc
+            raise _fatal_error(f"Kingbus cannot apply {', '.join(names)}: {exc.message}") from exc
 
 
-def _fatal(text: str) -> MalformedError:
+def _fatal_error(text: str) -> MalformedError:
     """Return an error that ends the connection. Its SQLSTATE makes pools discard it, and tools reconnect."""
     return MalformedError(ErrorCode.SERVER_SHUTDOWN, sqlstate_of(ErrorCode.SERVER_SHUTDOWN), text)
 
 
-def _not_preparable() -> MySQLError:
+def _not_preparable_error() -> MySQLError:
     """Return the error for a statement that cannot be prepared. It makes JDBC drivers fall back to COM_QUERY."""
     return error(ErrorCode.UNSUPPORTED_PS, "Kingbus answers this statement itself. Send it as text, without preparing")

@@ -103,7 +103,7 @@ def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_es
         tokens = None
     if tokens is None:  # too long, or in a syntax that only the source knows
         if _STARTS_FOR_NODE.match(text[:4096]) or _CONTINUES_FOR_NODE.search(text):
-            raise _not_alone(_NESTED)
+            raise _not_alone_error(_NESTED)
         return Plan(Kind.SOURCE, statement)
     parts = [_without_set_statement(part) for part in _split(tokens)]
     edits: list[tuple[int, int, str]] = []
@@ -112,12 +112,12 @@ def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_es
     for part in parts:
         stored = stored or (part[0].is_word("CREATE", "ALTER") and any(t.is_word(*_STORED_PROGRAMS) for t in part))
         kind = _kind(part)
-        if stored and not _changes_state(part):
+        if stored and not _kills_or_purges(part):
             kind = Kind.SOURCE
         if kind is not Kind.SOURCE and len(parts) == 1:
             return Plan(kind, statement)
         if kind not in (Kind.SOURCE, Kind.WARNINGS):
-            raise _not_alone(text[part[0].start : part[-1].start][:64].strip())
+            raise _not_alone_error(text[part[0].start : part[-1].start][:64].strip())
         _refuse_nested(part)
         if part[0].is_word("SELECT", "SET") and not stored:
             for edit in _edits(text, part, evaluate):
@@ -130,7 +130,7 @@ def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_es
     return Plan(Kind.SOURCE, text.encode("utf-8", "surrogateescape"), tuple(dict.fromkeys(settings)))
 
 
-def _not_alone(what: str) -> MySQLError:
+def _not_alone_error(what: str) -> MySQLError:
     return error(ErrorCode.NOT_SUPPORTED_YET, f"Kingbus answers {what} itself. Send it as a statement of its own")
 
 
@@ -145,16 +145,16 @@ def _split(tokens: Sequence[Token]) -> Iterator[list[Token]]:
             part = []
 
 
-def _changes_state(tokens: Sequence[Token]) -> bool:
+def _kills_or_purges(tokens: Sequence[Token]) -> bool:
     """Return whether a statement kills a session or deletes binlogs, which it must not do at the source."""
     resets_binlog = tokens[0].is_word("RESET") and any(token.is_word("MASTER", "BINARY") for token in tokens)
     return resets_binlog or tokens[0].is_word(*_NODE_WORDS)
 
 
 def _kind(tokens: Sequence[Token]) -> Kind:
-    if _changes_state(tokens):
+    if _kills_or_purges(tokens):
         return Kind.NODE
-    return _show(tokens[1:]) if tokens[0].is_word("SHOW") else Kind.SOURCE
+    return _show_kind(tokens[1:]) if tokens[0].is_word("SHOW") else Kind.SOURCE
 
 
 def _without_set_statement(tokens: list[Token]) -> list[Token]:
@@ -164,7 +164,7 @@ def _without_set_statement(tokens: list[Token]) -> list[Token]:
     return tokens
 
 
-def _show(tokens: Sequence[Token]) -> Kind:
+def _show_kind(tokens: Sequence[Token]) -> Kind:
     words = [token.value.upper() for token in tokens if token.kind not in (TokenKind.OPERATOR, TokenKind.END)]
     if words in (["GRANTS"], ["GRANTS", "FOR", "CURRENT_USER"]):
         return Kind.GRANTS
@@ -179,7 +179,7 @@ def _refuse_nested(tokens: Sequence[Token]) -> None:
     for before, token in itertools.pairwise(tokens):
         quoted = dynamic and token.kind is TokenKind.STRING and _STARTS_FOR_NODE.match(token.value[:4096])
         if quoted or (token.is_word(*_NODE_WORDS) and not before.is_operator(".")):
-            raise _not_alone(_NESTED)
+            raise _not_alone_error(_NESTED)
 
 
 def _node_settings(tokens: Sequence[Token]) -> tuple[str, ...]:

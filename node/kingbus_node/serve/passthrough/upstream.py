@@ -26,11 +26,11 @@ from kingbus_node.wire.response import (
     OK,
     Renumberer,
     ResponseScanner,
-    binary_row,
+    encode_binary_row,
     parse_binary_row,
     parse_error,
     parse_row,
-    payloads,
+    split_payloads,
 )
 from kingbus_node.wire.resultset import Value, row_packet
 
@@ -63,7 +63,7 @@ class Result:
     """Whether the rows use the binary protocol of prepared statements. If so: at most six columns, all of them text."""
 
     def packets(self) -> list[bytes]:
-        return [*self.head, *map(binary_row if self.binary else row_packet, self.rows), self.end]
+        return [*self.head, *map(encode_binary_row if self.binary else row_packet, self.rows), self.end]
 
 
 class Upstream:
@@ -158,7 +158,7 @@ class Upstream:
             response += chunk
             if len(response) > limits.EDITED_RESULT:
                 raise Disconnected(f"the source's response is longer than {limits.EDITED_RESULT >> 20} MiB")
-        packets = list(payloads(bytes(response)))
+        packets = list(split_payloads(bytes(response)))
         if packets[-1][0] == ERR:
             raise parse_error(packets[-1])
         return packets

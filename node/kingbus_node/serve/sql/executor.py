@@ -21,7 +21,7 @@ from kingbus_node.serve.sql.session import (
     INTERRUPTED,
     Diagnostic,
     SessionState,
-    interrupted,
+    interrupted_error,
     printable,
     size_of,
 )
@@ -115,7 +115,7 @@ class SqlSession(SessionState):
         """Execute KILL or COM_PROCESS_KILL. Killing another user's connection needs CONNECTION ADMIN."""
         if connection_id == self.info.connection_id:
             if query_only:
-                raise interrupted()
+                raise interrupted_error()
             code = ErrorCode.CONNECTION_KILLED if self.view.mariadb else ErrorCode.QUERY_INTERRUPTED
             text = "Connection was killed" if self.view.mariadb else INTERRUPTED
             raise MalformedError(code, sqlstate_of(code), text)

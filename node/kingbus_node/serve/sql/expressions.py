@@ -35,7 +35,7 @@ def select(session: SessionState, statement: Select) -> ResultSet:
 
 
 def evaluate(session: SessionState, expression: Expression) -> UserValue:
-    return session.counted(_value(session, expression))
+    return session.count_read(_value(session, expression))
 
 
 def _column(session: SessionState, expression: Expression, label: bytes) -> tuple[Column, Value]:
@@ -45,12 +45,14 @@ def _column(session: SessionState, expression: Expression, label: bytes) -> tupl
             null_type = ColumnType.VAR_STRING if expression.name not in known else ColumnType.MEDIUM_BLOB
             if session.view.mariadb:
                 null_type = ColumnType.LONG_BLOB
-            return _user_column(label, session.counted(known.get(expression.name)), null_type)
+            return _user_column(label, session.count_read(known.get(expression.name)), null_type)
         case SystemVariable() if expression.name.lower() in COUNT_VARIABLES:
             count = b"%d" % session.count_diagnostics(errors_only=expression.name.lower() == "error_count")
             return replace(integer_column("", nullable=True), name=label), count
         case SystemVariable():
-            return _variable_column(label, session.counted(session.variables.read(expression.name, expression.scope)))
+            return _variable_column(
+                label, session.count_read(session.variables.read(expression.name, expression.scope))
+            )
         case Call() if expression.name.upper() == "BINLOG_GTID_POS":
             value = evaluate(session, expression)
             kind = ColumnType.LONG_BLOB

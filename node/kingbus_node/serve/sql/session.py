@@ -91,7 +91,7 @@ class SessionState:
         """Return the number of errors, or of errors and warnings, of the previous statement."""
         return int(self.diagnostic is not None and not (errors_only and self.diagnostic.level != "Error"))
 
-    def counted(self, value: _T) -> _T:
+    def count_read(self, value: _T) -> _T:
         """Count `value` toward the bytes that a statement may read, and return it."""
         self.reserve(len(value) if isinstance(value, bytes | str) else 0)
         return value
@@ -99,7 +99,7 @@ class SessionState:
     def reserve(self, size: int) -> None:
         """Count `size` bytes toward the statement's read limit. Raises `MySQLError` above it, or after KILL QUERY."""
         if self.info.interrupted:
-            raise interrupted()
+            raise interrupted_error()
         self._bytes_read += size
         if self._bytes_read > limits.STATEMENT_READ:
             raise error(ErrorCode.NET_PACKET_TOO_LARGE, "Got a packet bigger than 'max_allowed_packet' bytes")
@@ -117,7 +117,7 @@ class SessionState:
         def checked() -> Iterator[_T]:
             for row in rows:
                 if self.info.interrupted:
-                    raise interrupted()
+                    raise interrupted_error()
                 if time.monotonic() > deadline:
                     raise self.timeout_error()
                 yield row
@@ -131,7 +131,7 @@ class SessionState:
         return error(ErrorCode.QUERY_TIMEOUT, f"{INTERRUPTED}, maximum statement execution time exceeded")
 
 
-def interrupted() -> MySQLError:
+def interrupted_error() -> MySQLError:
     """Return the error for a statement that KILL QUERY has ended."""
     return error(ErrorCode.QUERY_INTERRUPTED, INTERRUPTED)
 

@@ -281,7 +281,7 @@ _BARE_FUNCTIONS: Final = frozenset(
 _AFTER_ITEM: Final = ("FROM", "LIMIT", "INTO", "WHERE", "ORDER", "GROUP", "HAVING", "UNION", "FOR", "LOCK")
 
 
-def read_only(dialect: Dialect) -> MySQLError:
+def read_only_error(dialect: Dialect) -> MySQLError:
     """Return ER_OPTION_PREVENTS_STATEMENT as a server with read_only sends it."""
     return error(
         ErrorCode.OPTION_PREVENTS_STATEMENT,
@@ -409,7 +409,7 @@ class _Parser:
                     return NoOp()
                 raise self._privilege_missing("START")
             case word if word in _READ_ONLY:
-                raise read_only(self._dialect)
+                raise read_only_error(self._dialect)
             case word if word in _ADMINISTRATION:
                 raise self._privilege_missing(word)
             case _:
@@ -479,7 +479,7 @@ class _Parser:
             characteristics = self._set_transaction()
             return characteristics if scope.is_word("SESSION", "LOCAL") else NoOp()
         if self._token.is_word("PASSWORD", "ROLE", "DEFAULT", "RESOURCE"):
-            raise read_only(self._dialect)
+            raise read_only_error(self._dialect)
         assignments = [self._names() or self._assignment()]
         while self._take_operator(","):
             assignments.append(self._names() or self._assignment())

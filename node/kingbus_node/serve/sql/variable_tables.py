@@ -27,7 +27,7 @@ class Scope(Enum):
     BOTH = auto()
 
 
-class Only(Enum):
+class Availability(Enum):
     """Which server flavors have a variable."""
 
     EITHER = auto()
@@ -46,7 +46,7 @@ class Variable:
     name: str
     scope: Scope
     value: VariableValue | Getter
-    only: Only = Only.EITHER
+    only: Availability = Availability.EITHER
     minimum: int = 0
     maximum: int = (1 << 64) - 1
 
@@ -66,11 +66,11 @@ def _by_flavor(mysql: VariableValue, mariadb: VariableValue) -> Getter:
     return lambda view: mariadb if view.mariadb else mysql
 
 
-def _g(name: str, value: VariableValue | Getter, only: Only = Only.EITHER) -> Variable:
+def _g(name: str, value: VariableValue | Getter, only: Availability = Availability.EITHER) -> Variable:
     return Variable(name, Scope.GLOBAL, value, only)
 
 
-def _b(name: str, value: VariableValue | Getter, only: Only = Only.EITHER) -> Variable:
+def _b(name: str, value: VariableValue | Getter, only: Availability = Availability.EITHER) -> Variable:
     return Variable(name, Scope.BOTH, value, only)
 
 
@@ -79,67 +79,69 @@ _COLLATION: Final = _by_flavor("utf8mb4_0900_ai_ci", "utf8mb4_general_ci")
 OWN: Final = (
     # Identity
     _g("server_id", lambda view: view.server_id),
-    _g("server_uuid", lambda view: view.server_uuid, Only.MYSQL),
-    _g("server_uid", None, Only.AS_SOURCE),
+    _g("server_uuid", lambda view: view.server_uuid, Availability.MYSQL),
+    _g("server_uid", None, Availability.AS_SOURCE),
     _g("version", lambda view: view.version),
     _g("version_comment", "Kingbus binlog server"),
     _g("license", "Apache-2.0"),
     _g("hostname", lambda view: view.hostname),
     _g("port", lambda view: view.port),
     _g("report_host", None),
-    _g("report_port", lambda view: view.port, Only.AS_SOURCE),
+    _g("report_port", lambda view: view.port, Availability.AS_SOURCE),
     _g("protocol_version", 10),
     # Kingbus only: see `view.ServerView.clusters`.
     _g("kingbus_clusters", lambda view: view.clusters),
     # Role
     _g("log_bin", True),
     _g("log_bin_basename", "binlog"),
-    _g("log_replica_updates", True, Only.MYSQL),
+    _g("log_replica_updates", True, Availability.MYSQL),
     _g("log_slave_updates", True),
     _g("read_only", True),
-    _g("super_read_only", True, Only.MYSQL),
-    _g("offline_mode", False, Only.AS_SOURCE),
+    _g("super_read_only", True, Availability.MYSQL),
+    _g("offline_mode", False, Availability.AS_SOURCE),
     _g("performance_schema", False),
     # Both flavors have the old name, because MySQL 5.6 and MariaDB replicas look for it. A MariaDB 10.11 replica treats
     # any row of SHOW VARIABLES LIKE 'rpl_semi_sync_master_enabled' as ON, whatever its value.
-    _g("rpl_semi_sync_source_enabled", True, Only.MYSQL),
+    _g("rpl_semi_sync_source_enabled", True, Availability.MYSQL),
     _g("rpl_semi_sync_master_enabled", True),
     # TLS and compression
-    _g("have_ssl", "YES", Only.MARIADB),
-    _g("have_openssl", "YES", Only.AS_SOURCE),
+    _g("have_ssl", "YES", Availability.MARIADB),
+    _g("have_openssl", "YES", Availability.AS_SOURCE),
     _g("require_secure_transport", lambda view: view.tls_required),
-    _g("ssl_cipher", None, Only.AS_SOURCE),
-    _g("tls_ciphersuites", None, Only.AS_SOURCE),
-    _g("tls_version", "TLSv1.2,TLSv1.3", Only.AS_SOURCE),
-    _g("protocol_compression_algorithms", lambda view: ",".join(view.compression_algorithms), Only.MYSQL),
+    _g("ssl_cipher", None, Availability.AS_SOURCE),
+    _g("tls_ciphersuites", None, Availability.AS_SOURCE),
+    _g("tls_version", "TLSv1.2,TLSv1.3", Availability.AS_SOURCE),
+    _g("protocol_compression_algorithms", lambda view: ",".join(view.compression_algorithms), Availability.MYSQL),
     # GTID state
-    _g("gtid_mode", "ON", Only.MYSQL),
-    _g("enforce_gtid_consistency", "ON", Only.MYSQL),
-    _g("gtid_executed", lambda view: view.executed(), Only.MYSQL),
-    _g("gtid_purged", lambda view: view.purged(), Only.MYSQL),
-    _b("gtid_owned", "", Only.MYSQL),
-    Variable("gtid_next", Scope.SESSION, "AUTOMATIC", Only.MYSQL),
-    _g("gtid_binlog_pos", lambda view: view.executed(), Only.MARIADB),
-    _g("gtid_binlog_state", lambda view: view.binlog_state(), Only.MARIADB),
-    _g("gtid_current_pos", lambda view: view.executed(), Only.MARIADB),
-    _g("gtid_slave_pos", "", Only.MARIADB),
-    _g("wsrep_start_position", None, Only.AS_SOURCE),
+    _g("gtid_mode", "ON", Availability.MYSQL),
+    _g("enforce_gtid_consistency", "ON", Availability.MYSQL),
+    _g("gtid_executed", lambda view: view.executed(), Availability.MYSQL),
+    _g("gtid_purged", lambda view: view.purged(), Availability.MYSQL),
+    _b("gtid_owned", "", Availability.MYSQL),
+    Variable("gtid_next", Scope.SESSION, "AUTOMATIC", Availability.MYSQL),
+    _g("gtid_binlog_pos", lambda view: view.executed(), Availability.MARIADB),
+    _g("gtid_binlog_state", lambda view: view.binlog_state(), Availability.MARIADB),
+    _g("gtid_current_pos", lambda view: view.executed(), Availability.MARIADB),
+    _g("gtid_slave_pos", "", Availability.MARIADB),
+    _g("wsrep_start_position", None, Availability.AS_SOURCE),
     # Limits
     _g("binlog_expire_logs_seconds", 0),
-    _g("expire_logs_days", _by_flavor(0, 0.0), Only.AS_SOURCE),
+    _g("expire_logs_days", _by_flavor(0, 0.0), Availability.AS_SOURCE),
     _g("max_connections", lambda view: view.max_connections),
-    _g("max_user_connections", 0, Only.AS_SOURCE),
-    _g("connect_timeout", 10, Only.AS_SOURCE),
+    _g("max_user_connections", 0, Availability.AS_SOURCE),
+    _g("connect_timeout", 10, Availability.AS_SOURCE),
     Variable("net_read_timeout", Scope.BOTH, 60, minimum=1, maximum=MAX_NET_TIMEOUT),
     Variable("net_write_timeout", Scope.BOTH, 60, minimum=1, maximum=MAX_NET_TIMEOUT),
     Variable("wait_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, minimum=1, maximum=MAX_WAIT_TIMEOUT),
     Variable("interactive_timeout", Scope.BOTH, MAX_WAIT_TIMEOUT, minimum=1),
     # State of one session
-    Variable("timestamp", Scope.SESSION, lambda _: time.time(), Only.AS_SOURCE),
-    Variable("pseudo_thread_id", Scope.SESSION, None, Only.AS_SOURCE),  # `variables` puts in the connection's id
-    Variable("rand_seed1", Scope.SESSION, 0, Only.AS_SOURCE),
-    Variable("rand_seed2", Scope.SESSION, 0, Only.AS_SOURCE),
-    Variable("statement_id", Scope.SESSION, None, Only.AS_SOURCE),
+    Variable("timestamp", Scope.SESSION, lambda _: time.time(), Availability.AS_SOURCE),
+    Variable(
+        "pseudo_thread_id", Scope.SESSION, None, Availability.AS_SOURCE
+    ),  # `variables` puts in the connection's id
+    Variable("rand_seed1", Scope.SESSION, 0, Availability.AS_SOURCE),
+    Variable("rand_seed2", Scope.SESSION, 0, Availability.AS_SOURCE),
+    Variable("statement_id", Scope.SESSION, None, Availability.AS_SOURCE),
 )
 """The variables that describe the node. Their names are `store.source_variables.NODE_VARIABLES`."""
 
@@ -148,14 +150,14 @@ DEFAULTS: Final = (
     _b("binlog_format", "ROW"),
     _b("binlog_row_image", "FULL"),
     _g("binlog_row_metadata", lambda view: view.row_metadata),
-    _b("binlog_rows_query_log_events", False, Only.MYSQL),
-    _b("binlog_transaction_compression", False, Only.MYSQL),
+    _b("binlog_rows_query_log_events", False, Availability.MYSQL),
+    _b("binlog_transaction_compression", False, Availability.MYSQL),
     _g("sync_binlog", 1),
     _g("max_binlog_size", 1073741824),
-    _g("gtid_executed_compression_period", 0, Only.MYSQL),
-    _b("gtid_domain_id", 0, Only.MARIADB),
-    _g("gtid_strict_mode", False, Only.MARIADB),
-    _g("gtid_ignore_duplicates", False, Only.MARIADB),
+    _g("gtid_executed_compression_period", 0, Availability.MYSQL),
+    _b("gtid_domain_id", 0, Availability.MARIADB),
+    _g("gtid_strict_mode", False, Availability.MARIADB),
+    _g("gtid_ignore_duplicates", False, Availability.MARIADB),
     _g("version_compile_machine", "x86_64"),
     _g("version_compile_os", "Linux"),
     _b("auto_increment_increment", 1),
@@ -173,16 +175,16 @@ DEFAULTS: Final = (
     _b("default_storage_engine", "InnoDB"),
     _b("foreign_key_checks", True),
     _g("init_connect", ""),
-    _b("information_schema_stats_expiry", 86400, Only.MYSQL),
+    _b("information_schema_stats_expiry", 86400, Availability.MYSQL),
     _b("lock_wait_timeout", 31536000),
     _g("lower_case_table_names", 0),
     _b("max_allowed_packet", _by_flavor(67108864, 16777216)),
-    _b("max_execution_time", 0, Only.MYSQL),
-    _b("max_statement_time", 0.0, Only.MARIADB),
+    _b("max_execution_time", 0, Availability.MYSQL),
+    _b("max_statement_time", 0.0, Availability.MARIADB),
     _b("net_buffer_length", 16384),
     _b("optimizer_switch", ""),
-    _b("query_cache_size", 0, Only.MARIADB),
-    _b("query_cache_type", "OFF", Only.MARIADB),
+    _b("query_cache_size", 0, Availability.MARIADB),
+    _b("query_cache_type", "OFF", Availability.MARIADB),
     _b("sql_auto_is_null", False),
     _b("sql_log_bin", True),
     _b("sql_mode", _by_flavor(_SQL_MODE_MYSQL, _SQL_MODE_MARIADB)),
@@ -194,8 +196,8 @@ DEFAULTS: Final = (
     _b("time_zone", "SYSTEM"),
     _b("transaction_isolation", "REPEATABLE-READ"),
     _b("transaction_read_only", False),
-    _b("tx_isolation", "REPEATABLE-READ", Only.MARIADB),
-    _b("tx_read_only", False, Only.MARIADB),
+    _b("tx_isolation", "REPEATABLE-READ", Availability.MARIADB),
+    _b("tx_read_only", False, Availability.MARIADB),
     _b("unique_checks", True),
     _b("session_track_system_variables", ""),
 )

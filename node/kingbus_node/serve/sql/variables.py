@@ -14,7 +14,7 @@ from typing import Final
 
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.sql.privileges import access_denied
-from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN, Only, Scope, Variable
+from kingbus_node.serve.sql.variable_tables import DEFAULTS, OWN, Availability, Scope, Variable
 from kingbus_node.serve.sql.view import ServerView
 from kingbus_node.store.source_variables import SourceVariables, VariableValue
 from kingbus_node.wire import limits
@@ -83,8 +83,8 @@ class SystemVariables:
         at_source = source is not None and (name in source.global_values or name in source.session_values)
         known = _OWN.get(name) or _DEFAULTS.get(name)
         if name in _OWN or source is None:
-            flavor = Only.MARIADB if self._view.mariadb else Only.MYSQL
-            return known if at_source or (known is not None and known.only in (Only.EITHER, flavor)) else None
+            flavor = Availability.MARIADB if self._view.mariadb else Availability.MYSQL
+            return known if at_source or (known is not None and known.only in (Availability.EITHER, flavor)) else None
         if name in source.session_values:
             return Variable(name, Scope.SESSION, source.session_values[name])
         if not at_source:
