@@ -1,7 +1,7 @@
 """Locates entries in their segment files: recent entries from memory, older ones from the index.
 
 Recent entries are the next to be committed and replicated. Looking them up in the ``.idx`` would take a quarter of the
-interpreter's time (``docs/decisions/0015-long-entries-go-from-the-page-cache.md``).
+interpreter's time (``docs/decisions/0015-send-large-entries-from-the-page-cache.md``).
 """
 
 from __future__ import annotations
