@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from kingbus_node.serve.sql.privileges import Privilege, grants
+from kingbus_node.serve.sql.replica_status import replica_status
 from kingbus_node.serve.sql.session import SessionState
 from kingbus_node.serve.sql.statements import (
     Combined,
@@ -21,7 +22,6 @@ from kingbus_node.serve.sql.statements import (
     ShowVariables,
     ShowWarnings,
 )
-from kingbus_node.serve.sql.status import replica_status
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, error
 from kingbus_node.wire.resultset import (
