@@ -40,7 +40,7 @@ class CommandHandlers:
         self._node = node
         self._commands = commands
         self._queries = queries
-        self._threads = ThreadPoolExecutor(_THREADS, "admin-order")
+        self._threads = ThreadPoolExecutor(_THREADS, "admin-command")
 
     def close(self) -> None:
         self._threads.shutdown(wait=False, cancel_futures=True)

@@ -34,6 +34,9 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 from kingbus_node.util.tokens import TokenError, TokenFile
 
+_QUERY_RPC: Final = "look"
+_COMMAND_RPC: Final = "order"
+_SQL_PURGE_RPC: Final = "sql-purge"
 _COMMAND_TIMEOUT: Final = 180.0
 """Timeout for a forwarded command. Some commands wait for a member to catch up."""
 _QUERY_TIMEOUT: Final = 3.0
@@ -82,9 +85,9 @@ class AdminCommands:
             "purge": self._purge,
             "free_disk": self._free_disk,
         }
-        self._forward_query = LeaderForwarder(cluster, "look", _QUERY_TIMEOUT, queries, self._token_proof)
-        self._forward_purge = LeaderForwarder(cluster, "sql-purge", _COMMAND_TIMEOUT, {"purge": self._purge})
-        self._forward = LeaderForwarder(cluster, "order", _COMMAND_TIMEOUT, commands, self._token_proof)
+        self._forward_query = LeaderForwarder(cluster, _QUERY_RPC, _QUERY_TIMEOUT, queries, self._token_proof)
+        self._forward_purge = LeaderForwarder(cluster, _SQL_PURGE_RPC, _COMMAND_TIMEOUT, {"purge": self._purge})
+        self._forward = LeaderForwarder(cluster, _COMMAND_RPC, _COMMAND_TIMEOUT, commands, self._token_proof)
 
     def _token_proof(self) -> str:
         """Return an HMAC that proves this node knows the admin token without revealing it on an unencrypted link."""

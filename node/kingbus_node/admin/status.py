@@ -169,7 +169,9 @@ def source_state(status: SourceStatus, state: LogState, cluster: Cluster) -> Sou
 
 
 def replica_status(config: Config, log: Log, status: SourceStatus) -> dict[str, str | int | None]:
-    """Return the row of SHOW REPLICA STATUS for the cluster as a replica, with the keys of `serve.sql.replica_status`."""
+    """Return the row of SHOW REPLICA STATUS for the cluster as a replica, with the keys of
+    `serve.sql.replica_status`.
+    """
     state = log.state
     connected = status.state is SourceState.CONNECTED
     running = {SourceState.CONNECTED: "Yes", SourceState.CONNECTING: "Connecting"}.get(status.state, "No")

@@ -113,7 +113,9 @@ class Repairer:
             return sum(suspect.corrupt for suspect in self._suspects.values())
 
     def report(self, entry: int, *, known: bool = False) -> None:
-        """Queue the segment that holds `entry` (or `CATALOGUE`) for repair, without blocking. `known`: it is corrupt."""
+        """Queue the segment that holds `entry` (or `CATALOGUE`) for repair, without blocking. `known`: it is
+        corrupt.
+        """
         try:
             first = self._segment_start(entry)
         except PurgedError:

@@ -1,8 +1,8 @@
 """The thread that syncs the log for bulk writes and slow disks. The Raft loop does short syncs itself.
 
-The loop requests a sync whenever ``Raft.needs_sync`` is true, and continues. One fsync covers everything appended before
-it starts (group commit), so batches grow on a slow disk. The follow-up work (``done``) runs in this thread, because
-every thread that has to be woken adds to the latency of a small entry.
+The loop requests a sync whenever ``Raft.needs_sync`` is true, and continues. One fsync covers everything appended
+before it starts (group commit), so batches grow on a slow disk. The follow-up work (``done``) runs in this thread,
+because every thread that has to be woken adds to the latency of a small entry.
 
 The thread waits on an eventfd. Writing to that releases the GIL, so the sync starts at once. A thread woken by a Python
 lock or queue would have to wait for the GIL until the requester is idle.

@@ -7,7 +7,8 @@ The rules, with their sections in Ongaro's dissertation and the code that enforc
 2. The term and vote are persisted before any message reveals them (3.8): ``_enter_term``.
 3. A follower deletes only entries that conflict with the leader's, and never committed ones (3.5): ``_accept``,
    ``_from_first_conflict``.
-4. A follower acknowledges only entries that match the leader's log *and* are durable (3.8, 10.2.1): ``_index_to_acknowledge``.
+4. A follower acknowledges only entries that match the leader's log *and* are durable (3.8, 10.2.1):
+  ``_index_to_acknowledge``.
 5. A leader commits only entries of its own term by counting replicas, and counts itself only once its own copy is
    durable (3.6.2): ``Leadership``.
 6. A node runs a Pre-Vote before it increments its term (9.6), and ignores vote requests while it hears from a leader

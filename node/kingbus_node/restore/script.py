@@ -33,7 +33,7 @@ _RUNS_EVENTS: Final = "This server runs the scheduled events of the backup: set 
 _MYSQL: Final = """\
   SET NAMES utf8mb4;
   SET @end = '{end}';
-  SET @allowed = CONCAT_WS(',', @end, '{untold}', @besides, CONCAT(@@server_uuid, ':1-9223372036854775806'));
+  SET @allowed = CONCAT_WS(',', @end, '{unlogged}', @besides, CONCAT(@@server_uuid, ':1-9223372036854775806'));
   SET completion_type = CASE
     WHEN FIND_IN_SET(@@server_uuid, '{uuids}')
       THEN CONCAT('This server has server_uuid ', @@server_uuid, ', the same as a source: delete auto.cnf')
@@ -44,8 +44,8 @@ _MYSQL: Final = """\
       THEN CONCAT('{newer}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))
     WHEN NOT GTID_SUBSET('{purged}', @@GLOBAL.gtid_executed)
       THEN '{too_old}'
-    WHEN NOT GTID_SUBSET('{given_up}', @@GLOBAL.gtid_executed)
-      THEN 'A forced source switch gave up {given_up}: add that to gtid_purged'
+    WHEN NOT GTID_SUBSET('{abandoned}', @@GLOBAL.gtid_executed)
+      THEN 'A forced source switch gave up {abandoned}: add that to gtid_purged'
     ELSE @@completion_type END;
   FLUSH LOCAL PRIVILEGES;
   RESET REPLICA ALL;
@@ -127,7 +127,7 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
     if not isinstance(end, MariadbState):
         uuids, unlogged = ",".join(sorted(writer_uuids(state))), unlogged_gtids(state)
         missing = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
-        sets = {"end": end, "untold": unlogged, "purged": state.purged or "", "given_up": missing}
+        sets = {"end": end, "unlogged": unlogged, "purged": state.purged or "", "abandoned": missing}
         common["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
         return _MYSQL.format(**common, **sets, ids=",".join(ids), uuids=uuids)
     ids |= {str(gtid.server) for gtid in end}

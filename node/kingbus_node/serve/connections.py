@@ -181,7 +181,7 @@ class ConnectionTable:
                 connection.progress = {}
             case "progress":
                 connection.progress |= message
-            case "undump":
+            case "dump_ended":
                 code = int_field(message, "code")
                 if code:
                     self.dump_errors[code] += 1

@@ -53,7 +53,8 @@ _BACKLOG: Final = 1024
 _ACCEPT_BATCH: Final = 64
 _ACCEPT_PAUSE: Final = 1.0
 _RESOURCE_ERRNOS: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
-_BLOCKING: Final = ("purge", "source", "level", "untold", "mend", "fetch")  # requests that wait, often for another node
+_BLOCKING: Final = ("purge", "source", "level", "untold", "repair", "fetch")
+"""The requests that wait, often for another node. "level" and "untold" are also names in the peer protocol."""
 _MAX_QUEUED: Final = 10_000
 _MIN_BACKOFF: Final = 0.1
 _MAX_BACKOFF: Final = 10.0
@@ -577,8 +578,8 @@ class Supervisor:
                 if self._ask_source is None or not isinstance(seconds, int | float):
                     return {}
                 return {"index": self._ask_source(kind, seconds)}
-            case "mend":
-                return {"mended": self._wait_repaired(int_field(message, "entry"), _timeout_of(message))}
+            case "repair":
+                return {"repaired": self._wait_repaired(int_field(message, "entry"), _timeout_of(message))}
             case "fetch":
                 return self._handle_fetch(message)
             case _:

@@ -327,7 +327,7 @@ class Worker:
             reason = "" if exc.message in node_errors else exc.message
             raise
         finally:
-            ended: Message = {"op": "undump", "id": info.connection_id, "code": code, "error": reason}
+            ended: Message = {"op": "dump_ended", "id": info.connection_id, "code": code, "error": reason}
             self._try_send({**ended, "sent": channel.sent_bytes})
 
     def source_catch_up_index(self, seconds: float) -> int | None:
@@ -346,10 +346,10 @@ class Worker:
     def _repair(self, corruption: CorruptLogError) -> bool:
         """Ask the core to repair a corrupt segment, and return whether it did. Implements `retry.CorruptionHandler`."""
         try:
-            response = self.request("mend", _REPAIR_SECONDS, entry=corruption.segment or 0, within=_REPAIR_SECONDS)
+            response = self.request("repair", _REPAIR_SECONDS, entry=corruption.segment or 0, within=_REPAIR_SECONDS)
         except MySQLError:  # no answer in time
             return False
-        return response.get("mended") is True
+        return response.get("repaired") is True
 
     def _on_dump_start(self, dump: Dump) -> None:
         info, registration = dump.info, dump.info.registration

@@ -42,7 +42,8 @@ class Switch:
     """A pending source switch, committed together with the first data from the new source.
 
     So the metadata never names a source that has not responded, and an interrupted switch is atomic.
-    `settings`: the new value from `after_switch`. `endpoint`: the one that responded; it is tried first, to avoid timeouts.
+    `settings`: the new value from `after_switch`. `endpoint`: the one that responded; it is tried first, to avoid
+      timeouts.
     `accept_purged`: GTIDs that the source has purged and the log lacks count as executed and purged.
     `reset_log`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
     """

@@ -6,8 +6,8 @@ carries no secrets and is not reachable from the network. `archive.worker` defin
 Core to a serve process: ``accept`` (with a connected socket), ``evict`` (a replica has reconnected elsewhere),
 ``kill``, ``serving`` (``reason``: why not, or null), ``answer`` (to an ``ask``), ``stop``.
 Serve process to core: ``ready``, ``alive`` (every second, from its main thread), ``login``, ``closed``, ``dump``,
-``progress``, ``undump``, ``latency``, ``query_closed`` (a pass-through connection has ended), ``ask`` (replicas,
-processes, kill, query, purge, source, level, untold, mend, fetch).
+``progress``, ``dump_ended``, ``latency``, ``query_closed`` (a pass-through connection has ended), ``ask`` (replicas,
+processes, kill, query, purge, source, level, untold, repair, fetch).
 """
 
 from __future__ import annotations

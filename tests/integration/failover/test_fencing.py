@@ -18,7 +18,7 @@ from kingbus_node.demo.workload.ledger import TABLE
 
 
 @pytest.mark.long(but=MYSQL)
-def test_old_source_becomes_read_only_and_stops_events_after_hang(begin, release):
+def test_fenced_source_becomes_read_only_and_stops_events_after_hang(begin, release):
     stage = begin(release, nodes=1)
     source, candidate = stage.servers
     source.sql("SET GLOBAL event_scheduler = ON")

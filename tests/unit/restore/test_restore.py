@@ -28,7 +28,7 @@ from kingbus_node.source.settings import accepted_missing
     ),
     st.data(),
 )
-def test_restore_ends_where_a_linear_scan_would(flavor: Flavor, plan: list[str], data: st.DataObject) -> None:
+def test_restore_stops_where_a_linear_scan_would(flavor: Flavor, plan: list[str], data: st.DataObject) -> None:
     with archived(flavor, ["one", *plan]) as (settings, source, directory):
         number = data.draw(st.integers(1, len(source.commits)))
         gtid, at = source.commits[number - 1]

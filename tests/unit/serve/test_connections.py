@@ -87,7 +87,7 @@ def test_a_dump_is_reported_with_its_progress() -> None:
     (report,) = table.reports()
     assert (report.connection_id, report.uuid, report.server_id, report.user) == (number, "u", 7, "repl")
     assert (report.file, report.position, report.index, report.sent_bytes) == ("binlog.000002", 99, 5, 10)
-    table.apply_message(1, {"op": "undump", "id": number, "code": 1236, "sent": 12})
+    table.apply_message(1, {"op": "dump_ended", "id": number, "code": 1236, "sent": 12})
     assert table.reports() == []
     assert table.dump_errors == {1236: 1}
     assert table.sent_bytes_ended == 12
@@ -233,7 +233,7 @@ def test_replica_identity_falls_back_to_server_id_then_empty() -> None:
     table = ConnectionTable()
     for server_id in (7, 0):
         number = open_dump(table, 0, server_id=server_id)
-        table.apply_message(0, {"op": "undump", "id": number, "code": 0, "sent": 5})
+        table.apply_message(0, {"op": "dump_ended", "id": number, "code": 0, "sent": 5})
         open_dump(table, 0, server_id=server_id)
     assert [(report.identity, report.sent_before) for report in table.reports()] == [("server-7", 5), ("", 0)]
     assert table.sent_bytes() == 10
@@ -243,7 +243,7 @@ def test_disconnected_replica_history_is_bounded() -> None:
     table = ConnectionTable()
     for server_id in range(1, 1102):
         number = open_dump(table, 0, server_id=server_id)
-        table.apply_message(0, {"op": "undump", "id": number, "code": 1236, "sent": 1})
+        table.apply_message(0, {"op": "dump_ended", "id": number, "code": 1236, "sent": 1})
         table.apply_message(0, {"op": "closed", "id": number})
     assert len(table.disconnected_replicas()) == 1000
     assert table.sent_bytes() == 1101
@@ -251,7 +251,7 @@ def test_disconnected_replica_history_is_bounded() -> None:
 
 
 def disconnect(table: ConnectionTable, number: int, error: str = "") -> None:
-    table.apply_message(0, {"op": "undump", "id": number, "code": 1236 if error else 0, "error": error, "sent": 1})
+    table.apply_message(0, {"op": "dump_ended", "id": number, "code": 1236 if error else 0, "error": error, "sent": 1})
     table.apply_message(0, {"op": "closed", "id": number})
 
 
