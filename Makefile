@@ -162,7 +162,7 @@ explore: venv ## check the Raft core in every order of events, within small boun
 
 .PHONY: bench-quick
 bench-quick: venv servers ## scanning, ingest and serving, compared with reading from the source
-	$(PY) -m bench.quick $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.quick $(ARGS)
 
 .PHONY: bench-live
 bench-live: venv ## semi-sync commits and reader lag, compared with MySQL alone (ARGS="--help")
@@ -178,15 +178,15 @@ bench-pass-through: venv servers ## mysqldump through a node, compared with mysq
 
 .PHONY: bench-raft
 bench-raft: venv servers ## consensus and catch-up, compared with no Raft (ARGS="--megabytes 256")
-	$(PY) -m bench.raft $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.raft $(ARGS)
 
 .PHONY: bench-failover
 bench-failover: venv servers ## how long a replica waits when the leader changes (ARGS="--rounds 20")
-	$(PY) -m bench.failover $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.failover $(ARGS)
 
 .PHONY: bench-promotion
 bench-promotion: venv servers ## how long writes stop during a promotion (ARGS="--rounds 20")
-	$(PY) -m bench.promotion $(ARGS)
+	PYTHONPATH=tests $(PY) -m bench.promotion $(ARGS)
 
 .PHONY: bench-archive
 bench-archive: venv servers ## restore speed, and what an archive costs (ARGS="restore")

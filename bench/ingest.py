@@ -1,9 +1,9 @@
 """Compare one node's source reader and log with ``mysqlbinlog --raw`` to the same disk, in the same run.
 
-``python -m bench.ingest [--release mysql-9.7|mariadb-10.11] [--small MB] [--rows MB] [--folder DIR]``. A real server
-is filled once per workload; then both take turns reading its whole binlog. Ingest ends when everything is fsynced and
-committed. mysqlbinlog does not sync, so its files are synced afterwards, and both times are reported. TLS is off, as
-it is by default for a replica. Workloads:
+``PYTHONPATH=tests python -m bench.ingest [--release mysql-9.7|mariadb-10.11] [--small MB] [--rows MB] [--folder DIR]``.
+A real server is filled once per workload; then both take turns reading its whole binlog. Ingest ends when everything is
+fsynced and committed. mysqlbinlog does not sync, so its files are synced afterwards, and both times are reported. TLS
+is off, as it is by default for a replica. Workloads:
 
 small   transactions of 5 events of about 100 bytes, one row each
 rows    transactions of one row of 200 kB

@@ -1,6 +1,7 @@
 """Three local nodes for benchmarks. Each is a process with its own log that takes commands on standard input.
 
-``python -m bench.nodes --node I --ports P P P --directory D`` runs one of them; `Nodes` starts all three.
+``PYTHONPATH=tests python -m bench.nodes --node I --ports P P P --directory D`` runs one of them; `Nodes` starts all
+three.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """``make bench-quick``: the single-node benchmarks, each compared with the same work without Kingbus.
 
-``python -m bench.quick [--small MB] [--rows MB]`` runs the scanner on synthetic streams (`bench.scanner`), ingest
-against ``mysqlbinlog --raw`` (`bench.ingest`), and one raw reader against the source's own dump (`bench.serve`). Ratios
-carry over to other machines better than absolute figures; both sides are measured in turn, in the same run.
+``PYTHONPATH=tests python -m bench.quick [--small MB] [--rows MB]`` runs the scanner on synthetic streams
+(`bench.scanner`), ingest against ``mysqlbinlog --raw`` (`bench.ingest`), and one raw reader against the source's own
+dump (`bench.serve`). Ratios carry over to other machines better than absolute figures; both sides are measured in turn,
+in the same run.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Measure the cost of consensus on three local nodes, each a process with its own log, with every entry synced.
 
-``python -m bench.raft [--megabytes N] [--one-by-one N] [--small N] [--rows N] [--directory D]``. Each figure has a
+``PYTHONPATH=tests python -m bench.raft [--megabytes N] [--one-by-one N] [--small N] [--rows N] [--directory D]``. Each
+figure has a
 baseline without Raft from the same run: three processes that only write and sync the same bytes, one loopback socket,
 consecutive fdatasync calls (of one process, and of three at once), and ``mysqlbinlog --raw`` for catching up with a
 real source (`bench.catchup`). Ratios carry over to other machines better than absolute figures.

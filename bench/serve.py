@@ -1,9 +1,9 @@
 """Compare the speed at which a node and the real source serve one raw reader, in the same run.
 
-``python -m bench.serve [--release mysql-9.7|mariadb-10.11] [--small MB] [--rows MB] [--folder DIR]``. A real server is
-filled once per workload, and a node (with its own processes, as in production) fetches its binlog. A client that only
-receives then dumps the whole binlog from each in turn. Both send from the page cache, and must send the same number of
-bytes. The workloads are those of `bench.ingest`. Modes:
+``PYTHONPATH=tests python -m bench.serve [--release mysql-9.7|mariadb-10.11] [--small MB] [--rows MB] [--folder DIR]``.
+A real server is filled once per workload, and a node (with its own processes, as in production) fetches its binlog. A
+client that only receives then dumps the whole binlog from each in turn. Both send from the page cache, and must send
+the same number of bytes. The workloads are those of `bench.ingest`. Modes:
 
 file    by file and position, from the first file
 gtid    by an empty GTID set (MySQL) or position (MariaDB), so nothing is skipped
