@@ -116,7 +116,7 @@ class BinlogIndex:
     def _from_archive(
         self, state: LogState, files: Sequence[tuple[FileInfo, _Summary | None]], deadline: float
     ) -> dict[int, _Summary]:
-        """Return the summaries that `files` (newest first) lack and that only the archive has, by start index."""
+        """Return the missing summaries of archived files, keyed by start index. `files` is newest first."""
         if self._archived is None:
             return {}
         local = self._reader.first_local_index

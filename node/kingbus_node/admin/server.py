@@ -98,7 +98,7 @@ class AdminServer:
             logger.warning("the admin API is not encrypted, so its token can be read on the network: set admin.tls")
 
     def stop(self, timeout: float = 5.0) -> None:
-        """Finish the requests in progress, then stop the thread."""
+        """Give running requests a short time to finish, and wait up to `timeout` seconds for the thread to end."""
         if self._loop is not None:
             self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join(timeout)

@@ -69,7 +69,10 @@ def required_indexes(
 def readers_at_risk(
     readers: Iterable[DisconnectedReader], segments: Sequence[SegmentUse], policy: RetentionPolicy
 ) -> list[ReaderAtRisk]:
-    """Return the readers whose binlogs will be purged within a day at the current write rate, soonest first."""
+    """Return the disconnected readers whose binlogs will be purged within a day, soonest first.
+
+    Assumes the current write rate. Readers that have only just disconnected are skipped.
+    """
     kept = policy.keep_for_replicas_for if policy.keep_for_replicas else 0.0
     found = (
         ReaderAtRisk(r.id, r.user, max(0.0, kept - r.seconds, _time_to_expiry(r.index, segments, policy)))

@@ -138,7 +138,7 @@ class Channel:
     # -- sending -------------------------------------------------------------------------------------------------------
 
     def send(self, buffers: Sequence[Buffer]) -> None:
-        """Send all `buffers` in order, blocking. Without TLS nothing is copied; with TLS small buffers are joined.
+        """Send all `buffers` in order, blocking. Nothing is copied unless TLS or compression is on.
 
         Raises `DisconnectedError` or `PeerTimeoutError`. Part of the data may then have been sent, so every later send
         raises `DisconnectedError`.

@@ -283,7 +283,10 @@ class ManagedServer(ABC):
             yield "skips semi-sync while no replica is connected (wait_no_replica or wait_no_slave is OFF)"
 
     def _other_readers(self) -> tuple[str, ...]:
-        """Describe other readers of the binlog. They receive unacknowledged transactions, and may acknowledge them."""
+        """Return one message that names the binlog readers outside this cluster, or () if there are none.
+
+        Such readers receive unacknowledged transactions, and may acknowledge them.
+        """
         readers = self._readers()
         others = sorted({*readers} - self._cluster.accounts) or [
             name for name, is_ours in self._registered_replicas() if not is_ours
