@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import logging
+import os
 import selectors
 import socket
 import subprocess
@@ -23,7 +24,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
 
-from support.paths import TESTS
+from support.paths import ROOT, TESTS
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.processes import children, cpu_seconds
@@ -152,7 +153,8 @@ def readers(port: int, count: int, *, greedy: bool) -> Iterator[None]:
     """
     flags = ["--greedy"] * greedy
     command = [sys.executable, "-m", "bench.heartbeats", "--read", str(port), str(count), *flags]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd=TESTS) as process:
+    env = {**os.environ, "PYTHONPATH": f"{ROOT}{os.pathsep}{TESTS}"}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env) as process:
         assert process.stdin is not None
         assert process.stdout is not None
         try:
