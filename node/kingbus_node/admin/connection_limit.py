@@ -62,9 +62,8 @@ class ConnectionLimiter:
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
         ):
             try:
-                dual_stack = (
-                    address[0] == "::" and socket.has_dualstack_ipv6()
-                )  # dual-stack, like the node's other ports
+                # Dual-stack, like the node's other ports.
+                dual_stack = address[0] == "::" and socket.has_dualstack_ipv6()
                 listener = socket.create_server(
                     (str(address[0]), port), family=family, backlog=_BACKLOG, dualstack_ipv6=dual_stack
                 )

@@ -21,9 +21,8 @@ def _print_set(client: AdminClient, form: Format, name: str) -> None:
     response = {name: field(client.get("/v1/status?local=true"), "gtid", name)}
     if client.stale:
         click.echo(client.stale, err=True)
-    print_result(
-        response, form, printable(str(response[name] or "").replace("\n", ""))
-    )  # one line, for use in other commands
+    # One line, for use in other commands.
+    print_result(response, form, printable(str(response[name] or "").replace("\n", "")))
 
 
 @gtid.command("executed")

@@ -170,7 +170,7 @@ class Cluster:
 
     @property
     def waiting_for(self) -> str | None:
-        """What this node is waiting for (a quorum, or more voters), as a status message with advice; else None."""
+        """A status message with advice while this node waits for a quorum or for more voters; else None."""
         if not self.has_quorum_contact:
             return self._advice_if_new() or self._table.waiting_for()
         if not self.expected_voters:
@@ -202,7 +202,7 @@ class Cluster:
         """Call `listener` now and on every change: with a leader term when it is ready, and with None when it ends.
 
         A term is ready once all earlier commits are applied here and the expected voters have joined. Nothing more is
-        committed until the listener is told of its end. Listeners run in Raft's thread, and must not block or raise.
+        committed until the listener learns of its end. Listeners run in Raft's thread, and must not block or raise.
         """
         self._terms.add_term_listener(listener)
 

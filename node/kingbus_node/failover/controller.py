@@ -223,7 +223,7 @@ class FailoverController:
         return replace(_result(target, former, progress), already_done=True)
 
     def _is_writable(self, source: Address) -> bool:
-        """Return whether the source is writable and being read. Polls anew: it may have failed since the last poll."""
+        """Return whether the source is writable and being read. Polls again: it may have failed since the last poll."""
         if self._topology.polls.get(source, LastPoll()).failed:
             return False
         try:

@@ -115,9 +115,8 @@ class SourceProbe:
         if not self._unlogged_lock.acquire(timeout=seconds):
             return None
         try:
-            if (
-                self._unlogged[0] < asked_at
-            ):  # otherwise share a newer result: after a failover, all replicas ask at once
+            # Otherwise share a newer result: after a failover, all replicas ask at once.
+            if self._unlogged[0] < asked_at:
                 started = time.monotonic()
                 self._unlogged = started, self._query_unlogged(deadline)
             return self._unlogged[1]

@@ -67,7 +67,7 @@ class DurableProgress:
 
 @dataclass(frozen=True, slots=True)
 class PeerHistory:
-    """What a node remembers about a peer. It is sent to that peer, which can then detect that it has lost state.
+    """A node's record of a peer. It is sent to that peer, which can then detect that it has lost state.
 
     :param incarnations: the durable progress of each incarnation of the peer that the node has seen
     :param retired: the retired incarnations of all members; a 0 has no meaning here

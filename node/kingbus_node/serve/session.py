@@ -350,9 +350,8 @@ class Session:
                     break
                 step = login.proceed(self._channel.recv_packet(limits.LOGIN_PACKET))
         except (DisconnectedError, PeerTimeoutError, MalformedError):
-            if (
-                login.full_auth_requested
-            ):  # the client can already tell that the password was wrong, so count the failure
+            # The client can already tell that the password was wrong, so count the failure.
+            if login.full_auth_requested:
                 reason = "; ".join(filter(None, ("the client did not finish the login", hint)))
                 self._record_failure(access_denied(short_name, self.info.host, using_password=True), reason)
             raise

@@ -65,7 +65,7 @@ class NotCachedError(Refused):
 
 
 class Client(Protocol):
-    """What the authentication plugins need from the connection that is logging in (`connection._Client`)."""
+    """The connection that is logging in (`connection._Client`), as the authentication plugins see it."""
 
     settings: SourceSettings
     host: str

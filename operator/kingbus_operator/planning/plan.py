@@ -509,9 +509,8 @@ def _replace_lost_volumes(desired: Desired, observed: Observed, view: Quorum | N
         if not (claim.lost or claim.replace_requested) or claim.ordinal >= _target_size(desired, view):
             continue
         what = f"volume {claim.name} is {'lost' if claim.lost else 'marked for replacement'}"
-        force = (
-            pod is not None and pod.overdue and claim.replace_requested
-        )  # the annotation confirms that the host is lost
+        # The annotation confirms that the host is lost.
+        force = pod is not None and pod.overdue and claim.replace_requested
         if claim.terminating and (pod is None or pod.terminating) and not force:
             continue
         if name in alive and len(alive) < _target_size(desired, view):

@@ -85,9 +85,8 @@ class MariadbServer(ManagedServer):
         return False, self._access_mode(variables) is AccessMode.FENCED and is_read_only(variables)
 
     def _kill(self, sessions: Sequence[Session], deadline: float | None) -> None:
-        kills = " ".join(
-            f"KILL {session.id};" for session in sessions
-        )  # one batch: a thousand round trips would be slow
+        # One batch: a thousand round trips would be slow.
+        kills = " ".join(f"KILL {session.id};" for session in sessions)
         if kills:
             self.execute(
                 deadline, f"BEGIN NOT ATOMIC DECLARE CONTINUE HANDLER FOR {_IGNORED_KILL_ERRORS} BEGIN END; {kills} END"

@@ -84,9 +84,8 @@ class MysqlServer(ManagedServer):
         return AccessMode.READ_ONLY if variables.get("read_only") == "ON" else AccessMode.READ_WRITE
 
     def _read_gtids(self) -> tuple[GtidSet, ExecutedSet, MariadbState]:
-        committing = parse_gtid_owned(
-            self._query_value("SELECT @@GLOBAL.gtid_owned")
-        )  # must be read first: see `checks`
+        # Must be read first: see `checks`.
+        committing = parse_gtid_owned(self._query_value("SELECT @@GLOBAL.gtid_owned"))
         return committing, GtidSet.parse(self._query_value("SELECT @@GLOBAL.gtid_executed")), MariadbState()
 
     def _registered_replicas(self) -> list[tuple[str, bool]]:

@@ -67,9 +67,8 @@ class ServerStatus:
     blockers: tuple[str, ...] = ()  # why it cannot be the source
     upstream: Upstream | None = None
     commits_waiting: bool = False  # commits are waiting for an acknowledgement
-    out_of_connections: bool = (
-        False  # they also use up max_connections, so the cluster cannot connect to acknowledge them
-    )
+    # They also use up max_connections, so the cluster cannot connect to acknowledge them.
+    out_of_connections: bool = False
     unacknowledged: int = 0  # the number of commits that returned to clients without an acknowledgement
     disabled_events: (
         tuple[str, ...] | None

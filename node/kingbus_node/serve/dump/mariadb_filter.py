@@ -143,9 +143,8 @@ class MariadbFilter:
         self._old_replica = OldReplica(capability) if capability < MariadbCapability.GTID else None
         self._start = start if start is not None else Position()
         self._until = until
-        self._until_at_start = (
-            until is not None and not until.gtids
-        )  # the UNTIL position was reached before anything was sent
+        # The UNTIL position was reached before anything was sent.
+        self._until_at_start = until is not None and not until.gtids
         self._strict = strict
         self._executed = executed
         self._passed = MariadbState()  # sent or skipped by this dump; tracked while there is a position to reach

@@ -133,9 +133,8 @@ def find_start(reader: LogReader, replica_gtids: GtidSet) -> FileInfo:
         raise purged_gtids_error(replica_gtids, required - replica_gtids)
     file = reader.newest_file_where(lambda executed: isinstance(executed, GtidSet) and replica_gtids >= executed)
     if file is None:
-        raise purged_gtids_error(
-            replica_gtids, unavailable_gtids(reader) - replica_gtids
-        )  # a purge ran between the two checks
+        # A purge ran between the two checks.
+        raise purged_gtids_error(replica_gtids, unavailable_gtids(reader) - replica_gtids)
     return file
 
 

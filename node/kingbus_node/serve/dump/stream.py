@@ -543,9 +543,8 @@ class _Stream:
                 raise shutting_down()  # the client's GTIDs are checked against the gap when it reconnects
             request = self._dump.request
             if isinstance(gap, GtidSet) and not (gtids := decode_set(request.gtid_set)) >= gap:
-                raise purged_gtids_error(
-                    gtids, gap - gtids
-                )  # it also named a file, so its set was not checked at the start
+                # It also named a file, so its set was not checked at the start.
+                raise purged_gtids_error(gtids, gap - gtids)
             return
         raise purged_between(self._flavor, gap, file.name)
 

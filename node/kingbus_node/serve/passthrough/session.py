@@ -60,7 +60,7 @@ _REFRESH_MASTER: Final = 0x80  # the flag of COM_REFRESH that means RESET MASTER
 _OFFLINE_ALLOWED: Final = re.compile(
     rb"(?is)\s*(?:/\*.*?\*/\s*)*+(?:set\b|show\s++(?:\w++\s++)?(?:variables|warnings|collation)\b|select\b.*?[@(])"
 )
-"""What an offline session may run: the statements that precede a dump. ``SELECT 1`` fails, so that pools reconnect."""
+"""The statements of an offline session: those that precede a dump. ``SELECT 1`` fails, so that pools reconnect."""
 _OFFLINE_REFUSED: Final = re.compile(rb"(?i)gtid_executed|gtid_(?:binlog|current)_pos|\b(?:super_)?read_only")
 """Variables that the node could answer, but not with the source's current value."""
 
