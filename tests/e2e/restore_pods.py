@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import yaml
-from support.servers.documents import ROOT
+from support.paths import ROOT
 
 from e2e.helpers import Sandbox, environment, items, kubectl, try_kubectl
 from kingbus_operator.planning.observed import dig

@@ -10,7 +10,8 @@ from pathlib import Path
 
 from support.kube.binaries import ensure, kubernetes
 from support.kube.control_plane import control_plane, kubeconfig
-from support.servers.documents import ROOT, blocks
+from support.paths import ROOT
+from support.servers.documents import blocks
 from support.tools import helm
 
 RELEASED = ROOT / "tests/unit/operator/data/released-crd.yaml"

@@ -11,7 +11,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from support.servers.documents import ROOT, blocks
+from support.paths import ROOT
+from support.servers.documents import blocks
 
 from kingbus_node.demo.ports import ReservedPort
 

@@ -11,8 +11,9 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.paths import ROOT
 from support.servers.chain import SOURCE
-from support.servers.documents import ROOT, blocks
+from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.shell import MACHINES, Shell
 

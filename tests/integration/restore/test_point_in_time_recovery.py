@@ -15,9 +15,10 @@ from pathlib import Path
 import pytest
 import yaml
 from stress.restores import Restores, last_gtid, wait_applied, wait_gtids_archived
+from support.paths import ROOT
 from support.servers.archives import TINY_STORAGE, kingbus, restoring, wait_archived
 from support.servers.chain import SOURCE, Chain
-from support.servers.documents import ROOT, blocks
+from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 from support.servers.shell import Shell

@@ -6,7 +6,7 @@ import json
 
 import yaml
 from support import golden
-from support.servers.documents import ROOT
+from support.paths import ROOT
 
 INTRODUCTION = """\
 # BinlogCluster reference

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from support.servers.documents import ROOT
+from support.paths import ROOT
 
 
 def test_help_lists_every_target():

@@ -7,7 +7,7 @@ import typing
 
 import pytest
 from support import golden
-from support.servers.documents import ROOT
+from support.paths import ROOT
 from unit.serve.fakes import FakeNeighbours, FakeView
 
 from kingbus_node.ingest import variable_refresh
