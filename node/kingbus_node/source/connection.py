@@ -3,6 +3,7 @@
 PyMySQL speaks the protocol. This module chooses TLS and compression (`login` decides which server gets the password)
 and translates PyMySQL's errors. Only this module uses PyMySQL's internals: it supplies the socket, adds compression,
 which PyMySQL lacks, reads the reply to COM_REGISTER_SLAVE, and takes the socket back for the dump.
+Any release may change those internals, so pyproject.toml admits only the PyMySQL that the tests have checked.
 
 The password file is read on every connect, so a new password needs no restart. The password never appears in an error
 or a log line.
