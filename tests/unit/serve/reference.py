@@ -117,6 +117,7 @@ class MariadbDump:
     strict: bool = False
     ignore_duplicates: bool = False
     annotate: bool = False
+    stop_before: bool = False
     foreign: set[int] = field(default_factory=set)
 
     def _executed(self, files: Sequence[File]) -> MariadbState:
@@ -221,7 +222,7 @@ class MariadbDump:
                             del self.until[gtid.domain]
                             if not self.until:
                                 stopping = form
-                            if gtid.sequence > end.sequence:
+                            if gtid.sequence > end.sequence or self.stop_before:
                                 skip = form
                 if skip != "no":
                     if _ends(kind, event, skip):

@@ -182,6 +182,7 @@ positions = st.dictionaries(
     files=mariadb_files(),
     start=positions,
     until=st.one_of(st.none(), st.none(), positions),
+    stop_before=st.booleans(),
     strict=st.booleans(),
     ignore=st.booleans(),
     annotate=st.booleans(),
@@ -192,6 +193,7 @@ def test_mariadb_dump_skips_transactions_the_replica_has(
     files: list[File],
     start: dict[int, MariadbGtid],
     until: dict[int, MariadbGtid] | None,
+    stop_before: bool,
     strict: bool,
     ignore: bool,
     annotate: bool,
@@ -203,6 +205,7 @@ def test_mariadb_dump_skips_transactions_the_replica_has(
         "slave_connect_state": ",".join(map(str, start.values())).encode(),
         "slave_gtid_strict_mode": int(strict),
         "slave_gtid_ignore_duplicates": int(ignore),
+        "slave_gtid_until_before_gtids": int(stop_before),
     }
     if until is not None:
         variables["slave_until_gtid"] = ",".join(map(str, until.values())).encode()
@@ -210,7 +213,7 @@ def test_mariadb_dump_skips_transactions_the_replica_has(
         # File and position are ignored when there is a GTID position.
         answer = log.run(from_file(99, "no such file", flags), variables)
     expected, refused = MariadbDump(
-        files, dict(start), None if until is None else dict(until), strict, ignore, annotate
+        files, dict(start), None if until is None else dict(until), strict, ignore, annotate, stop_before
     ).outcome()
     assert answer.events == expected
     if refused is None:
@@ -220,6 +223,18 @@ def test_mariadb_dump_skips_transactions_the_replica_has(
         error = state_not_found() if refused.gtid is None else texts[refused.reason](refused.gtid)
         assert answer.message == error.message
     assert answer.sequences == [number % 256 for number in range(1, len(answer.sequences) + 1)]
+
+
+@pytest.mark.parametrize(("stop_before", "sent"), [(0, 2), (1, 1)])
+def test_until_sql_before_gtids_withholds_the_named_transaction(stop_before: int, sent: int, tmp_path: Path) -> None:
+    head = [description("10.11.19-MariaDB", 0), MAKER.event(_T.GTID_LIST, MariadbState().encode() + bytes(2))]
+    groups = [event for sequence in (1, 2, 3) for event in mariadb_group(MariadbGtid(0, 1, sequence), 0)]
+    until = {"slave_connect_state": b"", "slave_until_gtid": b"0-1-2", "slave_gtid_until_before_gtids": stop_before}
+    with ServedLog(tmp_path, Flavor.MARIADB) as log:
+        log.importer.events("binlog.000001", with_positions([*head, *groups]))
+        answer = log.run(from_file(flags=0), {**CAPABLE, **until})
+    assert answer.error is None
+    assert [event[4] for event in answer.events].count(_T.MARIADB_GTID) == sent
 
 
 def test_strict_mode_ignores_gap_after_until_gtid(tmp_path: Path) -> None:

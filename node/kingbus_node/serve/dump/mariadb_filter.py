@@ -11,7 +11,8 @@ The rules follow MariaDB 10.11.19 (`send_event_to_slave` in sql/sql_repl.cc):
    Then the log must have the replica's GTID. If not, MariaDB refuses permanently. Here the GTID may still be on its
    way, so the replica is asked to reconnect and then goes through the usual checks.
 4. With START SLAVE UNTIL master_gtid_pos, groups after that position are skipped, as are domains that it does not name.
-   When all its domains have reached it, the stream ends with a GTID_LIST that says so.
+   When all its domains have reached it, the stream ends with a GTID_LIST that says so. With UNTIL SQL_BEFORE_GTIDS
+   (MariaDB 11.8.9), the groups at that position are skipped too. The replica relies on this: it checks nothing itself.
 5. ANNOTATE_ROWS (the statement text) is sent only to clients that ask for it or cannot handle a gap in its place. A
    replica that predates GTIDs gets substitutes for the events that it does not understand (`old_replicas`).
 6. FORMAT_DESCRIPTION events keep their creation time once the replica's position has been reached.
@@ -130,11 +131,13 @@ class MariadbFilter:
         annotate: bool,
         start: Position | None = None,
         until: Position | None = None,
+        stop_before: bool = False,
         strict: bool = False,
         capability: int = MariadbCapability.GTID,
         executed: Callable[[], MariadbState] = MariadbState,
     ) -> None:
         """`annotate`: the client asked for ANNOTATE_ROWS events. `start` is None for a dump by file and position.
+        `stop_before`: the groups that `until` names are not sent.
         `executed` returns the log's current GTID state, to check domains that were unknown at the start (rule 3).
         """
         self._artificial = artificial
@@ -143,6 +146,7 @@ class MariadbFilter:
         self._old_replica = OldReplica(capability) if capability < MariadbCapability.GTID else None
         self._start = start if start is not None else Position()
         self._until = until
+        self._stop_before = stop_before
         # The UNTIL position was reached before anything was sent.
         self._until_at_start = until is not None and not until.gtids
         self._strict = strict
@@ -267,7 +271,7 @@ class MariadbFilter:
                 continue
             first = int(reached[0])
             wanted[in_domain[in_domain < first]] = True
-            wanted[first] = int(gtids.sequence[first]) == gtid.sequence
+            wanted[first] = not self._stop_before and int(gtids.sequence[first]) == gtid.sequence
             last = max(last, first)
             del until.gtids[domain]
         groups.skip |= ~wanted

@@ -61,6 +61,7 @@ def start_by_gtid_position(
         annotate=annotate,
         start=start,
         until=until,
+        stop_before=bool(info.int_variable("slave_gtid_until_before_gtids")),
         strict=bool(info.int_variable("slave_gtid_strict_mode")),
         capability=info.int_variable("mariadb_slave_capability") or 0,
         executed=lambda: _as_state(reader.state().executed),
