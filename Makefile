@@ -82,6 +82,10 @@ test-deploy: venv programs ## test the chart with helm
 test-clients: venv servers ## test every client, including those that must be built (needs go, mvn and npm)
 	$(PY) -m pytest tests/clients --all-clients --timeout=900 $(ARGS)
 
+.PHONY: test-conda
+test-conda: venv servers ## run `kingbus demo --check` on conda-forge's Python 3.11 and 3.14 (ARGS="--flavor mariadb")
+	PYTHONPATH=tests $(PY) -m support.tools.conda_python $(ARGS)
+
 .PHONY: test-pods
 test-pods: venv servers programs ## test the deployed operator with real nodes as pods (root only)
 	$(PY) -m pytest tests/operator/test_real_pods.py --on-request --timeout=1800 $(ARGS)

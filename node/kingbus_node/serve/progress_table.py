@@ -11,6 +11,8 @@ import os
 from collections import deque
 from typing import Final
 
+from kingbus_node.util.memory_file import create_memory_file
+
 _WORD: Final = 8  # bytes; an aligned store of this size is not torn
 
 
@@ -34,7 +36,7 @@ class ProgressTable:
     @classmethod
     def create(cls, slots: int) -> ProgressTable:
         """Create a table of zeros. Raises OSError."""
-        fd = os.memfd_create("kingbus-progress")
+        fd = create_memory_file("kingbus-progress")
         try:
             os.ftruncate(fd, slots * _WORD)
             return cls(fd)

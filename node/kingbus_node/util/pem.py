@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from kingbus_node.util import text_files
+from kingbus_node.util.memory_file import create_memory_file
 
 
 def read_pem(path: Path) -> bytes:
@@ -48,7 +49,7 @@ def _for_openssl(path: Path) -> Iterator[Path]:
     if pem == path.read_bytes():
         yield path
         return
-    with os.fdopen(os.memfd_create("pem"), "wb") as file:
+    with os.fdopen(create_memory_file("pem"), "wb") as file:
         file.write(pem)
         file.flush()
         yield Path(f"/proc/self/fd/{file.fileno()}")

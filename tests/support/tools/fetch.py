@@ -9,7 +9,7 @@ from kingbus_node.demo.servers import releases
 from kingbus_node.demo.servers.instance import data_template
 from support.kube import binaries
 from support.servers import minio, object_store
-from support.tools import ToolMissing, browser, haproxy, helm, percona, prometheus
+from support.tools import ToolMissing, browser, conda_python, haproxy, helm, percona, prometheus
 
 
 def fetch_all() -> None:
@@ -19,6 +19,8 @@ def fetch_all() -> None:
     for fetch in (binaries.ensure, helm.ensure, object_store.program, minio.program, prometheus.ensure, haproxy.ensure):
         fetch()
     percona.ensure()
+    for version in conda_python.VERSIONS:
+        conda_python.ensure(version)
     if os.geteuid() == 0:  # only root can run it
         browser.ensure()
 
