@@ -37,6 +37,7 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
+from kingbus_node.failover.history import last_failover, later_promotion
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController
@@ -44,7 +45,7 @@ from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import UsersFileCheck, replication_user
-from kingbus_node.source.settings import override_warnings
+from kingbus_node.source.settings import first_endpoint, override_warnings
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -115,6 +116,7 @@ class NodeBackend:
         replicas, readiness = self.replicas(), self.readiness()
         state, stats = log.state, log.stats()
         certificates = {tls.cert for tls in (config.raft.tls, config.serve.tls, config.source.tls, config.admin.tls)}
+        endpoint = str(first_endpoint(config, state.metadata))
         return Status(
             node=config.node.name,
             role=admin_status.own_role(cluster, members),
@@ -155,6 +157,10 @@ class NodeBackend:
             unreadable=self._archive_read_error(),
             users_error=self.users_file.problem(),
             failover=config.source.failover.mode,
+            servers=self.failover.servers() if cluster.is_leader else (),
+            next_failover=self.failover.next_failover() if cluster.is_leader else None,
+            last_failover=last_failover(state.metadata, endpoint),
+            later_promotion=later_promotion(state.metadata, endpoint),
             query_connections=QueryConnections(
                 self.supervisor.query_connection_count(), config.serve.max_query_connections
             ),

@@ -31,10 +31,14 @@ _PUBLISHED_NAMES: Final = {
 
 SCHEMAS: Final[Mapping[str, str]] = {
     "Candidate": "A server that is configured as a possible next source.",
+    "LastFailover": "The last replacement of a source that had failed.",
+    "LastPromotion": "A promotion that has finished.",
     "Losing": "A disconnected reader that needs binlogs which will be purged within a day.",
+    "NextFailover": "What Kingbus will do about a source that is failing.",
     "Primary": "The server that takes writes, and the candidates for promotion.",
     "Promoted": "The result of a promotion, or of its dry run.",
     "Protection": "Whether the source could fail now without losing a commit, and a candidate could replace it.",
+    "ServerHealth": "The state of a managed server: the source or a candidate.",
     "Source": "The state of replication from the source.",
     "SourceDetails": "The source's settings and replication status.",
     "SourceSettings": "The source settings that are stored in the cluster. See `source` in the configuration.",
@@ -108,6 +112,19 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "executed": "All transactions that the log contains or once contained, as in `gtid_executed`.",
         "purged": "The executed transactions that are in no binlog file, as in `gtid_purged`.",
     },
+    "LastFailover": {
+        "time": "The Unix time of the switch to the new source.",
+        "former": "The source that failed.",
+        "to": "The server that replaced it.",
+        "reason": "What was wrong with the source.",
+        "automatic": "Kingbus started the failover, and not a command.",
+        "protected": "The source was protected, so no commit that a client saw succeed was lost.",
+    },
+    "LastPromotion": {
+        "time": "The Unix time at which the promotion finished.",
+        "former": "The previous source.",
+        "to": "The server that replaced it.",
+    },
     "Losing": {
         "id": "The reader's ID, as in the list of replicas.",
         "user": "The account that the reader used.",
@@ -137,6 +154,12 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "transactions": "Complete transactions received from the source per second.",
         "lag_seconds": "The lag behind the source; null if unknown.",
         "commit_seconds": "The average time until a quorum had a batch on disk; null if there was no batch.",
+    },
+    "NextFailover": {
+        "state": "`waiting` for `source.failover.after` to pass, `running` a promotion, or `blocked` by `reason`.",
+        "text": "The same as a sentence.",
+        "seconds": "The time until the failover starts; null unless it is being counted down.",
+        "reason": "Why automatic failover is blocked; empty if it is not.",
     },
     "Primary": {
         "server": "The source's HOST:PORT.",
@@ -201,6 +224,14 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "by_gtid": "The replica requests binlogs by GTID, not by file and position.",
         "only_there": "Errant transactions: GTIDs of a current or former source that the replica has and the cluster "
         "does not. MySQL only.",
+    },
+    "ServerHealth": {
+        "server": "The server's address.",
+        "role": "A former source is a candidate too.",
+        "state": "`detached`: neither the source nor a replica. `refused`: it runs, but cannot be polled. `unknown`: "
+        "the leader has not polled it yet.",
+        "error": "Why it cannot be polled; empty if it can.",
+        "errant_gtids": "Its transactions that are not in the log; empty if there are none, or if it cannot be polled.",
     },
     "Source": {
         "endpoint": "The source's HOST:PORT.",
@@ -276,6 +307,12 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "unreadable": "Why this node cannot read binlogs from the archive; empty if it can.",
         "users_error": "Why this node rejected its changed users file; empty if it did not.",
         "failover": "This node's `source.failover.mode`: `off`, `manual` or `automatic`.",
+        "servers": "The managed servers; empty if `source.failover` is not configured.",
+        "next_failover": "Whether and when Kingbus will replace the source; null while the source works, or if that "
+        "is left to an administrator.",
+        "last_failover": "The last failover; null if there was none.",
+        "later_promotion": "The last promotion, if it came after `last_failover`: a switchover, or any promotion by a "
+        "leader of an earlier release.",
         "query_connections": "This node's pass-through connections to the source.",
     },
     "Step": {

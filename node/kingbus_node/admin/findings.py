@@ -45,12 +45,14 @@ def merge(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def summarize(findings: Sequence[Finding]) -> str:
-    """Return one line of at most `SUMMARY_LENGTH` characters about the first finding, which must exist."""
+    """Return one line of at most `SUMMARY_LENGTH` characters about the first finding, which must exist. It counts all
+    the others, because each of them is listed.
+    """
     first = findings[0]
     if len(findings) == 1 and shorten(str(first)) == str(first):
         return str(first)
     nodes = sorted({node for finding in findings if finding.summary == first.summary for node in finding.nodes})
-    others = len({finding.summary for finding in findings}) - 1
+    others = len(findings) - 1
     more = f" (and {others} more problem{'s' * (others > 1)})" if others else ""
     limit = SUMMARY_LENGTH - len(more)
     line = ": ".join(filter(None, (", ".join(nodes), first.summary)))

@@ -6,10 +6,12 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, HealthState, Member, Status
+from kingbus_node.failover.outlook import ServerHealth
 from kingbus_node.failover.protection import COMMITS_WAIT, NOT_POLLED_YET, WAS_PROTECTED
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED_AFTER
@@ -25,6 +27,7 @@ _MAX_LISTED: Final = 3
 _MAX_CLOCK_SKEW: Final = 60.0
 _DAY: Final = 86400.0
 _EXPIRY_WARNING: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
+_RETIRE_ADVICE: Final = "retire it (docs/failover.md#retire-a-server)"
 _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-while-the-cluster-is-down"
 
 
@@ -93,8 +96,9 @@ def _findings(status: Status) -> Iterator[Finding]:
     """Yield the findings of a node that has a quorum and a leader, the most serious first."""
     nodes = [status.node]
     if status.role == "leader":
-        yield from _source_findings(status)
+        yield from _with_next_failover(status, list(_source_findings(status)))
         yield from _member_findings(status.members)
+        yield from _server_findings(status.servers)
         yield from _binlog_findings(status)
     if status.suspended:
         advice = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
@@ -138,15 +142,45 @@ def _source_findings(status: Status) -> Iterator[Finding]:
         yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source")
     protected = status.protected
     if protected is not None and protected.state == "unprotected" and NOT_POLLED_YET not in protected.reasons:
+        # `assess` reports the first; the second is no problem; `_with_next_failover` reports the third.
+        reported = (COMMITS_WAIT, WAS_PROTECTED, status.next_failover and status.next_failover.reason)
         for reason in protected.reasons:
-            if reason not in (COMMITS_WAIT, WAS_PROTECTED):  # `assess` reports the first; the second is no problem
+            if reason not in reported:
                 yield Finding("the source is not protected", reason)
     if (skew := abs(source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:
         yield Finding(f"the clocks of {status.node} and of the source are {skew:.0f} s apart")
 
 
+def _with_next_failover(status: Status, findings: list[Finding]) -> list[Finding]:
+    """Add to the first finding about the source whether and when Kingbus will fail over."""
+    if status.next_failover is None or not findings:
+        return findings
+    first, *others = findings
+    return [replace(first, advice=". ".join(filter(None, (status.next_failover.text, first.advice)))), *others]
+
+
+def _server_findings(servers: Iterable[ServerHealth]) -> Iterator[Finding]:
+    """Yield a finding for each managed server that needs work, except the source, which has findings of its own."""
+    for server in servers:
+        if server.role == "source":
+            continue
+        name = f"the {server.role} {server.server}"
+        if server.state == "down":
+            yield Finding(f"{name} is down", server.error, f"Start it, or {_RETIRE_ADVICE}")
+        elif server.state == "refused":
+            yield Finding(f"{name} cannot be polled", server.error, f"Fix that, or {_RETIRE_ADVICE}")
+        elif server.errant_gtids:
+            advice = f"Rebuild it (docs/failover.md#the-former-source), or {_RETIRE_ADVICE}"
+            yield Finding(f"{name} has errant transactions", server.errant_gtids, advice)
+        elif server.state == "detached":
+            advice = f"Run `kingbus source rejoin {server.server}`, or {_RETIRE_ADVICE}"
+            yield Finding(f"{name} is not a replica", advice=advice)
+
+
 def _source_advice(status: Status) -> str:
     """Return advice to fail over or switch the source, or "" if that would not help or the error has its own advice."""
+    if status.next_failover is not None:
+        return ""  # Kingbus acts by itself, or says what stops it and what to do
     if status.source.state == "refused" and not status.source.missing:
         return ""  # the server responds: its login or settings need fixing, and another server would not help
     if any(hint in str(status.source.error) for hint in ("kingbus ", "docs/")):

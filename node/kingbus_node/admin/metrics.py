@@ -117,6 +117,17 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     known = protected is not None and protected.state != "off"
     yield gauge("source_protected", text, protected.state == "protected" if protected is not None and known else None)
 
+    servers = status.servers
+    text = "Managed servers, the source included, that cannot be polled. Leader only, with source.failover on."
+    down = sum(server.state in ("down", "refused") for server in servers)
+    yield gauge("managed_servers_down", text, down if servers else None)
+    text = "Managed servers that have errant transactions. Leader only, with source.failover on."
+    errant = sum(bool(server.errant_gtids) for server in servers)
+    yield gauge("managed_servers_errant", text, errant if servers else None)
+    text = "When a failed source was last replaced, as Unix time. A switchover does not count."
+    failover = status.last_failover
+    yield gauge("source_last_failover_timestamp_seconds", text, None if failover is None else failover.time)
+
     archive = status.archive
     text = "Seconds that binlogs have waited for upload, beyond archive.interval. Leader only, with an archive."
     yield gauge("archive_lag_seconds", text, None if archive is None else archive.lag_seconds)

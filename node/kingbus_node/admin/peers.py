@@ -26,7 +26,7 @@ logger = logging.getLogger(__name__)
 HOP: Final = "Kingbus-Forwarded-By"  # marks a request that a node makes for a client; holds the node's name
 
 _TIMEOUT: Final = 1.5  # per peer, so that a hung node does not block the others' responses
-_LEADER_FIELDS: Final = ("source", "members", "protected", "archive", "losing")
+_LEADER_FIELDS: Final = ("source", "members", "protected", "servers", "next_failover", "archive", "losing")
 """The status fields that are taken from the leader."""
 _RECENT: Final = 86400.0
 _MAX_ROTATE: Final = 100  # bytes of the ROTATE event that ends a file; transactions are hardly ever this short

@@ -13,6 +13,8 @@ from typing import Literal, Protocol
 
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.findings import Finding
+from kingbus_node.failover.history import LastFailover, LastPromotion
+from kingbus_node.failover.outlook import NextFailover, ServerHealth
 from kingbus_node.failover.protection import Protection
 from kingbus_node.ingest.status import Source
 from kingbus_node.retention.disconnected_replicas import ReaderAtRisk
@@ -140,8 +142,8 @@ class QueryConnections:
 class Status:
     """The status of the cluster, as one node sees it.
 
-    ``source``, ``members``, ``protected``, ``archive`` and ``losing`` come from the leader. ``replicas`` and
-    ``verdict`` are merged from all nodes.
+    ``source``, ``members``, ``protected``, ``servers``, ``next_failover``, ``archive`` and ``losing`` come from the
+    leader. ``replicas`` and ``verdict`` are merged from all nodes.
     """
 
     node: str
@@ -178,6 +180,10 @@ class Status:
     users_error: str = ""
     query_connections: QueryConnections | None = None
     failover: str = "off"
+    servers: Sequence[ServerHealth] = ()
+    next_failover: NextFailover | None = None
+    last_failover: LastFailover | None = None
+    later_promotion: LastPromotion | None = None
 
 
 @dataclass(frozen=True, slots=True)

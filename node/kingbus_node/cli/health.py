@@ -32,7 +32,8 @@ class Health:
             healthy = self.state == "healthy"
             self.state, self.text = ("degraded", skipped) if healthy else (self.state, f"{skipped}; {self.text}")
         findings = merge(findings)
-        summary = shorten(printable(summarize(findings) if findings else self.text))  # escaping lengthens it
+        # Escape first: it lengthens the line, and shortening that afterwards would cut off the count of problems.
+        summary = summarize([_escaped(finding) for finding in findings]) if findings else shorten(self.text)
         self.headline = f"{self.state.capitalize()}: {summary}"
         self.details = [line for finding in findings if (line := printable(str(finding))) != summary]
         self._printed = "; ".join(map(str, findings))
@@ -54,6 +55,11 @@ class Health:
     def _was_printed(self, clauses: str) -> bool:
         """Return whether `clauses` were printed as whole clauses, not just as a part of one."""
         return not clauses or bool(re.search(rf"(?:^|[:;] ){re.escape(clauses)}(?:$|[:;.] )", self._printed))
+
+
+def _escaped(finding: Finding) -> Finding:
+    nodes = [printable(node) for node in finding.nodes]
+    return Finding(printable(finding.summary), printable(finding.reason), printable(finding.advice), nodes)
 
 
 def break_first_line(message: str) -> str:

@@ -29,6 +29,7 @@ from kingbus_node.cli.output import (
     show,
     size,
     text,
+    utc,
 )
 from kingbus_node.cli.replicas import add_connected
 from kingbus_node.util.units import parse_duration
@@ -146,6 +147,7 @@ def report(response: object) -> Report:
             "Error": health.join_unprinted([error]) if (error := field(source, "error")) else "-",
             **{f"Warning {number}": text(item) for number, item in enumerate(items(field(source, "warnings")), 1)},
             **_protection_rows(field(response, "protected"), health),
+            **_promotion_rows(field(response, "last_failover"), field(response, "later_promotion")),
             **({"Archive": format_recoverable(archived)} if (archived := field(response, "archive")) else {}),
             **_passthrough_rows(field(response, "query_connections")),
             **({"Not in effect": overruled} if overruled else {}),
@@ -180,6 +182,23 @@ def _protection_rows(protected: object, health: Health) -> dict[str, str]:
         return {}
     reasons = health.join_unprinted(items(field(protected, "reasons")))
     return {"Protected": "yes" if state == "protected" else f"no: {reasons}"}
+
+
+def _promotion_rows(failover: object, promotion: object) -> dict[str, str]:
+    rows = {}
+    if failover:
+        how = "automatic" if field(failover, "automatic") else "by command"
+        loss = "" if field(failover, "protected") else ", possible loss accepted"
+        reason = text(field(failover, "reason"))
+        rows["Last failover"] = f"{_format_promotion(failover)} ({how}{loss}): {reason}"
+    if promotion:
+        rows["Last promotion"] = _format_promotion(promotion)
+    return rows
+
+
+def _format_promotion(promotion: object) -> str:
+    former, to = (text(field(promotion, name)) for name in ("former", "to"))
+    return f"{utc(field(promotion, 'time'))} from {former} to {to}"
 
 
 def _passthrough_rows(connections: object) -> dict[str, str]:

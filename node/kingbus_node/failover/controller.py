@@ -31,7 +31,9 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
+from kingbus_node.failover.history import settle_failover
 from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.outlook import NextFailover, ServerHealth, next_failover, server_health
 from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message
 from kingbus_node.failover.protection import (
     COMMITS_WAIT,
@@ -39,6 +41,7 @@ from kingbus_node.failover.protection import (
     NOT_POLLED_YET,
     WAS_PROTECTED,
     Protection,
+    Reason,
     stored_list,
     unprotected_reasons,
 )
@@ -92,7 +95,8 @@ class FailoverController:
         self._closing = False
         self._woken = False
         self._progress_by_id: dict[int, Progress] = {}
-        self._last_error = ""
+        self._errors: list[str] = []  # of the last round
+        self._failover_refusal: str | None = None  # why the last round started no automatic failover
         self._thread = threading.Thread(target=self._run, name="failover", daemon=True)
 
     def start(self) -> None:
@@ -146,9 +150,15 @@ class FailoverController:
                 reasons.append(WAS_PROTECTED)
         elif not reasons:
             reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
-        if self._last_error:
-            reasons.append(self._last_error)
+        reasons += self._errors
         return Protection("unprotected" if reasons else "protected", reasons)
+
+    def servers(self) -> list[ServerHealth]:
+        return server_health(self._topology)
+
+    def next_failover(self) -> NextFailover | None:
+        voters = sum(member.role != "learner" for member in self._cluster.members())
+        return next_failover(self._topology, self._ingest.status(), voters, self._failover_refusal)
 
     def _ingest_problems(self) -> Iterator[str]:
         """Yield why a source that answers gets no acknowledgements."""
@@ -281,7 +291,7 @@ class FailoverController:
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} is already the source")
         chosen = next((c for c in candidates if c.server == str(target)), None)
         # Lag is no obstacle here: the promotion waits for the candidate to catch up.
-        if chosen is not None and (reasons := [c for c in chosen.reasons if not c.startswith("is behind")]):
+        if chosen is not None and (reasons := [c for c in chosen.reasons if c is not Reason.BEHIND]):
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
         return target
 
@@ -356,12 +366,14 @@ class FailoverController:
         while not self._is_over(leader_term) and self._topology.settings() == settings:
             self._topology.sample_gtids()
             problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
-            if problems and "; ".join(problems) != self._last_error:
+            if problems and problems != self._errors:
                 logger.warning("managed servers: %s", "; ".join(problems))
-            self._last_error = "; ".join(problems)
+            self._errors = problems
             self._sleep(leader_term, _ROUND_INTERVAL)
+        self._errors, self._failover_refusal = [], None  # they would be stale when this node leads again
 
     def _tasks(self) -> Iterator[Callable[[LeaderTerm], None]]:
+        yield self._settle_failover
         if not self._topology.is_managed:
             yield from (self._clear_metadata, self._reconciler.record_polls, self._reconciler.record_protection)
             return
@@ -378,7 +390,18 @@ class FailoverController:
         # the new source may fail before it is writable
         is_named = promotion is None or promotion.to == str(self._topology.source())
         if is_named and self._topology.config.source.failover.mode == "automatic":
-            yield self._reconciler.fail_over_if_down
+            yield self._fail_over_if_down
+
+    def _fail_over_if_down(self, leader_term: LeaderTerm) -> None:
+        try:
+            self._reconciler.fail_over_if_down(leader_term)
+        except (SourceError, CommandRejected) as error:
+            self._failover_refusal = str(error)
+            raise
+        self._failover_refusal = None
+
+    def _settle_failover(self, leader_term: LeaderTerm) -> None:
+        self._topology.record(leader_term, settle_failover(self._topology.state.metadata, str(self._topology.source())))
 
     def _clear_metadata(self, leader_term: LeaderTerm) -> None:
         """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""

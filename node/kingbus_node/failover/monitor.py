@@ -15,7 +15,7 @@ from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source.connection import Interrupter, QueryError
-from kingbus_node.source.errors import SourceError
+from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -33,11 +33,16 @@ class LastPoll:
     status: ServerStatus | None = None
     error: str | None = _NOT_POLLED  # why polling has failed since then
     at: float = 0.0  # when the poll began, as `time.monotonic`
+    refused: bool = False  # `error` is a refusal, such as of the login, so the server is running
 
     @property
     def current(self) -> ServerStatus | None:
         """The server's status, if the last poll succeeded and is not stale."""
-        return self.status if self.error is None and self.age < _STALE_AFTER else None
+        return self.status if self.error is None and not self.is_stale else None
+
+    @property
+    def is_stale(self) -> bool:
+        return self.age >= _STALE_AFTER
 
     @property
     def failed(self) -> bool:
@@ -104,7 +109,7 @@ class _Poller:
                     )
                     server.raise_max_connections()
             except SourceError as error:
-                self._fail(str(error))
+                self._fail(str(error), refused=isinstance(error, Refused))
                 if server is not None:
                     server.close()
                     server = None
@@ -127,11 +132,11 @@ class _Poller:
             return server.binlog_filters()
         return None
 
-    def _fail(self, error: str) -> None:
+    def _fail(self, error: str, *, refused: bool = False) -> None:
         poll = self.last_poll
         if error != poll.error and not self._closed:
             logger.info("cannot poll %s: %s", self._endpoint, error)
-        self.last_poll = replace(poll, error=error)
+        self.last_poll = replace(poll, error=error, refused=refused)
 
 
 def _account_problem(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> str | None:

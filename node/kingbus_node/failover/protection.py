@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
@@ -41,6 +42,12 @@ KEY_BOOTS: Final = "unproven_boots"
 """
 KEY_SKIPPED: Final = "lack"
 """MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions."""
+
+
+class Reason(StrEnum):
+    """The members of `Candidate.reasons` that code tells apart from the others."""
+
+    BEHIND = "is behind the cluster by more than 10 s"
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +86,9 @@ def candidate_problems(
     if status is None:
         yield f"cannot be polled: {poll.error}" if poll.failed else poll.error or "is not responding"
         return
+    if state.flavor not in (None, status.flavor):  # their GTIDs cannot be compared
+        yield "is not of the source's flavor: MySQL and MariaDB cannot replace each other"
+        return
     yield from filter(None, (*status.blockers, *status.other_readers, status.backup))
     if unfenced := why_starts_unfenced(endpoint, status, state):
         yield unfenced
@@ -100,7 +110,7 @@ def candidate_problems(
     if errant := status.errant_gtids(log_gtids, unlogged_gtids(state)):
         yield f"has errant transactions: {errant}"
     elif earlier and status.unapplied_gtids(earlier):
-        yield "is behind the cluster by more than 10 s"
+        yield Reason.BEHIND
 
 
 def why_not_replica(status: ServerStatus, state: LogState) -> str | None:

@@ -189,7 +189,7 @@ def test_health_of_older_nodes_is_merged_by_text():
 def test_same_problem_on_several_nodes_is_one_finding():
     reasons = {"a": "its disk is full", "b": "its disk is full", "c": "its disk failed"}
     health = combine(asdict(assess(replace(FOLLOWER, node=node, suspended=why))) for node, why in reasons.items())
-    assert health.summary == "a, b, c: cannot store new binlogs"
+    assert health.summary == "a, b, c: cannot store new binlogs (and 1 more problem)"
     assert list(map(str, health.findings)) == [
         f"a, b: cannot store new binlogs: its disk is full. {FREE_SPACE}",
         "c: cannot store new binlogs: its disk failed",

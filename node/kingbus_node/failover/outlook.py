@@ -1,0 +1,111 @@
+"""What status says about the managed servers: the state of each, and what happens next to a source that has failed."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.protection import KEY_SERVER_IDS
+from kingbus_node.failover.state import Promotion
+from kingbus_node.failover.topology import Topology
+from kingbus_node.source.metadata import source_identity
+from kingbus_node.source.reader import SourceState, SourceStatus
+from kingbus_node.util.addresses import Address
+
+_OVERDUE: Final = 3.0
+"""Seconds without an answer after which a server, which is polled every second, has missed a poll."""
+
+ServerState = Literal["up", "detached", "down", "refused", "unknown"]
+
+
+@dataclass(frozen=True, slots=True)
+class ServerHealth:
+    """The state of a managed server."""
+
+    server: str
+    role: Literal["source", "former source", "candidate"]
+    state: ServerState
+    error: str = ""
+    errant_gtids: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class NextFailover:
+    """What Kingbus will do about a source that has failed."""
+
+    state: Literal["waiting", "running", "blocked"]
+    text: str
+    seconds: float | None = None
+    reason: str = ""
+
+
+def server_health(topology: Topology) -> list[ServerHealth]:
+    """Return the state of each managed server; an empty list while this node does not poll them."""
+    polls = topology.polls
+    source = topology.source()  # after the polls: a new source's own commits must not count as errant
+    return [_server_health(topology, endpoint, poll, source) for endpoint, poll in polls.items()]
+
+
+def _server_health(topology: Topology, endpoint: Address, poll: LastPoll, source: Address) -> ServerHealth:
+    name, status, state = str(endpoint), poll.current, topology.state
+    known = state.metadata.get(KEY_SERVER_IDS)
+    is_former = isinstance(known, dict) and any(isinstance(item, list) and name in item for item in known.values())
+    role: Literal["source", "former source", "candidate"] = (
+        "source" if endpoint == source else "former source" if is_former else "candidate"
+    )
+    if poll.failed:
+        return ServerHealth(name, role, "refused" if poll.refused else "down", str(poll.error))
+    if poll.is_stale:
+        return ServerHealth(name, role, "down", f"{name} has not answered for {poll.age:.0f} s")
+    if status is None:
+        return ServerHealth(name, role, "unknown")
+    if endpoint == source or status.identity == source_identity(state):  # it may be the source under another name
+        return ServerHealth(name, role, "up")
+    errant = topology.errant_gtids(status) if status.flavor is state.flavor else ""
+    return ServerHealth(name, role, "detached" if status.upstream is None else "up", errant_gtids=errant)
+
+
+def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal: str | None) -> NextFailover | None:
+    """Return what will happen to a failing source; None if it works, or if it is left to an administrator.
+    `refusal`: why the last attempt to start an automatic failover gave up.
+    """
+    source, failover = topology.source(), topology.config.source.failover
+    poll = topology.polls.get(source, LastPoll())
+    is_silent = source in topology.polls and (poll.failed or poll.age > _OVERDUE)
+    if not topology.is_managed or not (is_silent or reader.error is not None):
+        return None
+    promotion = Promotion.current(topology.state.metadata)
+    if promotion is not None and not (is_silent and promotion.to == str(source)):  # a new source may fail, too
+        how = " automatically" if promotion.automatic else ""
+        return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
+    if failover.mode != "automatic":
+        return None
+    # A source that still answers needs no promotion, so do not advise one.
+    if is_silent and (why := refusal or _obstacle(topology, voters)):
+        return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
+    will = "Kingbus will fail over automatically"
+    if reader.state is SourceState.CONNECTED:
+        return NextFailover("waiting", f"{will} if the binlog connection to the source fails too")
+    if not is_silent:
+        text = f"Automatic failover starts only if the source answers no poll for {failover.after:g} s"
+        return NextFailover("waiting", text)
+    left = max(0.0, failover.after - poll.age)
+    when = f"in {math.ceil(left)} s" if left else "now"
+    return NextFailover("waiting", f"{will} {when}, unless a node or the candidate reaches the source", round(left, 1))
+
+
+def _obstacle(topology: Topology, voters: int) -> str | None:
+    """Return why `TopologyReconciler.fail_over_if_down` will refuse, as far as that is known before it tries."""
+    if topology.state.flavor is Flavor.MARIADB:
+        return "that needs MySQL. Run `kingbus source promote`"
+    if voters < 2:
+        return "a single node cannot tell a failed source from a failed network. Run `kingbus source promote`"
+    if not topology.is_protected():
+        return "the source was not protected. To fail over anyway, run `kingbus source promote --accept-loss`"
+    is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in topology.polls.values())
+    if topology.polls and is_known and not any(candidate.able for candidate in topology.candidates()):
+        return "no candidate can be promoted"
+    return None
