@@ -253,6 +253,28 @@ tests:
         exp_samples:
           - {labels: '{alertname="KingbusSourceUnprotected", job="orders"}', value: 1}
 
+  - name: a failover, whose former source is down and then returns with errant transactions
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x300'}
+      - {series: 'kingbus_source_last_failover_timestamp_seconds{job="orders", instance="a"}', values: '_x10 600x90'}
+      - {series: 'kingbus_managed_servers_down{job="orders", instance="a"}', values: '0x9 1x19 0x70'}
+      - {series: 'kingbus_managed_servers_errant{job="orders", instance="a"}', values: '0x29 1x70'}
+      - {series: 'kingbus_managed_servers_down{job="restarted", instance="a"}', values: '0x17 1x2 0x80'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 9m
+        exp_samples: []
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="KingbusSourceFailedOver", job="orders"}', value: 1}
+          - {labels: '{alertname="KingbusManagedServerDown", job="orders"}', value: 1}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 75m
+        exp_samples:
+          - {labels: '{alertname="KingbusErrantTransactions", job="orders"}', value: 1}
+
   - name: commits that wait on the source
     interval: 1m
     input_series:

@@ -154,6 +154,32 @@ groups:
           description: 'If the source failed now, commits could be lost, or no candidate could be promoted. Run `kingbus source primary` for the cause.'
           runbook: docs/operations.md#kingbussourceunprotected
 
+      - alert: KingbusSourceFailedOver
+        expr: time() - max by (namespace, job) (kingbus_source_last_failover_timestamp_seconds{job=~".*"}) < 3600
+        labels: {severity: warning}
+        annotations:
+          summary: 'The source of {{ $labels.job }} failed and was replaced {{ $value | humanizeDuration }} ago'
+          description: 'A candidate was promoted. Run `kingbus status` for the servers and the cause.'
+          runbook: docs/operations.md#kingbussourcefailedover
+
+      - alert: KingbusManagedServerDown
+        expr: max by (namespace, job) (kingbus_managed_servers_down{job=~".*"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.job }} cannot poll {{ $value }} of its managed servers'
+          description: 'Such a server can be neither fenced nor promoted. Run `kingbus status` for its name and the cause.'
+          runbook: docs/operations.md#kingbusmanagedserverdown
+
+      - alert: KingbusErrantTransactions
+        expr: max by (namespace, job) (kingbus_managed_servers_errant{job=~".*"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'Errant transactions on {{ $value }} of the managed servers of {{ $labels.job }}'
+          description: 'Such a server has transactions that the cluster lacks, and cannot be promoted. Run `kingbus status` for its name and the GTIDs.'
+          runbook: docs/operations.md#kingbuserranttransactions
+
       - alert: KingbusArchiveBehind
         expr: max by (namespace, job) (kingbus_archive_lag_seconds{job=~".*"}) > 600
         for: 5m

@@ -30,6 +30,12 @@ LATENCY_ALERTS = {
     "KingbusFsyncSlow": ("kingbus_fsync_seconds", 0.1),
 }
 """The latency alerts, each with its histogram and the largest bucket that counts as fast enough."""
+FAILOVER_ALERTS = (
+    "KingbusSourceUnprotected",
+    "KingbusSourceFailedOver",
+    "KingbusManagedServerDown",
+    "KingbusErrantTransactions",
+)
 COMPARISON = re.compile(r'("[^"]*")|(?<![=!<>~])(==|!=|<=|>=|<|>)(?![=~])(?!\s*bool)')
 
 
@@ -119,7 +125,7 @@ def test_every_panel_shows_data(watched: MonitoredCluster) -> None:
 def test_every_alert_expression_finds_its_series(watched: MonitoredCluster) -> None:
     """Skips the alerts for `source.failover` and the archive, which are disabled here."""
     for name, expression in alerts():
-        if name in ("KingbusSourceUnprotected", "KingbusArchiveBehind"):
+        if name in (*FAILOVER_ALERTS, "KingbusArchiveBehind"):
             continue
         query = values(expression)
         wait_until(lambda query=query: watched.prometheus.query(query), 90, f"{name}: something for {query}")  # type: ignore[misc]
