@@ -11,6 +11,7 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.protection import stored_list, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
@@ -108,6 +109,8 @@ class PromotionRunner:
                     self._await_applied(
                         leader_term, request, server, _CATCH_UP_TIMEOUT if progress.is_switchover else None, failed
                     )
+                announced = announce_failover(self._topology, request, is_switchover=progress.is_switchover)
+                self._topology.record(leader_term, announced)
                 self._switch_to(leader_term, target, server, progress)
 
     def _try_switchover(
