@@ -83,15 +83,14 @@ def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
     if failover.mode != "automatic":
         return None
-    # A source that still answers needs no promotion, so do not advise one.
-    if is_silent and (why := refusal or _obstacle(topology, voters)):
+    if why := refusal or _obstacle(topology, voters):
+        why = why if is_silent else "the source answers its polls"  # so do not advise a promotion
         return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
     will = "Kingbus will fail over automatically"
     if reader.state is SourceState.CONNECTED:
         return NextFailover("waiting", f"{will} if the binlog connection to the source fails too")
     if not is_silent:
-        text = f"Automatic failover starts only if the source answers no poll for {failover.after:g} s"
-        return NextFailover("waiting", text)
+        return NextFailover("waiting", f"{will} if the source answers no poll for {failover.after:g} s")
     left = max(0.0, failover.after - poll.age)
     when = f"in {math.ceil(left)} s" if left else "now"
     return NextFailover("waiting", f"{will} {when}, unless a node or the candidate reaches the source", round(left, 1))

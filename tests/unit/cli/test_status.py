@@ -91,3 +91,11 @@ def test_command_lists_in_help_are_not_truncated():
         listed = run("http://127.0.0.1:1", *group, "--help")[1].partition("Commands:")[2]
         assert listed
         assert "..." not in listed
+
+
+@pytest.mark.parametrize("summary", ["the source is not protected", "\x1b" * 60])
+def test_first_line_counts_every_listed_problem(summary):
+    findings = [{"summary": summary, "reason": reason, "advice": "", "nodes": []} for reason in "abc"]
+    first, *rest = report({"verdict": {"state": "degraded", "text": "", "findings": findings}}).plain.splitlines()
+    assert first.endswith("(and 2 more problems)")
+    assert sum(line.startswith("Problem") for line in rest) == 3

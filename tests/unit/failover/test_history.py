@@ -1,0 +1,70 @@
+"""The record of the last failover, whichever leader begins, finishes or abandons a promotion."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import pytest
+
+from kingbus_node.failover.history import (
+    LastPromotion,
+    announce_failover,
+    last_failover,
+    later_promotion,
+    settle_failover,
+)
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.state import KEY_LAST_PROMOTION, Promotion
+from kingbus_node.store.state import KEY_PROMOTION
+from kingbus_node.util.addresses import Address
+
+A, B, C = "a:3306", "b:3306", "c:3306"
+DEAD = LastPoll(error="connection refused")
+
+
+def announced(request, poll=DEAD, *, is_switchover=False, protected=True):
+    former = Address.parse(request.former)
+    topology = Mock(polls={former: poll}, source=lambda: former, is_protected=lambda: protected)
+    return {KEY_PROMOTION: request.stored} | announce_failover(topology, request, is_switchover=is_switchover)
+
+
+def finished(metadata, source):
+    metadata = metadata | {KEY_PROMOTION: None}
+    return metadata | settle_failover(metadata, source)
+
+
+def test_failover_counts_from_the_switch_even_if_its_leader_dies_there():
+    metadata = announced(Promotion(1, B, A, automatic=True))
+    metadata |= settle_failover(metadata, A)  # by the next leader, while the switch may still commit
+    assert last_failover(metadata, A) is None
+    failover = last_failover(metadata, B)
+    assert (failover.former, failover.to, failover.automatic) == (A, B, True)
+    assert last_failover(finished(metadata, B), C) == failover
+
+
+def test_abandoned_failover_leaves_the_earlier_one():
+    metadata = finished(announced(Promotion(1, B, A)), B)
+    metadata = finished(metadata | announced(Promotion(2, C, B)), B)
+    assert last_failover(metadata, C).to == B
+
+
+def test_switchover_or_promotion_by_earlier_release_is_named_beside_the_failover():
+    metadata = finished(announced(Promotion(1, B, A)), B) | {KEY_LAST_PROMOTION: [1, B, A, 100]}
+    assert later_promotion(metadata, B) is None
+    metadata |= announced(Promotion(2, A, B), is_switchover=True) | {KEY_LAST_PROMOTION: [2, A, B, 200]}
+    assert (last_failover(metadata, A).to, later_promotion(metadata, A)) == (B, LastPromotion(200, B, A))
+
+
+@pytest.mark.parametrize(
+    ("poll", "is_switchover", "reason", "protected"),
+    [
+        (DEAD, False, "the source was unreachable: connection refused", False),
+        (LastPoll(error="denied", refused=True), False, "the source refused the admin account: denied", False),
+        (LastPoll(error=None), False, "the source did not hand over its last transactions", False),
+        (LastPoll(error=None), True, "the source was unreachable, and came back during the promotion", True),
+    ],
+)
+def test_failover_records_its_cause_and_possible_loss(poll, is_switchover, reason, protected):
+    metadata = announced(Promotion(1, B, A, automatic=True), poll, is_switchover=is_switchover, protected=False)
+    failover = last_failover(metadata, B)
+    assert (failover.reason, failover.protected) == (reason, protected)

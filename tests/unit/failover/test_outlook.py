@@ -1,0 +1,103 @@
+"""What status says about each managed server, and about the failover of a source that is failing."""
+
+from __future__ import annotations
+
+import time
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+from unit.admin.fakes import STATUS
+
+from kingbus_node.admin.health import assess
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.config.schema import Failover
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.outlook import next_failover, server_health
+from kingbus_node.failover.protection import Candidate, Protection, candidate_problems
+from kingbus_node.failover.server.status import AccessMode, ServerStatus
+from kingbus_node.failover.state import Promotion
+from kingbus_node.source.reader import SourceState
+from kingbus_node.store.state import KEY_PROMOTION
+from kingbus_node.util.addresses import Address
+
+SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
+MARIADB = ServerStatus(Flavor.MARIADB, "11.8", "2", "id:2", AccessMode.READ_ONLY, MariadbState())
+NO = "Kingbus will not fail over automatically: "
+
+
+def topology(polls, *, mode="automatic", flavor=Flavor.MYSQL, protected=True, able=True, promotion=None):
+    made = Mock(polls=polls, is_managed=mode != "off", source=lambda: SOURCE, is_protected=lambda: protected)
+    made.config.source.failover = Failover(mode=mode, after="100s")
+    made.state = Mock(flavor=flavor, metadata={KEY_PROMOTION: promotion and promotion.stored})
+    made.candidates = lambda: [Candidate(str(OTHER), able, [])]
+    return made
+
+
+def outlook(*, silent=40.0, error="refused", reader=SourceState.CONNECTING, voters=3, refusal=None, **settings):
+    polls = {SOURCE: LastPoll(MARIADB, error, time.monotonic() - silent)}
+    ingest = Mock(state=reader, error=None if reader is SourceState.CONNECTED else "lost")
+    return next_failover(topology(polls, **settings), ingest, voters, refusal)
+
+
+def test_countdown_is_what_remains_of_the_configured_time():
+    found = outlook()
+    assert 50 < found.seconds <= 60
+    assert found.text.startswith("Kingbus will fail over automatically in ")
+
+
+@pytest.mark.parametrize(
+    ("situation", "state", "text"),
+    [
+        ({"silent": 101}, "waiting", "Kingbus will fail over automatically now"),
+        ({"error": None}, "waiting", "Kingbus will fail over automatically in"),
+        ({"error": None, "silent": 0}, "waiting", "Kingbus will fail over automatically if the source answers no poll"),
+        ({"error": None, "silent": 0, "protected": False}, "blocked", f"{NO}the source answers its polls"),
+        ({"reader": SourceState.CONNECTED}, "waiting", "Kingbus will fail over automatically if the binlog connection"),
+        ({"flavor": Flavor.MARIADB}, "blocked", f"{NO}that needs MySQL"),
+        ({"voters": 1}, "blocked", f"{NO}a single node"),
+        ({"protected": False}, "blocked", f"{NO}the source was not protected"),
+        ({"able": False}, "blocked", f"{NO}no candidate can be promoted"),
+        ({"refusal": "db2 reaches it"}, "blocked", f"{NO}db2 reaches it"),
+        ({"promotion": Promotion(1, str(OTHER), str(SOURCE)), "mode": "manual"}, "running", "Kingbus is promoting db2"),
+        ({"promotion": Promotion(1, str(SOURCE), str(OTHER))}, "waiting", "Kingbus will fail over automatically in"),
+    ],
+)
+def test_status_says_whether_kingbus_will_fail_over(situation, state, text):
+    found = outlook(**situation)
+    source = replace(STATUS.source, state="connecting", error="lost")
+    protected = Protection("unprotected", list(filter(None, [situation.get("refusal")])))
+    (finding,) = assess(replace(STATUS, source=source, protected=protected, next_failover=found)).findings
+    assert (found.state, finding.advice) == (state, found.text)
+    assert found.text.startswith(text)
+
+
+@pytest.mark.parametrize(
+    "situation", [{"mode": "manual"}, {"mode": "off"}, {"error": None, "silent": 0, "reader": SourceState.CONNECTED}]
+)
+def test_no_failover_is_promised_in_manual_mode_or_for_a_working_source(situation):
+    assert outlook(**situation) is None
+
+
+@pytest.mark.parametrize(
+    ("poll", "age", "summaries"),
+    [
+        (LastPoll(), 0, []),
+        (LastPoll(), 11, ["the candidate db2:3306 is down"]),
+        (LastPoll(MARIADB, None), 11, ["the candidate db2:3306 is down"]),
+        (LastPoll(MARIADB, "connection refused"), 0, ["the candidate db2:3306 is down"]),
+        (LastPoll(None, "access denied", refused=True), 0, ["the candidate db2:3306 cannot be polled"]),
+        (LastPoll(MARIADB, None), 0, ["the candidate db2:3306 is not a replica"]),
+    ],
+    ids=["new leader", "never answered", "hangs", "dead", "wrong password", "detached"],
+)
+def test_candidate_that_needs_work_is_a_finding(poll, age, summaries):
+    servers = server_health(topology({OTHER: replace(poll, at=time.monotonic() - age)}))
+    assert [finding.summary for finding in assess(replace(STATUS, servers=servers)).findings] == summaries
+
+
+def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():
+    poll = LastPoll(MARIADB, None, time.monotonic())
+    (problem,) = candidate_problems(OTHER, poll, Mock(flavor=Flavor.MYSQL), None, 1)
+    assert "MySQL and MariaDB cannot replace each other" in problem
