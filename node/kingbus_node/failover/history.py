@@ -40,8 +40,12 @@ class LastPromotion:
     to: str
 
 
-def announce_failover(topology: Topology, request: Promotion, *, is_switchover: bool) -> dict[str, Json]:
-    """Return the metadata change to commit just before the source is switched to the target of `request`."""
+def announce_failover(
+    topology: Topology, request: Promotion, *, is_switchover: bool, was_reached: bool = False
+) -> dict[str, Json]:
+    """Return the metadata change to commit just before the source is switched to the target of `request`.
+    `was_reached`: the promotion could begin to stop writes on the old source.
+    """
     if is_switchover and not request.automatic:
         return {KEY_NEXT_FAILOVER: None}
     former = topology.source()
@@ -50,8 +54,10 @@ def announce_failover(topology: Topology, request: Promotion, *, is_switchover: 
         reason = "the source was unreachable, and came back during the promotion"
     elif poll is not None and poll.failed:
         reason = f"the source {'refused the admin account' if poll.refused else 'was unreachable'}: {poll.error}"
-    else:
+    elif was_reached:
         reason = "the source did not hand over its last transactions"
+    else:  # it failed less than a poll ago
+        reason = "the source was unreachable"
     failover: dict[str, Json] = {
         "number": request.number,
         "time": int(time.time()),

@@ -22,10 +22,12 @@ A, B, C = "a:3306", "b:3306", "c:3306"
 DEAD = LastPoll(error="connection refused")
 
 
-def announced(request, poll=DEAD, *, is_switchover=False, protected=True):
+def announced(request, poll=DEAD, *, is_switchover=False, was_reached=False, protected=True):
     former = Address.parse(request.former)
     topology = Mock(polls={former: poll}, source=lambda: former, is_protected=lambda: protected)
-    return {KEY_PROMOTION: request.stored} | announce_failover(topology, request, is_switchover=is_switchover)
+    return {KEY_PROMOTION: request.stored} | announce_failover(
+        topology, request, is_switchover=is_switchover, was_reached=was_reached
+    )
 
 
 def finished(metadata, source):
@@ -56,15 +58,21 @@ def test_switchover_or_promotion_by_earlier_release_is_named_beside_the_failover
 
 
 @pytest.mark.parametrize(
-    ("poll", "is_switchover", "reason", "protected"),
+    ("poll", "how", "reason", "protected"),
     [
-        (DEAD, False, "the source was unreachable: connection refused", False),
-        (LastPoll(error="denied", refused=True), False, "the source refused the admin account: denied", False),
-        (LastPoll(error=None), False, "the source did not hand over its last transactions", False),
-        (LastPoll(error=None), True, "the source was unreachable, and came back during the promotion", True),
+        (DEAD, {}, "the source was unreachable: connection refused", False),
+        (LastPoll(error="denied", refused=True), {}, "the source refused the admin account: denied", False),
+        (LastPoll(error=None), {}, "the source was unreachable", False),
+        (LastPoll(error=None), {"was_reached": True}, "the source did not hand over its last transactions", False),
+        (
+            LastPoll(error=None),
+            {"is_switchover": True},
+            "the source was unreachable, and came back during the promotion",
+            True,
+        ),
     ],
 )
-def test_failover_records_its_cause_and_possible_loss(poll, is_switchover, reason, protected):
-    metadata = announced(Promotion(1, B, A, automatic=True), poll, is_switchover=is_switchover, protected=False)
+def test_failover_records_its_cause_and_possible_loss(poll, how, reason, protected):
+    metadata = announced(Promotion(1, B, A, automatic=True), poll, protected=False, **how)
     failover = last_failover(metadata, B)
     assert (failover.reason, failover.protected) == (reason, protected)
