@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import threading
 from collections.abc import Collection
 from dataclasses import dataclass
 from functools import partial
@@ -82,7 +83,9 @@ def _query_server(
     endpoint: Address, settings: SourceSettings, replica: ReplicaIdentity, flavor: Flavor | None, end: LogEnd | None
 ) -> tuple[SourceInfo, str]:
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
-        info = with_purged(connection, check_and_register(connection, settings, replica, _HEARTBEAT, flavor))
+        info = check_and_register(connection, settings, replica, _HEARTBEAT, flavor)
+        open_dump = partial(open_extra_dump, endpoint, settings, replica, _HEARTBEAT, flavor, (Wakeup(), Wakeup()))
+        info = with_purged(connection, info, open_dump, threading.Event())
         same = end is not None and info.flavor is Flavor.MYSQL and info.identity == end.identity
         return info, _find_anonymous_transaction(connection, end) if end is not None and same else ""
 

@@ -4,7 +4,7 @@ The main modules, from the wire up:
 
 `errors`      error classes, by whether a retry helps or an administrator must act
 `connection`  handshake, TLS, login and statements (with PyMySQL); the only module that touches PyMySQL's socket
-`checks`      the queries and checks before a dump, and their result (`SourceInfo`)
+`checks`      the queries and checks before a dump, and their result (`SourceInfo`); some use an `extra_dump`
 `requests`    encodes the commands that start a dump, and semi-sync acknowledgements
 `link`        the raw socket of a dump: non-blocking reads, and waits that another thread can interrupt
 `framing`     received bytes -> whole packets in their stored form, without semi-sync prefixes

@@ -133,6 +133,8 @@ class Batcher:
         self._builder = EntryBuilder(target, self._counters)
         self._builder.file_id = file_id
         self._pending_ack: tuple[str, int] | None = None
+        self._acks_skips = info.semi_sync and plan.connect_state is not None
+        self._acked_skip: tuple[str, int] | None = None
         self._awaits_base = plan.base_in_file
         self._base: ExecutedSet | None = None
         self._positioned = False
@@ -172,6 +174,14 @@ class Batcher:
         """Return, once, a position that can be acknowledged now because the log already holds it."""
         position, self._pending_ack = self._pending_ack, None
         return position
+
+    def acknowledge_skip(self) -> None:
+        """Make the end of the transactions that MariaDB has skipped the pending acknowledgement. Call this only when
+        all collected entries are committed. MariaDB asks for none, although their commits may be waiting for one.
+        """
+        unlogged = self._awaits_base or self._tracker.open or self._builder.waiting
+        if self._acks_skips and self._skip_to is not None and self.skipped_to != self._acked_skip and not unlogged:
+            self._pending_ack = self._acked_skip = self.skipped_to
 
     def collect(self, *, everything: bool) -> Batch:
         """Return the finished entries, if any. `everything`: also close the entry that is still being filled."""

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+import threading
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
@@ -27,6 +28,7 @@ from kingbus_node.source.connection import (
     SourceConnection,
 )
 from kingbus_node.source.errors import Disconnected, Refused
+from kingbus_node.source.extra_dump import HEAD_EVENTS, OpenDump, read_oldest_file
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.requests import register_slave
@@ -36,8 +38,6 @@ from kingbus_node.util.wakeup import Wakeup
 MARIADB_CAPABILITY: Final = 4
 """MARIA_SLAVE_CAPABILITY_GTID: send events unchanged, including checkpoints, GTIDs and GTID lists."""
 
-_HEAD_EVENTS: Final = 5
-"""The number of events to search for a file's first GTID, which follows FORMAT_DESCRIPTION, GTID_LIST, checkpoints."""
 _FIRST_GTID = re.compile(r"(?:BEGIN )?GTID (\d+-\d+-\d+)")
 _RUNNING: Final = slice(10, 12)
 """The columns of SHOW REPLICA STATUS that say whether the I/O and SQL threads are running."""
@@ -145,15 +145,22 @@ def _refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
         raise Refused(f"unexpected reply from the source at {connection.endpoint}: {error}") from error
 
 
-def with_purged(connection: SourceConnection, info: SourceInfo) -> SourceInfo:
-    """Return `info` with the GTIDs that a MariaDB source has purged. Call this only if necessary: MariaDB blocks these
-    queries while two commits wait for a semi-sync acknowledgement, which the caller may be the one to send.
-    """
+def with_purged(
+    connection: SourceConnection, info: SourceInfo, open_dump: OpenDump, stopping: threading.Event
+) -> SourceInfo:
+    """Return `info` with the GTIDs that a MariaDB source has purged. Raises Stopped soon after `stopping` is set."""
     if info.flavor is Flavor.MYSQL:
         return info
     with _refusing_bad_replies(connection):
-        purged, first = _oldest_file_gtids(connection)
-    return replace(info, purged=purged, first=first)
+        # While two commits wait for a semi-sync acknowledgement, which the caller may be the one to send, MariaDB
+        # blocks SHOW BINARY LOGS, SHOW BINLOG EVENTS and SHOW MASTER STATUS, even past max_statement_time.
+        if info.semi_sync and not info.clusters:
+            oldest, first = read_oldest_file(open_dump, info.checksum, stopping)
+        else:
+            oldest, first = _query_oldest_file(connection)
+        before = gtid_position(connection, oldest, FIRST_POSITION) if oldest else None
+    # Without a position, the file was just purged.
+    return info if before is None else replace(info, purged=before, first=first)
 
 
 def _check_and_register(
@@ -347,7 +354,7 @@ def open_extra_dump(
     command: bytes,
     connect_state: str | None,
 ) -> DumpSocket:
-    """Open a second dump, without semi-sync, to check for GTID reuse. `wakeups` interrupt the login and the dump."""
+    """Open a second dump, without semi-sync: see `extra_dump`. `wakeups` interrupt the login and the dump."""
     settings = settings.model_copy(update={"semi_sync": False})
     with contextlib.closing(SourceConnection.open(endpoint, settings, wakeups[0])) as connection:
         check_and_register(connection, settings, replica, heartbeat, flavor)
@@ -373,26 +380,23 @@ def _escaped(file: str) -> str:
     return file.replace("\\", "\\\\").replace("'", "\\'")
 
 
-def _oldest_file_gtids(connection: SourceConnection) -> tuple[MariadbState, MariadbGtid | None]:
-    """Return the GTID position before the oldest binlog file, and that file's first GTID.
-    Returns an empty state and None if the account lacks the privilege, or the file was just purged.
-    """
+def _query_oldest_file(connection: SourceConnection) -> tuple[str, MariadbGtid | None]:
+    """Return the oldest binlog file's name and first GTID; '' and None if the account lacks the privilege."""
     try:
         rows = connection.query("SHOW BINARY LOGS")
     except Refused as error:
         if error.code == ER_SPECIFIC_ACCESS_DENIED:
-            return MariadbState(), None
+            return "", None
         raise
     oldest = rows[0][0] if rows and rows[0] else None
-    before = None if oldest is None else gtid_position(connection, oldest, FIRST_POSITION)
-    if oldest is None or before is None:
-        return MariadbState(), None
+    if not oldest:
+        return "", None
     try:
-        events = connection.query(f"SHOW BINLOG EVENTS IN '{_escaped(oldest)}' LIMIT {_HEAD_EVENTS}")
+        events = connection.query(f"SHOW BINLOG EVENTS IN '{_escaped(oldest)}' LIMIT {HEAD_EVENTS}")
     except (QueryError, Refused):
-        return before, None  # the first GTID is optional
+        return oldest, None  # the first GTID is optional
     found = next((match for event in events if (match := _FIRST_GTID.match(event[-1] or ""))), None)
-    return before, None if found is None else MariadbGtid.parse(found[1])
+    return oldest, None if found is None else MariadbGtid.parse(found[1])
 
 
 def _value(connection: SourceConnection, sql: str) -> str:

@@ -18,14 +18,13 @@ from __future__ import annotations
 import itertools
 import logging
 import threading
-import time
 import uuid
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from contextlib import closing
 from dataclasses import dataclass
 from typing import Final, cast
 
-from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, ChecksumAlgorithm, EventType
+from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import EventHeader, Gtid, MariadbGtidEvent
 from kingbus_node.binlog.executed import ExecutedSet
@@ -35,7 +34,7 @@ from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
 from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged, SourceError, Stopped
-from kingbus_node.source.framing import Buffers, Framer
+from kingbus_node.source.extra_dump import OpenDump, read_events
 from kingbus_node.source.gtid_gaps import connect_state_for, domains_behind
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.store.readable import ReadableLog, data_entries
@@ -43,16 +42,11 @@ from kingbus_node.wire.commands import DumpFlag
 
 logger = logging.getLogger(__name__)
 
-_TIMEOUT: Final = 30.0
 _MAX_ENTRIES: Final = 256
 """The most log entries that are searched backward for a transaction to compare, or for the one before it."""
-_BLOCK: Final = 1 << 20
 _MAX_CLOCK_SKEW: Final = 1_000_000
 """The maximum difference between group members' commit times for one transaction, in microseconds."""
 _GTID_EVENTS: Final = (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)
-
-OpenDump = Callable[[bytes, str | None], DumpSocket]
-"""A function that opens a separate dump, given the command and MariaDB's ``@slave_connect_state``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -212,27 +206,9 @@ def _dump_request(
 
 def _fetch_commit_time(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | None:
     """Return the commit time of `gtid` from the dump, or None if it does not arrive in time."""
-    framer = Framer(semi_sync=False, buffers=Buffers(_BLOCK))
-    has_checksum = False
-    deadline = time.monotonic() + _TIMEOUT
-    while time.monotonic() < deadline:
-        if stopping.is_set():
-            raise Stopped("stopped")
-        count = link.receive_into(framer.free_space())
-        framer.received(count)
-        frame = framer.frame()
-        for packet in frame.packets.tolist():
-            event = event_of(framer.buffer, packet)
-            if packet >= CONTINUATION or len(event) < HEADER_LENGTH:
-                continue
-            if event[4] == EventType.FORMAT_DESCRIPTION:
-                has_checksum = format_checksum(event) is ChecksumAlgorithm.CRC32
-            elif event[4] in _GTID_EVENTS and _gtid_text(parsed := _parse(event, has_checksum)) == gtid:
-                return parsed.original_commit_timestamp if isinstance(parsed, Gtid) else parsed.header.timestamp
-        framer.drop(0, frame.end)
-        framer.check_end()
-        if not count:
-            link.wait(deadline - time.monotonic())
+    for event, has_checksum in read_events(link, stopping):
+        if event[4] in _GTID_EVENTS and _gtid_text(parsed := _parse(event, has_checksum)) == gtid:
+            return parsed.original_commit_timestamp if isinstance(parsed, Gtid) else parsed.header.timestamp
     return None
 
 

@@ -56,6 +56,7 @@ from kingbus_node.source.errors import (
     Stopped,
     StreamError,
 )
+from kingbus_node.source.extra_dump import OpenDump
 from kingbus_node.source.framing import Buffers, Framer
 from kingbus_node.source.gtid_gaps import describe_purged
 from kingbus_node.source.gtid_reuse import refuse_reused_gtid
@@ -487,11 +488,12 @@ class SourceReader:
             known = self._log.state.flavor
             info = check_and_register(connection, self._settings, replica, self._heartbeat, known)
             same = source_identity(self._log.state) == info.identity and self._pending_switch() is None
+            open_dump = self._extra_dumps(self._replica_identity(info.flavor))
             if not same:
-                info = with_purged(connection, info)
+                info = with_purged(connection, info, open_dump, self._stopping)
             plan = self._plan(connection, info, replica.server_id)
             if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
-                info = with_purged(connection, info)
+                info = with_purged(connection, info, open_dump, self._stopping)
             self._check_gtid_reuse(info, plan)
             variables = self._new_variables(connection, info, same=same)
             if plan.connect_state is not None:
@@ -570,11 +572,12 @@ class SourceReader:
         switch = self._pending_switch()
         if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
             replica = self._replica_identity(info.flavor)
-            wakeups, flavor = (self._stop_signal, self._wakeup), self._log.state.flavor
-            open_dump = partial(
-                open_extra_dump, self._endpoint, self._settings, replica, self._heartbeat, flavor, wakeups
-            )
+            open_dump = self._extra_dumps(replica)
             refuse_reused_gtid(self._log, plan.last_file.format, info, replica.server_id, open_dump, self._stopping)
+
+    def _extra_dumps(self, replica: ReplicaIdentity) -> OpenDump:
+        wakeups, flavor = (self._stop_signal, self._wakeup), self._log.state.flavor
+        return partial(open_extra_dump, self._endpoint, self._settings, replica, self._heartbeat, flavor, wakeups)
 
     def _pending_switch(self) -> Switch | None:
         """Return this reader's source switch, unless the log already records it."""
@@ -666,6 +669,8 @@ class SourceReader:
             self._drained = count == 0
             queue.check()
             self._propose(batcher, queue, changes, everything=queue.idle)
+            if queue.idle and not changes:
+                batcher.acknowledge_skip()
             self._acknowledge(link, batcher, queue)
             framer.check_end()
             caught_up = count < SCALAR_BYTES and not framer.waiting and not changes

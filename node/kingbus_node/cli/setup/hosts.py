@@ -79,7 +79,7 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
         info = check_and_register(
             connection, settings, ReplicaIdentity(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None
         )
-        connection.query("SHOW BINARY LOGS")  # checks the REPLICATION CLIENT privilege
+        _check_monitor_privilege(connection, info.flavor)
         keys = connection.query(_PUBLIC_KEY_QUERY) if info.flavor is Flavor.MYSQL else ()
     except Refused as error:
         if error.code is None:
@@ -110,6 +110,16 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
         "source": source | {"server_id": settings.server_id},
     }
     return description, SharedSettings(port, shared, written)
+
+
+def _check_monitor_privilege(connection: SourceConnection, flavor: Flavor) -> None:
+    """Raise Refused if the account lacks REPLICATION CLIENT, which MariaDB calls BINLOG MONITOR."""
+    if flavor is Flavor.MYSQL:
+        connection.query("SHOW BINARY LOGS")
+        return
+    # MariaDB blocks statements about existing binlogs while its commits wait for a semi-sync replica.
+    with contextlib.suppress(QueryError):
+        connection.query("SHOW BINLOG EVENTS IN 'no such file'")
 
 
 def _used_server_ids(connection: SourceConnection) -> set[int]:
@@ -195,7 +205,8 @@ def read_shared(home: Path) -> SharedSettings:
     document = read_document(file)
     config = parse(document, home, {}, where=str(file))
     assert isinstance(document, dict)  # or `parse` would have refused it
-    (document.get("admin") or {}).pop("advertise", None)
+    for section in ("admin", "serve"):  # each node has its own
+        (document.get(section) or {}).pop("advertise", None)
     others = (path.relative_to(home) for path in home.rglob("*") if path.is_file())
     written = {str(path): (home / path).read_bytes() for path in others if path.parts[0] not in (_PEER, _CONFIGURATION)}
     settings = {section: values or {} for section, values in document.items()}
