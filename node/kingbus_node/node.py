@@ -35,6 +35,7 @@ from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
+from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher
@@ -302,10 +303,13 @@ class Node:
 
     def _start_raft(self) -> Cluster:
         config = self._config
-        admin = admin_status.admin_url(config, config.admin.listen)
+        published = {
+            admin_status.INFO_ADMIN: admin_status.admin_url(config, config.admin.listen),
+            INFO_SERVE: replica_address(config),
+        }
         options = ClusterOptions.of(
             config.raft,
-            info={} if admin is None else {admin_status.INFO_ADMIN: admin},
+            info={key: str(address) for key, address in published.items() if address is not None},
             min_free_bytes=config.storage.min_free_bytes,
             own_cluster=expected_cluster(),
         )

@@ -39,6 +39,14 @@ _WILDCARD_HOSTS = ("0.0.0.0", "::")
 CONFLICT = "kingbus_contradiction"
 
 
+def _advertised(value: object, info: ValidationInfo, default_port: int) -> Address | None:
+    """Parse a section's ``advertise``, whose port defaults to that of its ``listen``."""
+    listen = info.data.get("listen")
+    return (
+        None if value is None else require_port(parse_address(value, default_port if listen is None else listen.port))
+    )
+
+
 def host_name() -> str:
     """Return the short host name, converted to a valid node name."""
     name = re.sub(r"[^a-zA-Z0-9_-]", "-", socket.gethostname().partition(".")[0])[:63]
@@ -100,11 +108,7 @@ class RaftSettings(_Section):
     @field_validator("advertise", mode="before")
     @classmethod
     def _default_advertise_port(cls, value: object, info: ValidationInfo) -> Address | None:
-        """Parse ``advertise``, whose port defaults to that of ``listen``."""
-        listen = info.data.get("listen")
-        return (
-            None if value is None else require_port(parse_address(value, RAFT_PORT if listen is None else listen.port))
-        )
+        return _advertised(value, info, RAFT_PORT)
 
     @property
     def isolation(self) -> float:
@@ -122,9 +126,13 @@ class ServeTls(_Section):
 
 
 class ServeSettings(_Section):
-    """Settings of the MySQL port that replicas connect to."""
+    """Settings of the MySQL port that replicas connect to.
+
+    ``advertise``: the address to which Kingbus repoints a failover candidate, if it is not ``listen``.
+    """
 
     listen: Annotated[Address, with_default_port(MYSQL_PORT)] = Address("0.0.0.0", MYSQL_PORT)
+    advertise: Address | None = None
     workers: Workers = "auto"
     server_id: ServerId = 101
     advertised_version: str = Field(default="auto", min_length=1, max_length=60, pattern=r"^[\x21-\x7e]+$")
@@ -133,6 +141,11 @@ class ServeSettings(_Section):
     max_connections: Annotated[Integer, Field(ge=1, le=100_000)] = 1000
     max_query_connections: Annotated[Integer, Field(ge=0, le=100_000)] = 100
     compression_algorithms: Compression = ("zlib", "zstd", "uncompressed")
+
+    @field_validator("advertise", mode="before")
+    @classmethod
+    def _default_advertise_port(cls, value: object, info: ValidationInfo) -> Address | None:
+        return _advertised(value, info, MYSQL_PORT)
 
     def worker_count(self, cpus: int) -> int:
         """Return the number of serve processes. ``auto``: one per CPU, less one for the core process, from 1 to 4."""

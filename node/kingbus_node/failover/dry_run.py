@@ -10,8 +10,10 @@ from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.server.base import ManagedServer, Script
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.status import ServerStatus, Upstream
-from kingbus_node.failover.state import Step
+from kingbus_node.failover.state import KEY_EVENT_SCHEDULER, Step
+from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology
+from kingbus_node.failover.upstreams import borrowed
 from kingbus_node.util.addresses import Address
 
 _APPLY_SECONDS: Final = 2
@@ -24,36 +26,38 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     started = time.monotonic()
     with topology.connect(target) as server:
         candidate = server.poll()
-        check = Step(f"check {target}", round(time.monotonic() - started, 3), str(target))
+        check_seconds = round(time.monotonic() - started, 3)
         started, executed = time.monotonic(), topology.state.executed
         applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
         apply_seconds = round(time.monotonic() - started, 3) if applied else None
     poll = topology.polls.get(former, LastPoll())
     source = poll.status or candidate
+    upstream = topology.upstream_for(former, source) or borrowed(Upstream("THIS CLUSTER", 3306, "REPLICATION USER"))
+    events = topology.state.metadata.get(KEY_EVENT_SCHEDULER) is True
+
+    def prepare(server: ManagedServer) -> None:
+        server.stop_replication()
+        server.enable_semi_sync()
 
     def rejoin(server: ManagedServer) -> None:
         server.fence()
         server.disable_semi_sync()
-        server.replicate(topology.upstream() or Upstream("THIS CLUSTER", 3306, "REPLICATION USER"), "PASSWORD")
+        server.replicate(upstream, "PASSWORD")
         server.unfence()
 
-    old, new = str(former), str(target)
-    stop_writes = [
-        Step(f"make {old} read-only", None, old, _statements(source, lambda server: server.set_read_only())),
-        Step("wait for its last transactions to reach the cluster", lag),
+    seconds = {Stage.CHECK: check_seconds, Stage.DRAIN: lag, Stage.APPLY: apply_seconds}
+    statements = {
+        Stage.READ_ONLY: _statements(source, lambda server: server.set_read_only()),
+        Stage.PREPARE: _statements(candidate, prepare),
+        Stage.RESET: _statements(candidate, lambda server: server.reset_replication()),
+        Stage.WRITABLE: _statements(candidate, lambda server: server.make_writable(events=events)),
+        Stage.REJOIN: _statements(source, rejoin),
+    }
+    return [
+        stage.step(former, target, seconds.get(stage), statements.get(stage, ()))
+        for stage in Stage
+        if not (poll.failed and stage.switchover_only)
     ]
-    promote = [
-        Step(f"wait for {new} to apply the whole log", apply_seconds, new),
-        Step(f"stop replication on {new}", None, new, _statements(candidate, lambda server: server.stop_replication())),
-        Step(f"enable semi-sync on {new}", None, new, _statements(candidate, lambda server: server.enable_semi_sync())),
-        Step(f"switch the cluster to {new}", None),
-        Step(
-            f"reset replication on {new}", None, new, _statements(candidate, lambda server: server.reset_replication())
-        ),
-        Step(f"make {new} writable", None, new, _statements(candidate, lambda server: server.make_writable())),
-    ]
-    fence_old = Step(f"fence {old} and make it a replica of the cluster", None, old, _statements(source, rejoin))
-    return [check, *promote] if poll.failed else [check, *stop_writes, *promote, fence_old]
 
 
 def _statements(status: ServerStatus, action: Callable[[ManagedServer], object]) -> list[str]:

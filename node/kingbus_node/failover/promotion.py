@@ -6,7 +6,7 @@ import contextlib
 import logging
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final
 
@@ -14,6 +14,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.history import announce_failover
 from kingbus_node.failover.protection import stored_list, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
+from kingbus_node.failover.repoint import Repointer
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
@@ -21,11 +22,11 @@ from kingbus_node.failover.state import (
     KEY_EVENT_SCHEDULER,
     KEY_LAST_PROMOTION,
     KEY_NEXT_SOURCES,
-    KEY_UPSTREAM,
     Promotion,
     Step,
     event_metadata,
 )
+from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
@@ -59,11 +60,13 @@ class Progress:
     current_step: str = ""
 
     @contextlib.contextmanager
-    def step(self, text: str, server: str | None = None) -> Iterator[None]:
-        started, self.current_step = time.monotonic(), text
-        logger.info("promotion: %s", text)
+    def step(self, stage: Stage, target: Address | str) -> Iterator[None]:
+        """Time a step of the promotion of `target`, and list it once it has succeeded."""
+        started, step = time.monotonic(), stage.step(self.old_source, target)
+        self.current_step = step.text
+        logger.info("promotion: %s", step.text)
         yield
-        self.steps.append(Step(text, round(time.monotonic() - started, 3), server))
+        self.steps.append(replace(step, seconds=round(time.monotonic() - started, 3)))
 
 
 class PromotionRunner:
@@ -89,7 +92,7 @@ class PromotionRunner:
             self._topology.record(leader_term, {}, finished=request)
             progress.error = error
         else:
-            self._rejoin_old_source(leader_term, progress)
+            self._rejoin_old_source(leader_term, target, progress)
 
     def _replace_source(self, leader_term: LeaderTerm, request: Promotion, target: Address, progress: Progress) -> None:
         """Run the steps up to recording `target` as the source in the cluster metadata."""
@@ -98,13 +101,14 @@ class PromotionRunner:
             self._switcher.lock.hold(f"{target} is being promoted to replace {source}"),
             self._topology.connect_for_changes(target) as server,
         ):
-            status = server.poll()
-            if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
-                server.disable_semi_sync(self._topology.deadline())
-                server.start_replication(self._topology.deadline())
+            with progress.step(Stage.CHECK, target):
+                status = server.poll()
+                if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
+                    server.disable_semi_sync(self._topology.deadline())
+                    server.start_replication(self._topology.deadline())
             progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
             with self._switcher.paused(leader_term):
-                with progress.step(f"wait for {target} to apply the whole log"):
+                with progress.step(Stage.APPLY, target):
                     failed = source if progress.read_only_at is None else None
                     self._await_applied(
                         leader_term, request, server, _CATCH_UP_TIMEOUT if progress.is_switchover else None, failed
@@ -123,7 +127,7 @@ class PromotionRunner:
         if poll is not None and not poll.failed:  # do not wait again for an unreachable source
             try:
                 with self._topology.connect_for_changes(source) as old:
-                    with progress.step(f"wait for {request.to} to catch up"):
+                    with progress.step(Stage.CATCH_UP, request.to):
                         self._await_applied(leader_term, request, server, _CATCH_UP_TIMEOUT)
                     return self._stop_writes(leader_term, request, source, old, progress)
             except Disconnected as error:
@@ -142,8 +146,9 @@ class PromotionRunner:
     ) -> None:
         """Wait until the candidate `server` has applied the current log; raise CommandRejected after `timeout` seconds.
         None means no limit, unless the old source `failed` comes back intact: waiting on would keep it from taking
-        writes.
+        writes. A candidate that loses its node is repointed.
         """
+        target, repointer = Address.parse(request.to), Repointer(self._topology)
         log_gtids, started = self._topology.state.executed, time.monotonic()
         if log_gtids is None:
             raise CommandRejected(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
@@ -152,7 +157,8 @@ class PromotionRunner:
             if Promotion.current(self._topology.state.metadata) != request:
                 raise CommandRejected(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
             status = server.poll()
-            if status.upstream is None or status.upstream.problem:
+            is_stranded = repointer.check(leader_term, target, status, urgent=True)
+            if not is_stranded and (status.upstream is None or status.upstream.problem):
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
                 lacks = f" lacks {missing}, and" if (missing := status.unapplied_gtids(log_gtids)) else ":"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{request.to}{lacks} {why}")
@@ -175,7 +181,7 @@ class PromotionRunner:
             )
         progress.read_only_at = time.monotonic()
         try:
-            with progress.step(f"make {source} read-only", str(source)):
+            with progress.step(Stage.READ_ONLY, request.to):
                 old.set_read_only(self._topology.deadline())
             final = old.poll()
         except QueryError as error:
@@ -187,7 +193,7 @@ class PromotionRunner:
         writable = self._topology.state.metadata.get(KEY_WRITABLE)
         if isinstance(writable, dict) and writable.get("closing"):
             self._topology.record(leader_term, {KEY_WRITABLE: False})
-        with progress.step("wait for its last transactions to reach the cluster"):
+        with progress.step(Stage.DRAIN, request.to):
             deadline = time.monotonic() + _CATCH_UP_TIMEOUT
             while (
                 (missing := self._topology.errant_gtids(final))
@@ -213,18 +219,16 @@ class PromotionRunner:
         ]
         if reasons:
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
-        upstream = status.upstream or self._topology.upstream()
-        stored: Json = None if upstream is None else [upstream.host, upstream.port, upstream.user, upstream.tls]
+        if status.upstream is not None and self._topology.is_this_cluster(status.upstream):
+            self._topology.record_upstreams(leader_term, {target: status.upstream})
         protected = self._topology.protected_with(target)  # safe, because it has taken no writes yet
         next_sources: list[Json] = [*dict.fromkeys([*stored_list(self._topology.state, KEY_NEXT_SOURCES), str(target)])]
-        self._topology.record(
-            leader_term, {KEY_PROTECTED: protected, KEY_UPSTREAM: stored, KEY_NEXT_SOURCES: next_sources}
-        )
-        with progress.step(f"stop replication and enable semi-sync on {target}", str(target)):
+        self._topology.record(leader_term, {KEY_PROTECTED: protected, KEY_NEXT_SOURCES: next_sources})
+        with progress.step(Stage.PREPARE, target):
             server.stop_replication(self._topology.deadline())
             server.enable_semi_sync(self._topology.deadline())
         try:
-            with progress.step(f"switch the cluster to {target}"):
+            with progress.step(Stage.SWITCH, target):
                 self._switcher.switch_paused(leader_term, {"endpoints": [str(target)]})
         except (CommandRejected, SourceError):
             server.disable_semi_sync(self._topology.deadline())
@@ -237,16 +241,17 @@ class PromotionRunner:
         """Make `target`, which the metadata names as the source, writable once the cluster acknowledges its commits."""
         with self._topology.connect_for_changes(target) as server:
             status = server.poll()
-            if status.upstream is not None:
-                server.reset_replication(self._topology.deadline())
+            with progress.step(Stage.RESET, target):
+                if status.upstream is not None:
+                    server.reset_replication(self._topology.deadline())
             server.enable_semi_sync(self._topology.deadline())
-            with progress.step("wait for the cluster to connect with semi-sync"):
+            with progress.step(Stage.CONNECT, target):
                 self._await_acknowledged(leader_term, target, server)
             safe = {} if status.other_readers else {KEY_PROTECTED: self._topology.protected_with(target)}
             self._topology.record(
                 leader_term, {**safe, **self._topology.server_ids_with(status), KEY_NEXT_SOURCES: None}
             )
-            with progress.step(f"make {target} writable", str(target)):
+            with progress.step(Stage.WRITABLE, target):
                 server.make_writable(
                     self._topology.deadline(), events=self._topology.state.metadata.get(KEY_EVENT_SCHEDULER) is True
                 )
@@ -283,7 +288,7 @@ class PromotionRunner:
                 )
             time.sleep(_POLL_INTERVAL)
 
-    def _rejoin_old_source(self, leader_term: LeaderTerm, progress: Progress) -> None:
+    def _rejoin_old_source(self, leader_term: LeaderTerm, target: Address, progress: Progress) -> None:
         """Make the old source a replica after a switchover. It takes no writes even if this fails."""
         old = progress.old_source
         if old is None or not progress.is_switchover:
@@ -291,14 +296,13 @@ class PromotionRunner:
         try:
             with (
                 self._switcher.lock.hold(f"{old} is being made a replica"),
-                progress.step(f"make {old} a replica of the cluster", str(old)),
+                progress.step(Stage.REJOIN, target),
                 self._topology.connect_for_changes(old) as server,
             ):
                 if old != self._topology.source():
                     rejoin_server(self._topology, leader_term, old, server)
         except (SourceError, CommandRejected) as error:
-            text = f"{old} does not replicate from the cluster yet: {error}"
-            progress.warnings.append(f"{text}. Then run `kingbus source rejoin {old}`")
+            progress.warnings.append(f"`kingbus source rejoin {old}` remains to be done: {error}")
 
 
 def blocked_message(source: Address, sessions: str) -> str:

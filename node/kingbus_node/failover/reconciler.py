@@ -17,8 +17,10 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.promotion import Progress, PromotionRunner
 from kingbus_node.failover.protection import KEY_SKIPPED, stored_list, why_starts_unfenced
+from kingbus_node.failover.repoint import Repointer
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, event_metadata
 from kingbus_node.failover.topology import Topology
@@ -56,6 +58,7 @@ class TopologyReconciler:
         self._cluster = cluster
         self._ingest = ingest
         self._runner = runner
+        self._repointer = Repointer(topology)
         self._request_promotion = request_promotion
         self._unacknowledged = "", 0  # the source, and its count of unacknowledged commits at the last poll
         self._fencing: set[Address] = set()  # servers that were fenced, but may still have clients
@@ -114,7 +117,7 @@ class TopologyReconciler:
         return status.lost_gtids(log_gtids)
 
     def reconcile_replicas(self, leader_term: LeaderTerm) -> None:
-        """Keep the other servers read-only, and fence former sources that are not consistent replicas."""
+        """Keep the other servers read-only and on a working node, and fence former sources that are not replicas."""
         source, problems = self._topology.source(), []
         for endpoint, poll in self._topology.polls.items():
             status = poll.current
@@ -123,6 +126,13 @@ class TopologyReconciler:
                     self._correct_access_mode(leader_term, endpoint)
                 except SourceError as error:  # continue with the remaining servers
                     problems.append(f"{endpoint}: {error}")
+        is_source_down = self._topology.polls.get(source, LastPoll()).failed
+        for endpoint in self._topology.polls:
+            if (status := self._topology.status(endpoint)) is not None:
+                try:
+                    self._repointer.check(leader_term, endpoint, status, urgent=is_source_down)
+                except CommandRejected as error:
+                    problems.append(str(error))
         if problems:
             raise CommandRejected(HTTPStatus.CONFLICT, "; ".join(problems))
 
@@ -195,7 +205,7 @@ class TopologyReconciler:
             ):
                 skipped.append(str(endpoint))
         self._topology.record(leader_term, {KEY_SKIPPED: [*skipped] or None})
-        self._topology.record_upstream(leader_term)
+        self._topology.record_upstreams(leader_term, self._topology.working_upstreams())
 
     def record_protection(self, leader_term: LeaderTerm) -> None:
         source = self._topology.source()

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from http import HTTPStatus
+from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.protection import why_not_replica
+from kingbus_node.failover.repoint import await_connected, repoint
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer
-from kingbus_node.failover.server.status import ServerStatus, Upstream
+from kingbus_node.failover.server.status import Receiver, ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import plaintext_password
 from kingbus_node.source.connection import QueryError
@@ -15,11 +18,17 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
+_MIN_WATCH: Final = 0.3
+"""Seconds for which a new replica is watched at least: it counts as connected before a node accepts its position."""
+_MAX_WATCH: Final = 5.0
+"""Seconds for which a replica that is still catching up is watched for errors."""
+_POLL_INTERVAL: Final = 0.1
+
 
 def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
-    """Make the server a read-only replica of the cluster. Raises `CommandRejected`, for instance for errant
-    transactions. An old source is fenced first. Any other server keeps its clients, and is changed only after all
-    checks passed.
+    """Make the server a read-only replica of the cluster. Raises `CommandRejected` unless it then replicates, and for
+    errant transactions. An old source is fenced first. Any other server keeps its clients, and is changed only after
+    all checks passed.
     """
     leader_term.check()
     status = server.poll()
@@ -32,7 +41,7 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
     _refuse_errant(topology, endpoint, status)
     if status.backup:
         raise _conflict(f"{endpoint} {status.backup}")
-    upstream = None if topology.replicates_here(status) else _upstream(topology, endpoint)
+    upstream = None if topology.replicates_here(status) else _upstream(topology, endpoint, status)
     try:
         server.set_read_only(topology.deadline())
     except QueryError as error:
@@ -45,9 +54,31 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
         raise _conflict(text) from error
     if status.semi_sync:
         server.disable_semi_sync(topology.deadline())
-    if upstream is not None:
-        server.replicate(*upstream, topology.deadline())
+    with topology.repoint_lock:
+        if upstream is not None:
+            server.replicate(*upstream, topology.deadline())
+        await_connected(topology, server)
+        if topology.is_stranded(endpoint, server.poll()):
+            repoint(topology, leader_term, endpoint, server, urgent=True)
+    _verify_replicating(topology, endpoint, server)
     server.unfence(topology.deadline())
+
+
+def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedServer) -> None:
+    """Watch a replica until it has applied the current log, or for a few seconds. Raise CommandRejected if it fails."""
+    log_gtids, started = topology.state.executed, time.monotonic()
+    while True:
+        status, watched = server.poll(), time.monotonic() - started
+        upstream = status.upstream
+        if upstream is None or upstream.error or upstream.receiver is not Receiver.CONNECTED:
+            why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"
+            raise _conflict(f"{endpoint} does not replicate: {why}. Correct that and try again")
+        if not topology.is_this_cluster(upstream):
+            raise _conflict(f"{endpoint} replicates from {upstream.address}, which is not this cluster: repoint it")
+        has_caught_up = log_gtids is None or not status.unapplied_gtids(log_gtids)
+        if watched >= (_MIN_WATCH if has_caught_up else _MAX_WATCH):
+            return
+        time.sleep(_POLL_INTERVAL)
 
 
 def _refuse_errant(topology: Topology, endpoint: Address, status: ServerStatus) -> None:
@@ -62,9 +93,9 @@ def _refuse_errant(topology: Topology, endpoint: Address, status: ServerStatus) 
         )
 
 
-def _upstream(topology: Topology, endpoint: Address) -> tuple[Upstream, str]:
-    """Return the address and account that replicas use for this cluster, and the account's password."""
-    upstream = topology.upstream()
+def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tuple[Upstream, str]:
+    """Return the settings with which the server is to replicate, and its account's password."""
+    upstream = topology.upstream_for(endpoint, status)
     if upstream is None:
         missing = "no candidate has replicated from this cluster yet, so its address is unknown"
     elif (password := plaintext_password(topology.config.serve.users_file, upstream.user)) is None:

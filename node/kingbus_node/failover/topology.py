@@ -6,6 +6,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
@@ -14,6 +15,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor
+from kingbus_node.failover.nodes import serving_nodes
 from kingbus_node.failover.protection import (
     KEY_BOOTS,
     KEY_SERVER_IDS,
@@ -27,8 +29,9 @@ from kingbus_node.failover.protection import (
 )
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
-from kingbus_node.failover.server.status import FILTERED, ServerStatus, Upstream
-from kingbus_node.failover.state import KEY_UPSTREAM, Promotion
+from kingbus_node.failover.server.status import FILTERED, Receiver, ServerStatus, Upstream
+from kingbus_node.failover.state import Promotion
+from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, upstream_changes, usable
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
@@ -44,7 +47,11 @@ _POLL_INTERVAL: Final = 0.005
 _POLL_WAIT: Final = 3.0
 _SAMPLE_INTERVAL: Final = 2.0
 _MAX_LAG: Final = 10.0
+_REPOINT_WAIT: Final = 20.0
+_REPOINT_POLL_INTERVAL: Final = 0.1
 METADATA_TIMEOUT: Final = 10.0
+KEY_REPOINTING: Final = "repointing"
+"""Replicas that Kingbus is repointing. If one is found stopped, that was not the administrator."""
 
 
 class Topology:
@@ -58,6 +65,7 @@ class Topology:
         self._monitor: ServerMonitor | None = None
         self._samples: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced, never mutated: other threads read it
         self._record_lock = threading.Lock()
+        self.repoint_lock = threading.Lock()  # held while a replica is pointed at the cluster
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
 
     @property
@@ -150,9 +158,9 @@ class Topology:
 
     def may_change(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether Kingbus may change a server. One that is listed by mistake may belong to another topology."""
-        return self.is_managed and (endpoint == self.source() or self._is_this_cluster(status.upstream))
+        return self.is_managed and (endpoint == self.source() or self.is_this_cluster(status.upstream))
 
-    def _is_this_cluster(self, upstream: Upstream | None) -> bool:
+    def is_this_cluster(self, upstream: Upstream | None) -> bool:
         """Return whether a replica has connected to its source, and that source is this cluster."""
         if upstream is None or not (upstream.uuid or upstream.server_id):
             return False
@@ -199,15 +207,47 @@ class Topology:
         return self.is_detached(status) and self.was_source(endpoint, status)
 
     def replicates_here(self, status: ServerStatus) -> bool:
-        return status.upstream is not None and self._is_this_cluster(status.upstream) and not status.upstream.problem
+        return status.upstream is not None and self.is_this_cluster(status.upstream) and not status.upstream.problem
 
-    def record_upstream(self, leader_term: LeaderTerm) -> None:
-        """Record how candidates reach this cluster, so that one that loses its replication settings can rejoin."""
-        statuses = [poll.current for poll in self.polls.values()]
-        working = [status.upstream for status in statuses if status is not None and self.replicates_here(status)]
-        found: list[Json] = [[up.host, up.port, up.user, up.tls] for up in working if up is not None]
-        if found and self.state.metadata.get(KEY_UPSTREAM) not in found:
-            self.record(leader_term, {KEY_UPSTREAM: found[0]})
+    def nodes(self) -> dict[Address, bool]:
+        """Return the nodes' addresses for replicas, and whether each node is up."""
+        return serving_nodes(self._cluster, self.config.raft.isolation)
+
+    def points_here(self, endpoint: Address, upstream: Upstream) -> bool:
+        """Return whether a replica is configured for this cluster. One that has not connected since it was restarted or
+        repointed does not know its source, so its address decides.
+        """
+        if upstream.uuid or upstream.server_id:
+            return self.is_this_cluster(upstream)
+        own = own_upstream(self.state.metadata, endpoint)
+        return upstream.address in self.nodes() or (own is not None and own.address == upstream.address)
+
+    def is_stranded(self, endpoint: Address, status: ServerStatus) -> bool:
+        """Return whether a replica of this cluster should be receiving its log, but has no working node."""
+        upstream = status.upstream
+        if upstream is None or upstream.channels > 1 or not self.is_managed or endpoint == self.source():
+            return False
+        if str(endpoint) in stored_list(self.state, KEY_REPOINTING):
+            return is_this_cluster(upstream, self.state, self.config.serve.server_id)  # or not known yet
+        # A replica takes a minute (replica_net_timeout) to notice a node that hangs or has lost power.
+        is_unaware = upstream.receiver is Receiver.CONNECTED and self.nodes().get(upstream.address) is False
+        return (upstream.receiver is Receiver.SEARCHING or is_unaware) and self.points_here(endpoint, upstream)
+
+    def working_upstreams(self) -> dict[Address, Upstream]:
+        """Return the settings of the servers that are receiving the log."""
+        return {
+            endpoint: status.upstream
+            for endpoint in self.polls
+            if (status := self.status(endpoint)) is not None
+            and status.upstream is not None
+            and status.upstream.receiver is Receiver.CONNECTED
+            and self.replicates_here(status)
+        }
+
+    def record_upstreams(self, leader_term: LeaderTerm, found: Mapping[Address, Upstream]) -> None:
+        """Record how these servers reach this cluster, so that they can rejoin after losing their settings."""
+        with self._record_lock:
+            self.record(leader_term, upstream_changes(self.state.metadata, found, self.settings().servers))
 
     def server_ids_with(self, status: ServerStatus) -> dict[str, Json]:
         """Return the metadata change that adds the source to `KEY_SERVER_IDS`. `status` is a poll of the source."""
@@ -215,16 +255,18 @@ class Topology:
         found: Json = [status.identity, str(self.source())]
         return {KEY_SERVER_IDS: (known if isinstance(known, dict) else {}) | {status.server_id: found}}
 
-    def upstream(self) -> Upstream | None:
-        """Return the address and account with which replicas connect to this cluster, if known."""
-        match self.state.metadata.get(KEY_UPSTREAM):
-            case [str(host), int(port), str(user), bool(tls)]:
-                return Upstream(host, port, user, tls=tls)
-        statuses = [poll.current for poll in self.polls.values()]
-        return next(
-            (status.upstream for status in statuses if status is not None and self._is_this_cluster(status.upstream)),
-            None,
-        )
+    def upstream_for(self, endpoint: Address, status: ServerStatus) -> Upstream | None:
+        """Return the settings that make a server a replica of this cluster: those that it has, else those that it had,
+        else another server's. None if no server has ever been one.
+        """
+        if status.upstream is not None and self.points_here(endpoint, status.upstream):
+            return replace(status.upstream, options={})
+        upstream = own_upstream(self.state.metadata, endpoint)
+        if upstream is None:
+            polled = (poll.current.upstream for poll in self.polls.values() if poll.current is not None)
+            other = shared_upstream(self.state.metadata) or next(filter(self.is_this_cluster, polled), None)
+            upstream = None if other is None else borrowed(other)
+        return None if upstream is None else usable(upstream, has_list=status.has_list)
 
     def candidates(self) -> list[Candidate]:
         polls, source, state = self.polls, self.source(), self.state
@@ -244,6 +286,20 @@ class Topology:
         return found
 
     def await_polls(self) -> None:
+        """Wait for polls from which a candidate can be chosen, and for the repointing of the only ones that could."""
+        deadline = time.monotonic() + _REPOINT_WAIT
+        self._await_fresh_polls()
+        while time.monotonic() < deadline and self.awaits_repointing():
+            time.sleep(_REPOINT_POLL_INTERVAL)
+            self._await_fresh_polls()
+
+    def awaits_repointing(self) -> bool:
+        """Return whether no candidate can be promoted now, but one is about to be repointed."""
+        statuses = {endpoint: poll.current for endpoint, poll in self.polls.items()}
+        stranded = (status is not None and self.is_stranded(endpoint, status) for endpoint, status in statuses.items())
+        return any(stranded) and not any(candidate.able for candidate in self.candidates())
+
+    def _await_fresh_polls(self) -> None:
         """Wait a few seconds at most until every reachable server has been polled since it was last changed."""
         deadline = time.monotonic() + _POLL_WAIT
         while time.monotonic() < deadline:

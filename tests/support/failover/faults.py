@@ -17,6 +17,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from support.failover.testbed import CommandRefused, FailoverEnv, http_status, send_command
 from support.servers.raw import dumping, file_command, read_packet
@@ -128,6 +129,26 @@ def killed_with_the_leader(stage: FailoverEnv, source: Server, _dice: random.Ran
     leader.start()
 
 
+def killed_with_a_node(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
+    """Switch over and back, so that Kingbus has made the candidate a replica. Then kill the source together with the
+    node that all candidates read from.
+    """
+    node, candidate = rng.choice(stage.cluster.running), stage.other(source)
+    for server in stage.servers:
+        if server is not source:
+            replicate(server, Upstream(node.port))
+    for target in (candidate, source):
+        stage.wait_protected(400)
+        promote_with_retry(stage, target)
+    stage.wait_protected(400)
+    assert stage.node_of(candidate) is node
+    node.kill()
+    source.kill()
+    stage.cluster.wait_leader(among=stage.cluster.running)
+    promote_with_retry(stage, candidate)
+    node.start()
+
+
 def leader_killed_meanwhile(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Kill the leader at a random point of a promotion. The next leader resumes it."""
     _interrupt_promotion(stage, source, rng, lambda leader: leader.kill(), lambda leader: leader.start())
@@ -227,6 +248,7 @@ FAULTS: Mapping[str, Fault] = {
         deleted_while_commits_wait,
         read_by_a_stranger,
         killed_with_the_leader,
+        killed_with_a_node,
         leader_killed_meanwhile,
         leader_paused_meanwhile,
         candidate_killed_meanwhile,

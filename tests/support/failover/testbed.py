@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from collections.abc import Mapping
 from contextlib import suppress
@@ -83,6 +84,11 @@ class FailoverEnv:
     def other(self, server):
         """Return the first running server besides this one."""
         return next(other for other in self.servers if other is not server and other.running)
+
+    def node_of(self, server: Server) -> NodeProcess | None:
+        """Return the node that a replica is pointed at; None if it is pointed elsewhere, as at the load balancer."""
+        port = channel(server)["Port"]
+        return next((node for node in self.cluster.nodes if node.port == port), None)
 
     def cut_off(self, server: Server) -> None:
         """Partition a server from the nodes, but not from its clients."""
@@ -204,6 +210,12 @@ class FailoverEnv:
 
 class CommandRefused(Exception):
     """A node's refusal, with its message."""
+
+
+def channel(server: Server) -> dict[str, object]:
+    """Return a replica's status, without the Source_, Replica_, Master_ or Slave_ that begins a column's name."""
+    (row,) = server.table("SHOW REPLICA STATUS")
+    return {re.sub("^(Source|Replica|Master|Slave)_", "", name): value for name, value in row.items()}
 
 
 def http_status(node: NodeProcess, path: str) -> int | None:

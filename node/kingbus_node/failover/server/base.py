@@ -6,7 +6,7 @@ import contextlib
 import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import ClassVar, Final, Protocol
 
@@ -16,7 +16,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover import blockers
-from kingbus_node.failover.server.status import FILTERED, AccessMode, ServerStatus, Upstream
+from kingbus_node.failover.server.channel import Row, channel_rows, parse_upstream, quote
+from kingbus_node.failover.server.status import FILTERED, AccessMode, Options, ServerStatus, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connection import QueryError, SourceConnection, read_user
 from kingbus_node.source.errors import DeadlineMissedError, Disconnected, Refused
@@ -38,10 +39,6 @@ _ER_WRONG_VALUE_FOR_VAR: Final = 1231
 _LATE: Final = "the change was not made in time, and another node may be the leader by now"
 
 _GRANT: Final = re.compile(r"GRANT (.*?) ON \*\.\* TO ")
-_FILTERS: Final = (
-    *("Do_DB", "Ignore_DB", "Do_Table", "Ignore_Table", "Wild_Do_Table", "Wild_Ignore_Table", "Rewrite_DB"),
-    *("Ignore_Server_Ids", "Do_Domain_Ids", "Ignore_Domain_Ids"),
-)
 _BINLOG_FILTERS: Final = ("Binlog_Do_DB", "Binlog_Ignore_DB")
 SEMI_SYNC: Final = "rpl_semi_sync_source_"
 _FLUSH: Final = "innodb_flush_log_at_trx_commit"
@@ -52,16 +49,11 @@ _DUMP: Final = "Binlog Dump"
 _ACK_WAIT_STATE: Final = "semi-sync ACK"
 """Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
 _KILL_ROUNDS: Final = 20
-PROBE_CHANNEL: Final = "kingbus_probe"
 _STATUS_VARIABLES: Final = (
     "Threads_connected",
     "Uptime",
     *(f"Rpl_semi_sync_{word}_{name}" for word in ("source", "master") for name in ("status", "wait_sessions", "no_tx")),
 )
-
-
-def quote(value: str) -> str:
-    return "'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
 @dataclass(frozen=True, slots=True)
@@ -201,7 +193,8 @@ class ManagedServer(ABC):
             problems.append("ignores replication errors: check slave_skip_errors and replica_exec_mode")
         if variables.get(_FLUSH) in ("0", "2"):  # the binlog would keep the lost transactions, which hides the loss
             problems.append(f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {_FLUSH} = 1, also in my.cnf")
-        upstream, waits = self._upstream(), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
+        has_list = self._has_list()
+        upstream, waits = self._upstream(has_list), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
         disabled = None
         with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
             disabled = tuple(sorted(event.name for event in self._events("STATUS <> 'ENABLED'", self._short_timeout)))
@@ -229,6 +222,7 @@ class ManagedServer(ABC):
             other_readers=readers,
             blockers=tuple(problems),
             upstream=upstream,
+            has_list=has_list,
             disabled_events=disabled,
             read_only=is_read_only(variables),
             backup="" if upstream is None else self._backup_blocker(),
@@ -335,26 +329,25 @@ class ManagedServer(ABC):
             Session(int(row["Id"] or 0), row["User"] or "", row["Command"] or "", row["State"] or "") for row in rows
         ]
 
-    def _upstream(self) -> Upstream | None:
-        rows = [
-            {_old_terms(name): value or "" for name, value in row.items()}
-            for row in self._statements.table(self._show_channels)
-        ]
-        rows = [row for row in rows if row.get("Channel_Name") != PROBE_CHANNEL]
+    def upstream(self) -> Upstream | None:
+        """Return the state of replication, or None if the server is no replica. This is cheaper than `poll`."""
+        return self._upstream(self._has_list())
+
+    def _upstream(self, has_list: bool | None) -> Upstream | None:
+        rows = self._channels()
+        return parse_upstream(rows, self._options(rows[0]), has_list=bool(has_list)) if rows else None
+
+    def _channels(self) -> list[Row]:
+        return channel_rows(self._statements.table(self._show_channels))
+
+    def _first_channel(self) -> Row:
+        rows = self._channels()
         if not rows:
-            return None
-        first = rows[0]
-        running = first["Slave_IO_Running"], first["Slave_SQL_Running"]
-        return Upstream(
-            host=first["Master_Host"],
-            port=int(first["Master_Port"] or 0),
-            user=first["Master_User"],
-            uuid=first.get("Master_UUID", "").lower(),
-            server_id=int(first.get("Master_Server_Id") or 0),
-            tls=first.get("Master_SSL_Allowed") == "Yes",
-            running="No" not in running,
-            problem="; ".join(_replication_problems(rows)),
-        )
+            raise Refused("its replication settings were deleted meanwhile")
+        return rows[0]
+
+    def _has_list(self) -> bool | None:
+        return False
 
     # Changes
 
@@ -454,7 +447,15 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
-        """Start replicating from `upstream`, after the server's own last transaction."""
+        """Start replicating from `upstream`, after the server's own last transaction. Options that `upstream` does not
+        name keep their values.
+        """
+
+    @abstractmethod
+    def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
+        """Restart replication at `node`, with all other settings and the position unchanged. Stopping can take long, so
+        `deadline` is asked again afterwards.
+        """
 
     @abstractmethod
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
@@ -518,6 +519,10 @@ class ManagedServer(ABC):
     def _variables(self) -> tuple[str, ...]: ...
 
     @abstractmethod
+    def _options(self, channel: Row) -> Options:
+        """Return the connection options of a replication channel."""
+
+    @abstractmethod
     def _identity(self, variables: Mapping[str, str]) -> str: ...
 
     @abstractmethod
@@ -537,21 +542,6 @@ class ManagedServer(ABC):
 
     @abstractmethod
     def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]: ...
-
-
-def _replication_problems(rows: Sequence[Mapping[str, str]]) -> Iterable[str]:
-    if len(rows) > 1:
-        yield f"replicates from {len(rows)} sources"
-    for row in rows:
-        for thread in ("IO", "SQL"):
-            if error := row.get(f"Last_{thread}_Error"):
-                yield error
-        if row["Slave_IO_Running"] == "No" or row["Slave_SQL_Running"] == "No":
-            yield "has stopped replicating"
-        if int(row.get("SQL_Delay") or 0):
-            yield f"is a delayed replica (SQL_Delay is {row['SQL_Delay']} s)"
-        if filters := [name for name in _FILTERS if row.get(f"Replicate_{name}")]:
-            yield f"has replication filters (replicate_{', '.join(filters).lower()})"
 
 
 def _privileges(statements: Statements) -> set[str]:
@@ -577,10 +567,6 @@ def is_read_only(variables: Mapping[str, str]) -> bool:
 
 def definer_privilege(version: str) -> str:
     return _DEFINER_PRIVILEGES[version_number(version) >= (8, 2)]
-
-
-def _old_terms(name: str) -> str:
-    return name.replace("Source", "Master").replace("Replica_", "Slave_")
 
 
 def _quote_name(name: str) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -10,15 +10,23 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.failover.server.base import ManagedServer, Session, is_read_only, quote
-from kingbus_node.failover.server.status import FENCE_INIT_CONNECT, AccessMode, Upstream
+from kingbus_node.failover.server.base import ManagedServer, Session, is_read_only
+from kingbus_node.failover.server.channel import TLS_FILES, Row, assignments, quote, read_options
+from kingbus_node.failover.server.status import FENCE_INIT_CONNECT, AccessMode, Options, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.reader import STRIDE
+from kingbus_node.util.addresses import Address
 
 _IGNORED_KILL_ERRORS: Final = "1094, 1095"
 """ER_NO_SUCH_THREAD, ER_KILL_DENIED_ERROR: the session has already ended, or has more privileges than ours."""
 _OLDEST_MARIADB: Final = (10, 5, 9)
 """The first version with the SLAVE MONITOR privilege."""
+_NUMBER_OPTIONS: Final = {
+    "CONNECT_RETRY": "Connect_Retry",
+    "SSL_VERIFY_SERVER_CERT": "Master_SSL_Verify_Server_Cert",
+    "HEARTBEAT_PERIOD": "Slave_heartbeat_period",
+}
+"""The column of each option in SHOW ALL SLAVES STATUS."""
 
 
 class MariadbServer(ManagedServer):
@@ -51,6 +59,9 @@ class MariadbServer(ManagedServer):
             *("slave_skip_errors", "slave_exec_mode", "event_scheduler"),
             *self._semi_sync,
         )
+
+    def _options(self, channel: Row) -> Options:
+        return read_options(channel, TLS_FILES, _NUMBER_OPTIONS)
 
     def _identity(self, variables: Mapping[str, str]) -> str:
         return f"server_id:{variables.get('server_id')}"
@@ -111,27 +122,40 @@ class MariadbServer(ManagedServer):
         self.execute(deadline, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
 
     def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
-        options = {
-            "MASTER_HOST": quote(upstream.host),
-            "MASTER_PORT": str(upstream.port),
-            "MASTER_USER": quote(upstream.user),
-            "MASTER_PASSWORD": quote(password),
-            "MASTER_USE_GTID": "slave_pos",
-            "MASTER_CONNECT_RETRY": "1",
-            "MASTER_SSL": "1" if upstream.tls else "0",
-            "MASTER_SSL_VERIFY_SERVER_CERT": "0",
-        }
-        change = ", ".join(f"{name} = {value}" for name, value in options.items())
-        # Its own writes are only in its binlog, and gtid_current_pos finds them only under its current server_id.
-        _, executed, applied = (
-            self._read_gtids() if self._cluster.connection_id else (None, MariadbState(), MariadbState())
+        account = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
+        parts = (
+            assignments("MASTER", {**account, "SSL": int(upstream.tls)}),
+            "MASTER_USE_GTID = slave_pos",
+            assignments("MASTER", upstream.options, {*TLS_FILES, *_NUMBER_OPTIONS}),
         )
+        self.execute(deadline, "STOP SLAVE")  # first: a running applier would move the position
+        self.execute(
+            deadline,
+            f"SET GLOBAL gtid_slave_pos = {self._last_position()}",
+            f"CHANGE MASTER TO {', '.join(filter(None, parts))}",
+            "START SLAVE",
+        )
+
+    def _last_position(self) -> str:
+        """Return the position after the server's last transaction, as SQL."""
+        if not self._cluster.connection_id:  # a dry run, for a source: all that it has is in its binlog
+            return "@@GLOBAL.gtid_binlog_pos"
+        # Its own writes are only in its binlog, and gtid_current_pos finds them only under its current server_id.
+        _, executed, applied = self._read_gtids()
         assert isinstance(executed, MariadbState)
         newest: dict[int, MariadbGtid] = {}
         for gtid in (*executed, *applied):
             newest[gtid.domain] = max(gtid, newest.get(gtid.domain, gtid), key=lambda g: g.sequence)
-        set_position = f"SET GLOBAL gtid_slave_pos = '{','.join(map(str, newest.values()))}'"
-        self.execute(deadline, "STOP SLAVE", set_position, f"CHANGE MASTER TO {change}", "START SLAVE")
+        return quote(",".join(map(str, newest.values())))
+
+    def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
+        name = quote(self._first_channel()["Connection_name"])
+        self.execute(deadline(), f"STOP SLAVE {name}")
+        channel = self._first_channel()
+        options: dict[str, str | float] = {"HOST": node.host, "PORT": node.port}
+        if channel["Using_Gtid"] == "No" and channel["Relay_Master_Log_File"]:  # a new address would reset the position
+            options |= {"LOG_FILE": channel["Relay_Master_Log_File"], "LOG_POS": int(channel["Exec_Master_Log_Pos"])}
+        self.execute(deadline(), f"CHANGE MASTER {name} TO {assignments('MASTER', options)}", f"START SLAVE {name}")
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         assert isinstance(gtids, MariadbState)

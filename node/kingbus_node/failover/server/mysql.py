@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final
 
@@ -12,20 +12,41 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.failover import blockers
-from kingbus_node.failover.server.base import (
+from kingbus_node.failover.server.base import RESPONSE_TIMEOUT, SEMI_SYNC, ManagedServer, old_variable
+from kingbus_node.failover.server.channel import (
+    CONNECTION_ERRORS,
     PROBE_CHANNEL,
-    RESPONSE_TIMEOUT,
-    SEMI_SYNC,
-    ManagedServer,
-    old_variable,
+    TLS_FILES,
+    Row,
+    assignments,
     quote,
+    read_options,
+    retries_briefly,
 )
-from kingbus_node.failover.server.status import AccessMode, Upstream
+from kingbus_node.failover.server.status import AccessMode, Options, Upstream
+from kingbus_node.source.connection import QueryError
+from kingbus_node.source.errors import Refused
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.util.addresses import Address
 
-_CONNECTION_ERRORS: Final = (2002, 2003, 2005, 2013)
-"""CR_CONNECTION_ERROR and related errors: the server is unreachable."""
+_TEXT_OPTIONS: Final = {
+    **TLS_FILES,
+    "SSL_CRL": "Master_SSL_Crl",
+    "SSL_CRLPATH": "Master_SSL_Crlpath",
+    "TLS_VERSION": "Master_TLS_Version",
+    "PUBLIC_KEY_PATH": "Master_public_key_path",
+    "BIND": "Master_Bind",
+    "COMPRESSION_ALGORITHMS": "COMPRESSION_ALGORITHM",
+}
+_NUMBER_OPTIONS: Final = {
+    "CONNECT_RETRY": "Connect_Retry",
+    "RETRY_COUNT": "Master_Retry_Count",
+    "SSL_VERIFY_SERVER_CERT": "Master_SSL_Verify_Server_Cert",
+    "CONNECTION_AUTO_FAILOVER": "SOURCE_CONNECTION_AUTO_FAILOVER",
+    "HEARTBEAT_PERIOD": "HEARTBEAT_INTERVAL",
+    "ZSTD_COMPRESSION_LEVEL": "ZSTD_COMPRESSION_LEVEL",
+}
+"""The column of each option: in SHOW REPLICA STATUS, or in upper case, in replication_connection_configuration."""
 _POLL_INTERVAL: Final = 0.05
 
 
@@ -67,6 +88,27 @@ class MysqlServer(ManagedServer):
     def _backup_blocker(self) -> str:
         holder = blockers.backup_lock_holder(self._statements.table)
         return holder and f"cannot stop replication while {holder} holds LOCK INSTANCE FOR BACKUP: end the backup first"
+
+    def _performance_schema(self, table: str, channel: str) -> list[Row] | None:
+        """Return a channel's rows of a replication table, or None if the account lacks the optional SELECT."""
+        try:
+            rows = self._statements.table(
+                f"SELECT * FROM performance_schema.{table} WHERE CHANNEL_NAME = {quote(channel)}"
+            )
+        except (QueryError, Refused):
+            return None
+        return [{name: value or "" for name, value in row.items()} for row in rows]
+
+    def _has_list(self) -> bool | None:
+        rows = self._performance_schema("replication_asynchronous_connection_failover", "")
+        return None if rows is None else bool(rows)
+
+    def _options(self, channel: Row) -> Options:
+        rows = self._performance_schema("replication_connection_configuration", channel["Channel_Name"])
+        options = read_options({**channel, **rows[0]} if rows else channel, _TEXT_OPTIONS, _NUMBER_OPTIONS)
+        # SHOW REPLICA STATUS does not tell whether the list is in use, but nothing else needs so few retries.
+        options.setdefault("CONNECTION_AUTO_FAILOVER", int(retries_briefly(options)))
+        return options
 
     def _unproven_boot(self, status: Mapping[str, str]) -> int | None:
         from_files = self._query_value(
@@ -129,7 +171,7 @@ class MysqlServer(ManagedServer):
             while time.monotonic() < deadline:
                 (row,) = self._statements.table(f"SHOW REPLICA STATUS {channel}")
                 if error := int(row["Last_IO_Errno"] or 0):
-                    return error not in _CONNECTION_ERRORS
+                    return error not in CONNECTION_ERRORS
                 time.sleep(_POLL_INTERVAL)
             return False
         finally:
@@ -148,18 +190,25 @@ class MysqlServer(ManagedServer):
         self.execute(deadline, "STOP REPLICA", "RESET REPLICA ALL")
 
     def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
-        options = {
-            "SOURCE_HOST": quote(upstream.host),
-            "SOURCE_PORT": str(upstream.port),
-            "SOURCE_USER": quote(upstream.user),
-            "SOURCE_PASSWORD": quote(password),
-            "SOURCE_AUTO_POSITION": "1",
-            "SOURCE_CONNECT_RETRY": "1",
-            "SOURCE_RETRY_COUNT": "0",  # unlimited
-            **({"SOURCE_SSL": "1"} if upstream.tls else {"GET_SOURCE_PUBLIC_KEY": "1"}),
-        }
-        change = ", ".join(f"{name} = {value}" for name, value in options.items())
+        account = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
+        parts = (
+            assignments("SOURCE", {**account, "AUTO_POSITION": 1}),
+            "SOURCE_SSL = 1" if upstream.tls else "GET_SOURCE_PUBLIC_KEY = 1",
+            assignments("SOURCE", upstream.options, {*_TEXT_OPTIONS, *_NUMBER_OPTIONS}),
+        )
+        change = ", ".join(filter(None, parts))
         self.execute(deadline, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
+
+    def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
+        # The applier keeps running, so the relay log is kept, and a long transaction delays nothing.
+        name = f"FOR CHANNEL {quote(self._first_channel()['Channel_Name'])}"
+        self.execute(deadline(), f"STOP REPLICA IO_THREAD {name}")
+        channel = self._first_channel()
+        options: dict[str, str | float] = {"HOST": node.host, "PORT": node.port}
+        if channel["Auto_Position"] != "1" and channel["Master_Log_File"]:  # a new address would reset the position
+            options |= {"LOG_FILE": channel["Master_Log_File"], "LOG_POS": int(channel["Read_Master_Log_Pos"])}
+        change = f"CHANGE REPLICATION SOURCE TO {assignments('SOURCE', options)} {name}"
+        self.execute(deadline(), change, f"START REPLICA IO_THREAD {name}")
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         return self._query_value(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.util.addresses import Address
 
 FENCE_INIT_CONNECT: Final = (
     "SIGNAL SQLSTATE '08004' SET MESSAGE_TEXT = 'closed: Kingbus opens this server when it is the source'"
@@ -31,6 +32,19 @@ class AccessMode(StrEnum):
     READ_WRITE = "open"
 
 
+class Receiver(Enum):
+    """The state of a replica's connection to its source."""
+
+    CONNECTED = auto()
+    SEARCHING = auto()  # it is connecting, or has run out of retries; another node may help
+    REFUSED = auto()  # its login fails
+    STOPPED = auto()  # a replication thread was stopped, by hand or by an error
+
+
+Options = Mapping[str, str | float]
+"""Options of CHANGE REPLICATION SOURCE or CHANGE MASTER, by their names without SOURCE_ or MASTER_."""
+
+
 @dataclass(frozen=True, slots=True)
 class Upstream:
     """A replica's replication source, and the state of its replication."""
@@ -43,6 +57,14 @@ class Upstream:
     tls: bool = False
     running: bool = True  # neither replication thread is stopped
     problem: str = ""  # why replication is stopped, delayed or filtered; empty if it is healthy
+    error: str = ""  # the last error of the applier, or else of the receiver
+    receiver: Receiver = Receiver.CONNECTED
+    channels: int = 1  # the number of its replication channels; the other fields describe the first
+    options: Options = field(default_factory=dict)  # how it retries, and its TLS files and the like
+
+    @property
+    def address(self) -> Address:
+        return Address(self.host, self.port)
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +88,7 @@ class ServerStatus:
     other_readers: tuple[str, ...] = ()  # a message about other readers of its binlog, if there are any
     blockers: tuple[str, ...] = ()  # why it cannot be the source
     upstream: Upstream | None = None
+    has_list: bool | None = False  # MySQL has a list of sources to fail over to; None if the account cannot read it
     commits_waiting: bool = False  # commits are waiting for an acknowledgement
     # They also use up max_connections, so the cluster cannot connect to acknowledge them.
     out_of_connections: bool = False

@@ -1,0 +1,39 @@
+"""The addresses at which the nodes serve replicas. Each node tells its peers its own when it connects to them."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.config.schema import Config
+from kingbus_node.util.addresses import Address
+
+INFO_SERVE: Final = "serve"
+"""The key in `ClusterOptions.info` under which a node publishes its `replica_address`. Older releases have none."""
+
+
+def replica_address(config: Config) -> Address | None:
+    """Return the address at which replicas reach this node, or None if the configuration does not tell."""
+    if config.serve.advertise is not None:
+        return config.serve.advertise
+    listen, peer = config.serve.listen, config.raft.advertise or config.raft.listen
+    if not listen.port:
+        return None
+    if listen.host not in ("0.0.0.0", "::"):
+        return listen
+    return None if peer is None else Address(peer.host, listen.port)
+
+
+def serving_nodes(cluster: Cluster, isolation: float) -> dict[Address, bool]:
+    """Return the known replica addresses, the leader's first, and whether each node is up. Call it on the leader.
+    A node that has been silent for `isolation` seconds is down: it has ended its dumps, or it hangs.
+    """
+    nodes: dict[Address, bool] = {}
+    for member in sorted(cluster.members(), key=lambda member: not member.leader):
+        try:
+            address = Address.parse(cluster.info_of(member.address).get(INFO_SERVE, ""))
+        except ValueError:
+            continue
+        is_up = member.leader or (member.reachable and (member.contact or 0.0) < isolation)
+        nodes[address] = is_up or nodes.get(address, False)  # several nodes may advertise one load balancer
+    return nodes

@@ -1,0 +1,132 @@
+"""Repoints a candidate that has lost its node, so that the loss of a node cannot block a failover.
+
+Only the address changes. A replica that is connected to a working node, or that somebody has stopped, is left alone.
+An address that no node advertises is taken for a load balancer or a Kubernetes Service, which finds a node by itself:
+the replica only reconnects there, and moves to a node only if that fails while the candidate is needed.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from http import HTTPStatus
+from typing import Final
+
+from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.protection import stored_list
+from kingbus_node.failover.server.base import ManagedServer
+from kingbus_node.failover.server.status import Receiver, ServerStatus, Upstream
+from kingbus_node.failover.topology import KEY_REPOINTING, Topology
+from kingbus_node.failover.upstreams import own_upstream
+from kingbus_node.source.errors import SourceError
+from kingbus_node.store.entry import Json
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+
+logger = logging.getLogger(__name__)
+
+_PATIENCE: Final = 10.0
+"""Seconds that a replica gets to reconnect by itself: to a node that restarts, or to the next one on its own list."""
+_URGENT_PATIENCE: Final = 2.0
+"""The same while writes are waiting for the candidate."""
+_CONNECT_TIMEOUT: Final = 4.0
+_POLL_INTERVAL: Final = 0.05
+
+
+class Repointer:
+    """Watches for candidates that stay without a node, and repoints them. For the failover thread only."""
+
+    def __init__(self, topology: Topology) -> None:
+        self._topology = topology
+        self._stranded_since: dict[Address, float] = {}
+
+    def check(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus, *, urgent: bool) -> bool:
+        """Repoint the server if it has been stranded for long enough, and return whether it is or was stranded.
+        `urgent`: writes are waiting for a candidate. Raises CommandRejected if it reaches no node.
+        """
+        if not self._topology.is_stranded(endpoint, status):
+            self._stranded_since.pop(endpoint, None)
+            is_marked = str(endpoint) in stored_list(self._topology.state, KEY_REPOINTING)
+            if is_marked and not self._topology.repoint_lock.locked():  # it was interrupted, and is no longer needed
+                _mark(self._topology, leader_term, endpoint, repointing=False)
+            return False
+        since = self._stranded_since.setdefault(endpoint, time.monotonic())
+        if time.monotonic() - since < (_URGENT_PATIENCE if urgent else _PATIENCE):
+            return True
+        if self._topology.repoint_lock.acquire(blocking=False):  # otherwise `rejoin` is at work
+            try:
+                with self._topology.connect_for_changes(endpoint) as server:
+                    if self._topology.is_stranded(endpoint, server.poll()):
+                        repoint(self._topology, leader_term, endpoint, server, urgent=urgent)
+            except SourceError as error:
+                raise CommandRejected(HTTPStatus.CONFLICT, f"cannot repoint {endpoint}: {error}") from error
+            finally:
+                del self._stranded_since[endpoint]
+                self._topology.repoint_lock.release()
+        return True
+
+
+def repoint(
+    topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer, *, urgent: bool
+) -> None:
+    """Connect a replica to the first address that works. If none does, restore its own and raise CommandRejected.
+    The caller holds `Topology.repoint_lock`.
+    """
+    upstream = server.upstream()
+    if upstream is None:
+        raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is no longer a replica")
+    if str(endpoint) not in stored_list(topology.state, KEY_REPOINTING):  # otherwise it may be at a trial address
+        topology.record_upstreams(leader_term, {endpoint: upstream})
+        _mark(topology, leader_term, endpoint, repointing=True)
+    home = (own_upstream(topology.state.metadata, endpoint) or upstream).address
+    failures = []
+    for address in _addresses(topology, endpoint, home, urgent=urgent):
+        leader_term.check()
+        server.repoint(address, topology.deadline)
+        failure = await_connected(topology, server)
+        if failure is None:
+            logger.warning("%s had lost its connection to %s, and now replicates from %s", endpoint, home, address)
+            _mark(topology, leader_term, endpoint, repointing=False)
+            return
+        failures.append(f"{address}: {failure}")
+    if (upstream := server.upstream()) is not None and (upstream.address != home or not upstream.running):
+        server.repoint(home, topology.deadline)
+    _mark(topology, leader_term, endpoint, repointing=False)
+    tried = "; ".join(failures) or f"{home} is down, and no other node has an address for it"
+    advice = "check that it can connect to the nodes' serve.advertise, or to its load balancer"
+    raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} cannot reach the cluster ({tried}): {advice}")
+
+
+def await_connected(topology: Topology, server: ManagedServer) -> str | None:
+    """Wait for a receiver that was just started to connect to this cluster. Return why it did not, or None."""
+    deadline = time.monotonic() + _CONNECT_TIMEOUT
+    while (upstream := server.upstream()) is not None:
+        if upstream.receiver is Receiver.CONNECTED and (upstream.uuid or upstream.server_id):
+            return None if topology.is_this_cluster(upstream) else "it is not this cluster"
+        if upstream.error or time.monotonic() > deadline:
+            return _failure(upstream)
+        time.sleep(_POLL_INTERVAL)
+    return "its replication was reset"
+
+
+def _failure(upstream: Upstream) -> str:
+    return upstream.error or (f"no answer in {_CONNECT_TIMEOUT:g} s" if upstream.running else "replication has stopped")
+
+
+def _addresses(topology: Topology, endpoint: Address, home: Address, *, urgent: bool) -> list[Address]:
+    """Return the addresses to try for the server at `endpoint`, whose own setting is `home`."""
+    nodes, servers = topology.nodes(), topology.settings().servers
+    others = [
+        address
+        for address, is_up in nodes.items()
+        # On another machine, a loopback address is that machine. Behind NAT, a node's may be a database server's.
+        if is_up and address != home and address not in servers and (endpoint.is_loopback or not address.is_loopback)
+    ]
+    if home in nodes:
+        return [home, *others] if nodes[home] else others
+    return [home, *others] if urgent else [home]
+
+
+def _mark(topology: Topology, leader_term: LeaderTerm, endpoint: Address, *, repointing: bool) -> None:
+    marked: list[Json] = [name for name in stored_list(topology.state, KEY_REPOINTING) if name != str(endpoint)]
+    topology.record(leader_term, {KEY_REPOINTING: [*marked, str(endpoint)] if repointing else marked or None})

@@ -1,0 +1,116 @@
+"""Which replicas Kingbus repoints, where to, and with which settings a server rejoins."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.config.schema import Config
+from kingbus_node.failover.nodes import INFO_SERVE, replica_address
+from kingbus_node.failover.repoint import _addresses
+from kingbus_node.failover.server.channel import parse_upstream
+from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
+from kingbus_node.failover.state import KEY_UPSTREAM
+from kingbus_node.failover.topology import KEY_REPOINTING, Topology
+from kingbus_node.failover.upstreams import upstream_changes
+from kingbus_node.store.state import KEY_CLUSTER_UUID
+from kingbus_node.util.addresses import Address
+
+DB1, DB2 = Address("db1", 3306), Address("db2", 3306)
+SOURCE = {"endpoints": [str(DB1)], "user": "kingbus", "failover": {"mode": "manual", "candidates": [str(DB2)]}}
+NODES = {"follower": "n1:3306", "dead": "n2:3306", "leader": "n3:3306", "older": "", "local": "127.0.0.1:3306"}
+LIST = {"CONNECT_RETRY": 1, "RETRY_COUNT": 1, "CONNECTION_AUTO_FAILOVER": 1}
+
+
+def topology(**metadata):
+    cluster = Mock()
+    cluster.members.return_value = [
+        SimpleNamespace(address=name, leader=name == "leader", reachable=name != "dead", contact=0.1) for name in NODES
+    ]
+    cluster.info_of = lambda name: {INFO_SERVE: NODES[name]} if NODES[name] else {}
+    state = SimpleNamespace(flavor=Flavor.MYSQL, metadata={KEY_CLUSTER_UUID: "ours", **metadata})
+    return Topology(Config.model_validate({"source": SOURCE}), SimpleNamespace(state=state), cluster, Mock())
+
+
+def server(upstream=None, has_list=False):
+    return ServerStatus(
+        Flavor.MYSQL, "8.4.3", "2", "uuid:2", AccessMode.READ_ONLY, GtidSet(), upstream=upstream, has_list=has_list
+    )
+
+
+def replica(host="n2", io="Connecting", sql="Yes", errno=2003, uuid="ours", options=None, has_list=False):
+    row = {"Master_Host": host, "Master_Port": "3306", "Master_User": "repl", "Master_UUID": uuid}
+    row |= {"Slave_IO_Running": io, "Slave_SQL_Running": sql, "Last_IO_Errno": str(errno)}
+    return server(parse_upstream([row], options or {"RETRY_COUNT": 0}, has_list=has_list))
+
+
+@pytest.mark.parametrize(
+    ("status", "stranded"),
+    [
+        pytest.param(replica(), True, id="its node is dead"),
+        pytest.param(replica(io="Yes", errno=0), True, id="it has not noticed yet"),
+        pytest.param(replica(uuid=""), True, id="it has restarted since"),
+        pytest.param(replica(io="No", options=LIST), True, id="it ran out of retries"),
+        pytest.param(replica("n1", "Yes", errno=0), False, id="healthy"),
+        pytest.param(replica("balancer", "Yes", errno=0), False, id="healthy behind a load balancer"),
+        pytest.param(replica(io="No", sql="No"), False, id="stopped"),
+        pytest.param(replica(io="No"), False, id="receiver stopped"),
+        pytest.param(replica(io="No", options=LIST, has_list=True), False, id="receiver with a list stopped"),
+        pytest.param(replica(sql="No"), False, id="applier stopped"),
+        pytest.param(replica(errno=1045), False, id="wrong password"),
+        pytest.param(replica("other", uuid="theirs"), False, id="foreign source"),
+        pytest.param(replica("other", uuid=""), False, id="unknown source"),
+    ],
+)
+def test_only_a_running_replica_of_this_cluster_without_a_node_is_repointed(status, stranded):
+    assert topology().is_stranded(DB2, status) is stranded
+
+
+def test_replica_that_an_interrupted_repointing_stopped_is_taken_up_again():
+    assert topology(**{KEY_REPOINTING: [str(DB2)]}).is_stranded(DB2, replica(io="No", sql="No"))
+
+
+@pytest.mark.parametrize(
+    ("home", "urgent", "hosts"),
+    [
+        ("n2", False, ["n3", "n1"]),
+        ("n1", False, ["n1", "n3"]),
+        ("balancer", False, ["balancer"]),
+        ("balancer", True, ["balancer", "n3", "n1"]),
+    ],
+)
+def test_load_balancer_is_left_only_for_a_failover_and_the_leader_is_tried_first(home, urgent, hosts):
+    assert [address.host for address in _addresses(topology(), DB2, Address(home, 3306), urgent=urgent)] == hosts
+
+
+@pytest.mark.parametrize(
+    ("serve", "peer", "expected"),
+    [
+        ({}, "n1:7401", "n1:3306"),
+        ({"listen": "10.0.0.1:3307"}, "n1:7401", "10.0.0.1:3307"),
+        ({"listen": "0.0.0.0:3307", "advertise": "public"}, "n1:7401", "public:3307"),
+        ({}, None, "None"),
+    ],
+)
+def test_replica_address_of_a_node(serve, peer, expected):
+    raft = {} if peer is None else {"listen": "0.0.0.0:7401", "advertise": peer, "insecure": True}
+    assert str(replica_address(Config.model_validate({"source": SOURCE, "serve": serve, "raft": raft}))) == expected
+
+
+def test_server_gets_its_own_settings_back_and_another_server_none_of_its_files():
+    own = Upstream("n1", 3306, "repl", tls=True, options={**LIST, "SSL_CA": "/ca.pem", "SSL_VERIFY_SERVER_CERT": 1})
+    servers = topology(**upstream_changes({}, {DB2: own}, [DB1, DB2]))
+    assert servers.upstream_for(DB2, server(has_list=True)) == own
+    assert servers.upstream_for(DB1, server(has_list=True)).options == {**LIST, "SSL_VERIFY_SERVER_CERT": 0}
+    without_list = servers.upstream_for(DB1, server(has_list=False)).options
+    assert (without_list["CONNECTION_AUTO_FAILOVER"], without_list["RETRY_COUNT"]) == (0, 0)
+
+
+def test_upstream_that_an_older_release_stored_is_used_with_unlimited_retries():
+    upstream = topology(**{KEY_UPSTREAM: ["n1", 3306, "repl", True]}).upstream_for(DB1, server())
+    assert (upstream.address, upstream.user, upstream.tls) == (Address("n1", 3306), "repl", True)
+    assert (upstream.options["CONNECT_RETRY"], upstream.options["RETRY_COUNT"]) == (1, 0)
