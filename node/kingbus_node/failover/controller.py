@@ -243,6 +243,7 @@ class FailoverController:
             return False
 
     def dry_run(self, to: str | None) -> PromotionResult:
+        self._topology.await_polls()
         if (finished := self._find_finished(to)) is not None:
             return finished
         target, former = self._choose_candidate(to, dry_run=True), self._topology.source()

@@ -105,6 +105,7 @@ def _obstacle(topology: Topology, voters: int) -> str | None:
     if not topology.is_protected():
         return "the source was not protected. To fail over anyway, run `kingbus source promote --accept-loss`"
     is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in topology.polls.values())
-    if topology.polls and is_known and not any(candidate.able for candidate in topology.candidates()):
+    has_candidate = any(candidate.able for candidate in topology.candidates()) or topology.awaits_repointing()
+    if topology.polls and is_known and not has_candidate:
         return "no candidate can be promoted"
     return None

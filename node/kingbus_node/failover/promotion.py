@@ -113,7 +113,12 @@ class PromotionRunner:
                     self._await_applied(
                         leader_term, request, server, _CATCH_UP_TIMEOUT if progress.is_switchover else None, failed
                     )
-                announced = announce_failover(self._topology, request, is_switchover=progress.is_switchover)
+                announced = announce_failover(
+                    self._topology,
+                    request,
+                    is_switchover=progress.is_switchover,
+                    was_reached=progress.read_only_at is not None,
+                )
                 self._topology.record(leader_term, announced)
                 self._switch_to(leader_term, target, server, progress)
 

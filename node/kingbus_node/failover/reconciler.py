@@ -129,10 +129,10 @@ class TopologyReconciler:
         is_source_down = self._topology.polls.get(source, LastPoll()).failed
         for endpoint in self._topology.polls:
             if (status := self._topology.status(endpoint)) is not None:
-                try:
+                with contextlib.suppress(CommandRejected):  # the failure is reported until it is over
                     self._repointer.check(leader_term, endpoint, status, urgent=is_source_down)
-                except CommandRejected as error:
-                    problems.append(str(error))
+            if failure := self._topology.repoint_failures.get(endpoint):
+                problems.append(failure)
         if problems:
             raise CommandRejected(HTTPStatus.CONFLICT, "; ".join(problems))
 
@@ -246,6 +246,8 @@ class TopologyReconciler:
             text = f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
             raise CommandRejected(HTTPStatus.CONFLICT, text)
         target = self._best_candidate()
+        if target is None and self._topology.awaits_repointing():
+            return
         if target is None:
             raise CommandRejected(HTTPStatus.CONFLICT, f"{down}, and no candidate can be promoted")
         reached, unanswered = self._ask_voters(source)

@@ -46,6 +46,7 @@ class Repointer:
         """
         if not self._topology.is_stranded(endpoint, status):
             self._stranded_since.pop(endpoint, None)
+            self._topology.repoint_failures.pop(endpoint, None)
             is_marked = str(endpoint) in stored_list(self._topology.state, KEY_REPOINTING)
             if is_marked and not self._topology.repoint_lock.locked():  # it was interrupted, and is no longer needed
                 _mark(self._topology, leader_term, endpoint, repointing=False)
@@ -58,8 +59,11 @@ class Repointer:
                 with self._topology.connect_for_changes(endpoint) as server:
                     if self._topology.is_stranded(endpoint, server.poll()):
                         repoint(self._topology, leader_term, endpoint, server, urgent=urgent)
-            except SourceError as error:
-                raise CommandRejected(HTTPStatus.CONFLICT, f"cannot repoint {endpoint}: {error}") from error
+                self._topology.repoint_failures.pop(endpoint, None)
+            except (SourceError, CommandRejected) as error:
+                text = f"cannot repoint {endpoint}: {error}" if isinstance(error, SourceError) else str(error)
+                self._topology.repoint_failures[endpoint] = text
+                raise CommandRejected(HTTPStatus.CONFLICT, text) from error
             finally:
                 del self._stranded_since[endpoint]
                 self._topology.repoint_lock.release()

@@ -66,6 +66,7 @@ class Topology:
         self._samples: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced, never mutated: other threads read it
         self._record_lock = threading.Lock()
         self.repoint_lock = threading.Lock()  # held while a replica is pointed at the cluster
+        self.repoint_failures: dict[Address, str] = {}  # why a replica that is still stranded could not be repointed
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
 
     @property
@@ -295,7 +296,9 @@ class Topology:
 
     def awaits_repointing(self) -> bool:
         """Return whether no candidate can be promoted now, but one is about to be repointed."""
-        statuses = {endpoint: poll.current for endpoint, poll in self.polls.items()}
+        statuses = {
+            endpoint: poll.current for endpoint, poll in self.polls.items() if endpoint not in self.repoint_failures
+        }
         stranded = (status is not None and self.is_stranded(endpoint, status) for endpoint, status in statuses.items())
         return any(stranded) and not any(candidate.able for candidate in self.candidates())
 

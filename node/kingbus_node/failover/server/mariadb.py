@@ -122,7 +122,7 @@ class MariadbServer(ManagedServer):
         self.execute(deadline, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
 
     def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
-        account = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
+        account: Options = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
         parts = (
             assignments("MASTER", {**account, "SSL": int(upstream.tls)}),
             "MASTER_USE_GTID = slave_pos",

@@ -190,7 +190,7 @@ class MysqlServer(ManagedServer):
         self.execute(deadline, "STOP REPLICA", "RESET REPLICA ALL")
 
     def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
-        account = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
+        account: Options = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
         parts = (
             assignments("SOURCE", {**account, "AUTO_POSITION": 1}),
             "SOURCE_SSL = 1" if upstream.tls else "GET_SOURCE_PUBLIC_KEY = 1",
