@@ -1,8 +1,7 @@
 """The time range and GTIDs of each binlog file, and the search for a transaction by time or GTID.
 
-There may be thousands of files, so only one index record and the header events of each are read. A file's GTIDs are the
-difference between its header and the next; after a source switch or skipped transactions, the log's state is used
-instead. For files that have left the disk, see `archived_files`.
+A file's GTIDs are the difference between the log's states at its start and at the next file's. `local_files` and
+`archived_files` read those.
 
 The search by time scans the files' end times in order, because ``SET TIMESTAMP`` would mislead a binary search. If the
 source's clock was set back, a time occurs twice, and the search may return the later occurrence.
@@ -13,49 +12,40 @@ from __future__ import annotations
 import datetime
 import logging
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
-from dataclasses import dataclass, replace
+from bisect import bisect_right
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import replace
 from http import HTTPStatus
+from operator import attrgetter
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
+from kingbus_node.admin.local_files import Boundary, LocalFiles, time_before
 from kingbus_node.admin.views import Binlog, BinlogPosition
-from kingbus_node.binlog.checksum import has_valid_crc
-from kingbus_node.binlog.constants import GTID_EVENTS, HEADER_LENGTH, ChecksumAlgorithm, EventType
+from kingbus_node.binlog.constants import GTID_EVENTS
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import EventHeader, FormatDescription, GtidList, PreviousGtids, gtid_text
+from kingbus_node.binlog.event import EventHeader, gtid_text
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.logevents import file_checksum
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import LogState, accepted_purged
+from kingbus_node.store.state import accepted_purged
 from kingbus_node.util.errors import CommandRejected
 
 logger = logging.getLogger(__name__)
 
-_HEADER_BYTES: Final = 16 << 10  # bytes read per header; a GTID set with a thousand gaps does not fit
 _LIST_TIMEOUT: Final = 3.0  # seconds that one listing may take
 _MAX_TIMESTAMP: Final = 2**32 - 1  # the largest event timestamp
 _BLOCK: Final = 64 << 10
-
-
-@dataclass(frozen=True, slots=True)
-class _Head:
-    """A file's header: its start time, the server that wrote it, and the GTIDs executed before it."""
-
-    time: int
-    server_id: int
-    executed: ExecutedSet | None
 
 
 class _Summary(NamedTuple):
@@ -75,149 +65,99 @@ class BinlogIndex:
         self._reader = reader
         self._archived = archived
         self._cache: dict[int, _Summary] = {}  # keyed by the index of a file's first entry
+        self._known_start: dict[int, Boundary] = {}  # of the current file, keyed likewise
 
     def list_files(self) -> list[Binlog]:
         """Return the served files, oldest first."""
         reader = self._reader
         state, since, deadline = reader.state(), admin_status.since_file(reader), time.monotonic() + _LIST_TIMEOUT
-        kept: dict[int, _Summary] = {}
-        out: list[tuple[FileInfo, _Summary | None]] = []
-        following: FileInfo | None = None
-        after: _Head | None = None
         files = [file for file in reader.files() if file.id <= state.file_id]
-        for file in reversed(files):  # the newest matter most
-            summary, head = self._cache.get(file.start_index), None
-            if summary is None and time.monotonic() < deadline and file.start_index >= reader.first_local_index:
-                try:
-                    head = _read_head(reader, file)
-                    if following is not None and after is None:
-                        after = _read_head(reader, following)
-                    summary = _summarize(reader, state, file, head, following, after)
-                except PurgedError:
-                    break  # this file and all older ones have just been purged
-                except StoreError as error:
-                    logger.warning("cannot read the times and GTIDs of %s: %s", file.name, error)
-            if summary is not None and following is not None:
-                kept[file.start_index] = summary
-            out.append((file, summary))
-            following, after = file, head
-        archived = self._from_archive(state, out, deadline)
-        kept |= {index: summary for index, summary in archived.items() if index != files[-1].start_index}
-        self._cache = kept
+        local, cache = reader.first_local_index, self._cache
+        missing = {file.id for file in files if file.start_index not in cache}
+        known = self._known_start
+        starts = {file.id: known[file.start_index] for file in files if file.start_index in known}
+        wanted = [file for file in files if missing & {file.id, file.id - 1} and file.id not in starts]
+        starts |= self._read_local([file for file in wanted if file.start_index >= local], deadline)
+        starts |= self._read_archived([file for file in wanted if file.start_index < local], deadline)
+        starts[state.file_id + 1] = Boundary(state.executed, state.timestamp)
+        gaps = {} if state.flavor is None else accepted_purged(state.flavor, state.metadata)
+        summaries = {file.start_index: cache[file.start_index] for file in files if file.id not in missing}
+        for file in files:
+            if file.id in missing and (start := starts.get(file.id)) and (end := starts.get(file.id + 1)):
+                gtids = _gtids_between(start.executed, end.executed, gaps.get(file.id + 1))
+                summaries[file.start_index] = _Summary(start.starts, end.ends, gtids)
+                if gtids and file is files[-1]:  # until its first transaction, its start time can change
+                    self._known_start = {file.start_index: start}
+        self._cache = {index: summary for index, summary in summaries.items() if index != files[-1].start_index}
+        oldest = reader.state().oldest_file  # a purge may have run meanwhile
         return [
             replace(
-                admin_status.binlog(file, since),
-                archived=file.start_index < reader.first_local_index,
-                **(summary or archived.get(file.start_index) or _Summary())._asdict(),
+                admin_status.binlog(file, since, state.file_id), archived=file.start_index < local, **summary._asdict()
             )
-            for file, summary in reversed(out)
+            for file, summary in zip(files, _in_order(summaries.get(file.start_index) for file in files), strict=True)
+            if file.id >= oldest
         ]
 
-    def _from_archive(
-        self, state: LogState, files: Sequence[tuple[FileInfo, _Summary | None]], deadline: float
-    ) -> dict[int, _Summary]:
-        """Return the missing summaries of archived files, keyed by start index. `files` is newest first."""
+    def _read_local(self, files: Sequence[FileInfo], deadline: float) -> dict[int, Boundary]:
+        """Return the starts of `files` that can be read by the deadline, keyed by file id. Newer segments go first."""
+        local, starts, end = LocalFiles(self._reader), {}, len(files)
+        while end and time.monotonic() < deadline:
+            begin = end - 1
+            with _logging_errors(files[begin]):
+                begin = bisect_right(files, local.segment_of(files[begin])[0].index, key=attrgetter("start_index"))
+            for file in files[begin:end]:
+                if time.monotonic() < deadline:
+                    with _logging_errors(file):
+                        starts[file.id] = local.start_of(file)
+            end = begin
+        return starts
+
+    def _read_archived(self, files: Sequence[FileInfo], deadline: float) -> dict[int, Boundary]:
+        """Return the starts of archived `files` that are known by the deadline, keyed by file id."""
         if self._archived is None:
             return {}
-        local = self._reader.first_local_index
-        wanted = [
-            (file, files[at - 1][0].start_index if at else None)
-            for at, (file, summary) in enumerate(files)
-            if summary is None and file.start_index < local
-        ]
-        indexes = {index for file, end in wanted for index in (file.start_index, end) if index and index < local}
-        starts = self._archived.get(sorted(indexes, reverse=True), max(0.0, deadline - time.monotonic()))
-        found: dict[int, _Summary] = {}
-        for file, end in wanted:
-            start = starts.get(file.start_index)
-            if start is None or (end is not None and end < local and end not in starts):
-                continue
-            after = state
-            try:
-                if end is not None:
-                    after = starts[end].before if end < local else self._reader.state_after(end - 1)
-            except StoreError as error:
-                logger.warning("cannot read the times and GTIDs of %s: %s", file.name, error)
-                continue
-            gtids = None if _precedes_gap(state, file) else _gtids_between(start.before.executed, after.executed)
-            found[file.start_index] = _Summary(start.time, after.timestamp, gtids)
-        return found
+        indexes = [file.start_index for file in reversed(files)]
+        found = self._archived.get(indexes, max(0.0, deadline - time.monotonic()))
+        return {
+            file.id: Boundary(start.before.executed, start.before.timestamp, start.time)
+            for file in files
+            if (start := found.get(file.start_index)) is not None
+        }
 
 
-def _precedes_gap(state: LogState, file: FileInfo) -> bool:
-    """Return whether a switch after `file` skipped GTIDs that the new source had purged, which are in no file."""
-    return state.flavor is not None and file.id + 1 in accepted_purged(state.flavor, state.metadata)
-
-
-def _summarize(
-    reader: LogReader,
-    state: LogState,
-    file: FileInfo,
-    head: _Head | None,
-    following: FileInfo | None,
-    after: _Head | None,
-) -> _Summary:
-    """Return a file's times and GTIDs. `head` is its header, and `after` that of the `following` file."""
-    ended = state.timestamp if following is None else _time_before(reader, following)
-    gtids = None
-    if _precedes_gap(state, file):
-        pass
-    elif head and after and head.server_id == after.server_id and not file.skipped:
-        gtids = _gtids_between(head.executed, after.executed)
-    else:
-        executed = state.executed if following is None else reader.executed_at_file_start(following.id)
-        gtids = _gtids_between(reader.executed_at_file_start(file.id), executed)
-    return _Summary(head.time if head else None, ended, gtids)
-
-
-def _read_head(reader: LogReader, file: FileInfo) -> _Head | None:
-    """Read a file's header. Return None if it is corrupt; the next read of the file triggers the repair."""
+@contextmanager
+def _logging_errors(file: FileInfo) -> Iterator[None]:
+    """Let a listing continue without a file that is unreadable or has just been purged."""
     try:
-        first, *more = _events(reader.peek_payload(file.start_index, _HEADER_BYTES))
-        if not more and file.start_index < reader.visible_index:  # the entry holds only this event
-            more = _events(reader.peek_payload(file.start_index + 1, _HEADER_BYTES))
-        description = FormatDescription.parse(first)
-        checksum = description.checksum is ChecksumAlgorithm.CRC32
-        if checksum and not has_valid_crc(first):
-            return None
-        executed: ExecutedSet | None = None
-        for event in more[:1]:
-            if checksum and not has_valid_crc(event):
-                break
-            if event[4] == EventType.PREVIOUS_GTIDS:
-                executed = PreviousGtids.parse(event, checksum).gtids
-            elif event[4] == EventType.GTID_LIST:
-                executed = GtidList.parse(event, checksum).state
-    except (BinlogError, ValueError):
-        return None
-    return _Head(description.header.timestamp, description.header.server_id, executed)
+        yield
+    except PurgedError:
+        pass
+    except StoreError as error:
+        logger.warning("cannot read the times and GTIDs of %s: %s", file.name, error)
 
 
-def _events(payload: bytes) -> list[bytes]:
-    """Return the first two events of an entry, as far as `payload` contains them completely."""
-    out: list[bytes] = []
-    at = EVENT_AT
-    while len(out) < 2 and at + HEADER_LENGTH <= len(payload):
-        end = at + EventHeader.parse(payload[at : at + HEADER_LENGTH]).size
-        if not at + HEADER_LENGTH <= end <= len(payload):
-            break
-        out.append(payload[at:end])
-        at = end + EVENT_AT
-    return out
+def _in_order(summaries: Iterable[_Summary | None]) -> Iterator[_Summary]:
+    """Yield the summaries, moving a file without transactions so that it does not start before the previous one ends.
+    Its only times are those of its header, which a new source may have written long before the switch.
+    """
+    ended = 0
+    for known in summaries:
+        summary = known or _Summary()
+        if summary.gtids == "" and summary.first_time is not None:
+            first = max(summary.first_time, ended)
+            summary = _Summary(first, max(first, summary.last_time or 0), "")
+        ended = summary.last_time or ended
+        yield summary
 
 
-def _time_before(reader: LogReader, file: FileInfo) -> int:
-    """Return the end time of the file that precedes `file`."""
-    (record,) = next(reader.records(file.start_index - 1, file.start_index - 1))
-    return int(record["timestamp"])
-
-
-def _gtids_between(before: ExecutedSet | None, after: ExecutedSet | None) -> str | None:
-    """Return the GTIDs executed between two states, or None if either is unknown."""
+def _gtids_between(before: ExecutedSet | None, after: ExecutedSet | None, gap: ExecutedSet | None) -> str | None:
+    """Return the GTIDs logged between two states, or None if they are unknown. `gap`: those that `after` counts only
+    because a new source had purged them.
+    """
     if isinstance(before, GtidSet) and isinstance(after, GtidSet):
-        return str(after - before)
-    if not isinstance(before, MariadbState) or not isinstance(after, MariadbState):
-        return None
+        return str(after - before - gap if isinstance(gap, GtidSet) else after - before)
+    if not isinstance(before, MariadbState) or not isinstance(after, MariadbState) or gap is not None:
+        return None  # MariaDB's state keeps only each server's last GTID, which a gap has overwritten
     out: list[str] = []
     for domain, server, last in after:
         if before.last_sequence(domain, server) != last:
@@ -240,30 +180,42 @@ def _find_time(reader: LogReader, when: int) -> BinlogPosition:
     files = list(reader.files())
     if not files:
         raise _not_found("there is no binlog file yet")
-    state, oldest = reader.state(), _read_head(reader, files[0])
-    if oldest is not None and when < oldest.time and str(state.purged or ""):
-        detail = f"{files[0].name} is the oldest file, from {_utc(oldest.time)}"
-        raise _not_found(f"{_utc(when)} is before the oldest binlog: {detail}")
+    state = reader.state()
+    if state.purged and ((first := _first_since(reader, files[0], 0)) is None or when < first.time):
+        oldest = LocalFiles(reader).start_of(files[0]).starts
+        if oldest is not None and when < oldest:
+            detail = f"{files[0].name} is the oldest file, from {_utc(oldest)}"
+            raise _not_found(f"{_utc(when)} is before the oldest binlog: {detail}")
     at = _last_archived_before(reader, files, when)
-    while at + 1 < len(files) and _time_before(reader, files[at + 1]) < when:
+    while at + 1 < len(files) and time_before(reader, files[at + 1]) < when:
         at += 1
-    for records in reader.records(files[at].start_index, state.index):
+    found = _first_since(reader, files[at], when)
+    if found is None:
+        newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
+        raise _not_found(f"there is no transaction from {_utc(when)} or later: {newest}")
+    return found
+
+
+def _first_since(reader: LogReader, file: FileInfo, when: int) -> BinlogPosition | None:
+    """Return the first transaction from `when` or later, in `file` or a later one."""
+    for records in reader.records(file.start_index, reader.visible_index):
         ends = (records["kind"] == Kind.DATA) & (records["flags"] & (Flag.LAST | Flag.CANCELLED) == Flag.LAST)
         for record in records[ends & (records["timestamp"] >= when)]:
             found = _transaction(reader, int(record["index"]), lambda txn: txn.time >= when)
             if found is not None:
                 return found
-    newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
-    raise _not_found(f"there is no transaction from {_utc(when)} or later: {newest}")
+    return None
 
 
 def _last_archived_before(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
-    """Return the index in `files` of the last archive-only file that starts before `when`, or 0, by bisection."""
+    """Return the index in `files` of the last archive-only file that starts before `when`, or 0, by bisection.
+    It compares first transactions, because the times in the files' headers go back at a source switch.
+    """
     low, high = 0, sum(file.start_index < reader.first_local_index for file in files)
     while low < high:
         middle = (low + high) // 2
-        head = _read_head(reader, files[middle])
-        if head is not None and head.time >= when:
+        first = _first_since(reader, files[middle], 0)
+        if first is None or first.time >= when:
             high = middle
         else:
             low = middle + 1

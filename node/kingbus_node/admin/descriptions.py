@@ -62,11 +62,12 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
     "Binlog": {
         "name": "The file's name, which is the same on all nodes.",
         "size": "The committed bytes, which is the size of a download.",
-        "closed": "The source has moved on to a later file.",
+        "closed": "The file is complete: its source has ended it, or a later file has begun.",
         "source_name": "The file's name on the current source; null if an earlier source wrote it.",
         "left_out": "Bytes that the source skipped because earlier files have those transactions. Positions include "
         "them, so the file ends at `size` + `left_out`.",
-        "first_time": "The Unix time of the first event, by the source's clock; null if unknown.",
+        "first_time": "The Unix time of the first event, by the source's clock; null if unknown. The first file from a "
+        "new source starts with its first transaction in the log.",
         "last_time": "The Unix time of the last event, by the source's clock; null if unknown.",
         "gtids": "The GTIDs in the file; null if unknown. MariaDB ranges such as `0-1-7..99` may include sequence "
         "numbers of other servers in the domain.",

@@ -95,7 +95,7 @@ def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> 
     if current is not None and any(report.file not in ("", current.name) for report in reports):
         files = binlogs(reader, min(report.index for report in reports if report.file))
     elif current is not None:
-        files = [binlog(current, 0)]
+        files = [binlog(current, 0, current.id)]
     ends = file_ends(files)
     executed = reader.state().executed if reports else None
     errant = {sent: _errant_gtids(sent, executed) for sent in {report.gtid_sent for report in reports}}
@@ -233,8 +233,8 @@ def _error_code(status: SourceStatus) -> int:
 
 def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
     """Return the views of `LogReader.files`, oldest first, without times and GTIDs (see `BinlogIndex.list_files`)."""
-    since = since_file(reader)
-    return [binlog(file, since) for file in reader.files(index)]
+    since, files = since_file(reader), list(reader.files(index))
+    return [binlog(file, since, files[-1].id) for file in files]
 
 
 def since_file(reader: LogReader) -> int:
@@ -244,9 +244,11 @@ def since_file(reader: LogReader) -> int:
     return since if isinstance(since, int) else 0
 
 
-def binlog(file: FileInfo, since: int) -> Binlog:
+def binlog(file: FileInfo, since: int, newest: int) -> Binlog:
+    """Return a file's view. `since` and `newest` are the ids of the current source's first and last file."""
     source_name = file.source_name if file.id >= since else None
-    return Binlog(file.name, file.size, file.closed, source_name, file.skipped)
+    closed = file.closed or file.id < newest  # a source that crashed or was replaced wrote no final event
+    return Binlog(file.name, file.size, closed, source_name, file.skipped)
 
 
 def format_gtids(gtids: ExecutedSet | None) -> str:

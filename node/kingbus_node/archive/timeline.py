@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import ColdObjectError
@@ -12,13 +13,14 @@ from kingbus_node.archive.verify import replay
 from kingbus_node.binlog.constants import HEADER_LENGTH
 from kingbus_node.binlog.event import EventHeader
 from kingbus_node.binlog.scan import EVENT_AT
-from kingbus_node.store.entry import Flag, Kind, decode
+from kingbus_node.store.entry import Entry, Flag, Kind, decode
+from kingbus_node.store.file_time import start_time
 from kingbus_node.store.state import LogState
 
 
 class FileStart(NamedTuple):
     name: str
-    time: int  # of the file's first event, Unix seconds by the source's clock
+    time: int  # see `start_time`; Unix seconds by the source's clock
     before: LogState  # the state at the end of the previous file
 
 
@@ -41,9 +43,23 @@ def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
             if before is None or entry.meta.file is None:
                 return None
             event = EventHeader.parse(bytes(entry.payload[EVENT_AT : EVENT_AT + HEADER_LENGTH]))
-            return FileStart(entry.meta.file.name, event.timestamp, before)
+            time = start_time(event.timestamp, before, _entries_from(catalog, header.index, found))
+            return FileStart(entry.meta.file.name, time, before)
         offset += header.size
     return None
+
+
+def _entries_from(catalog: ArchiveCatalog, index: int, found: tuple[ObjectMetadata, bytes] | None) -> Iterator[Entry]:
+    """Yield the entries from `index` on, up to the first missing or unreadable object. `found` holds that entry."""
+    with suppress(ObjectError, ColdObjectError):
+        while found is not None and found[0].first <= index <= found[0].last:
+            (obj, entries), offset = found, 0
+            for header in headers_in(entries):
+                if index <= header.index <= obj.last:
+                    yield decode(entries, offset)[0]
+                offset += header.size
+            index = obj.last + 1
+            found = catalog.entries(index)
 
 
 def oldest_file_object(catalog: ArchiveCatalog) -> tuple[int | None, bool]:

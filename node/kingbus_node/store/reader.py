@@ -190,6 +190,16 @@ class LogReader:
         return earlier
 
     @retry_after_repair
+    def states_around(self, index: int) -> tuple[LogState, LogState]:
+        """Return the states before and after the visible part of the segment that holds entry `index`, without a
+        replay. Callers must not modify them. Raises PurgedError.
+        """
+        state, segment = self.state(), self._segments.find(index)
+        stop = self._segments.end_index(segment)
+        after = state if stop is None or stop > state.index else self._segments.find(stop).state_before()
+        return segment.state_before(), after
+
+    @retry_after_repair
     def newest_file_where(self, accepts: Callable[[ExecutedSet], bool]) -> FileInfo | None:
         """Return the newest retained source file whose executed set at its start satisfies `accepts`, or None.
 
