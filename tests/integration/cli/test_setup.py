@@ -43,7 +43,8 @@ def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: She
     output = shell.run(
         f"kingbus setup {' '.join(hosts)} --source 127.0.0.1:3307 --user kingbus --password-file source.password"
     )
-    shell.run(MACHINES + output.partition("start the nodes:\n\n")[2])
+    started = shell.run(MACHINES + output.partition("start the nodes:\n\n")[2])
+    assert re.findall(r"^Cluster +(\w+):", started, re.MULTILINE) == ["Healthy"]
     first = shell.directory / "cluster" / hosts[0]
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     shell.wait_voters(3)
@@ -65,6 +66,21 @@ def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: She
         shell.run(f"pid=$(cat machines/{lost}/pid); kill -STOP $pid $(pgrep -P $pid)")
         shell.source.sql("INSERT INTO w.t VALUES (2)")
         wait_caught_up(shell.source, replica, 50)
+
+
+def test_commands_for_one_machine_end_on_a_healthy_cluster(shell: Shell) -> None:
+    hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
+    shell.run("echo reads-the-source > source.password")
+    source = f"--source 127.0.0.1:{shell.source.port} --user kingbus --password-file source.password"
+    printed = shell.run(f"kingbus setup {' '.join(hosts)} --to 'my cluster' {source}")
+    output = shell.run(printed.partition("To try the cluster here, run:\n\n")[2].partition("\n\n")[0])
+    assert re.findall(r"^Cluster +(\w+):", output, re.MULTILINE) == ["Healthy"]
+    directory = shell.directory / "my cluster"
+    assert sorted(directory.glob("*/*/log")) == [directory / host / "data/log" for host in hosts]
+
+    shell.run(f"kingbus setup {shell.network}4 --to 'my cluster'")
+    assert (directory / f"{shell.network}4/token").is_file()
+    assert not (directory / f"{shell.network}4/data").exists()
 
 
 def reads_from(shell: Shell) -> str:

@@ -42,6 +42,22 @@ export KINGBUS_ADMIN={nodes}
 export KINGBUS_ADMIN_CA_FILE={directory}/{first}/peer/ca.crt
 export KINGBUS_ADMIN_TOKEN_FILE={directory}/{first}/token
 """
+# The paths are absolute, because a node resolves a relative one against its configuration file.
+_START_HERE = """\
+for host in {hosts}; do
+KINGBUS_NODE__DATA_DIR={directory}/$host/{data} kingbus node --config {directory}/$host/kingbus.yaml &
+done
+"""
+# Unlike systemctl, `&` returns before the node listens.
+_WAIT_STARTED = """\
+for node in {started}; do
+for try in $(seq 60); do kingbus status --admin $node >/dev/null 2>&1 && break; sleep 1; done
+done
+"""
+# A cluster is degraded until its new nodes have caught up. The wait is bounded, because it may have other problems.
+_STATUS = """\
+for try in $(seq 30); do kingbus status --check >/dev/null && break; sleep 1; done
+kingbus status"""
 
 
 @click.command()
@@ -122,30 +138,28 @@ def setup(
         click.echo(f"{directory} already has files for {', '.join(hosts)}: they set up the same node on a new machine.")
     click.echo(f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs.")
     click.echo(f"Replicas log in as {parts.REPLICAS_USER}; the password is in {directory}/{first}/repl.password.")
-    if len(local) > 1:
-        click.echo(
-            f"{', '.join(local)} are all this machine, but the commands further down assume one machine each. To try "
-            "the cluster here, start the nodes like this:"
-        )
-        for host in local:
-            home = shlex.quote(str(directory / host))
-            click.echo(f"  KINGBUS_NODE__DATA_DIR={home}/data kingbus node --config {home}/kingbus.yaml &")
+    urls = {
+        host: f"https://{Address(host, parts.read_shared(directory / host).admin_port)}" for host in (*known, *hosts)
+    }
+    joining = [str(Address(host, shared.raft_port)) for host in (hosts if known else hosts[1:]) if not reinstall]
+    join = "" if known else f"kingbus init --voters {len(hosts)}\n"
+    join += f"kingbus members add {' '.join(joining)}\n" if joining else ""
+    values = {
+        "hosts": " ".join(hosts),
+        "first": first,
+        "directory": shlex.quote(str(directory.absolute())),
+        "data": parts.TRIAL_DATA,
+        "install": _INSTALL,
+        "nodes": ",".join(urls.values()),
+        "started": " ".join(urls[host] for host in hosts),
+    }
+    if len(local) > 1 and len(local) == len(hosts):
+        click.echo(f"{', '.join(local)} are all this machine. To try the cluster here, run:\n")
+        click.echo((_START_HERE + _CLIENT_ENV + _WAIT_STARTED + join + _STATUS).format(**values))
+        click.echo("\nThe commands below are for one machine each.")
     click.echo("Install Kingbus in /opt/kingbus on each host, then start the nodes:\n")
     single_host = not known and local == list(hosts) and len(hosts) == 1
-    commands = (_INSTALL_LOCAL if single_host else _INSTALL_REMOTE) + _CLIENT_ENV
-    commands += "" if known else "kingbus init --voters {count}\n"
-    joining = [str(Address(host, shared.raft_port)) for host in (hosts if known else hosts[1:]) if not reinstall]
-    ports = {host: parts.read_shared(directory / host).admin_port for host in (*known, *hosts)}
-    commands += f"kingbus members add {' '.join(joining)}\n" if joining else ""
-    script = commands.format(
-        hosts=" ".join(hosts),
-        count=len(hosts),
-        first=first,
-        directory=shlex.quote(str(directory.absolute())),
-        install=_INSTALL,
-        nodes=",".join(f"https://{Address(host, port)}" for host, port in ports.items()),
-    )
-    click.echo(script + "kingbus status")
+    click.echo(((_INSTALL_LOCAL if single_host else _INSTALL_REMOTE) + _CLIENT_ENV + join + _STATUS).format(**values))
 
 
 def _prompt_for_source(

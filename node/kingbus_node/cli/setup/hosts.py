@@ -36,6 +36,8 @@ from kingbus_node.util.wakeup import Wakeup
 
 REPLICAS_USER: Final = "repl"
 UNIT: Final = "kingbus.service"
+TRIAL_DATA: Final = "data"
+"""The data directory, within its host's directory, of a node that is tried without being installed."""
 
 _CONFIGURATION = "kingbus.yaml"
 _CERTIFICATES = "certs"
@@ -207,8 +209,9 @@ def read_shared(home: Path) -> SharedSettings:
     assert isinstance(document, dict)  # or `parse` would have refused it
     for section in ("admin", "serve"):  # each node has its own
         (document.get(section) or {}).pop("advertise", None)
-    others = (path.relative_to(home) for path in home.rglob("*") if path.is_file())
-    written = {str(path): (home / path).read_bytes() for path in others if path.parts[0] not in (_PEER, _CONFIGURATION)}
+    shared = (path for path in home.iterdir() if path.name not in (_PEER, _CONFIGURATION, TRIAL_DATA))
+    paths = (path for top in shared for path in (top, *top.rglob("*")) if path.is_file())
+    written = {str(path.relative_to(home)): path.read_bytes() for path in paths}
     settings = {section: values or {} for section, values in document.items()}
     raft_port = RAFT_PORT if config.raft.listen is None else config.raft.listen.port
     return SharedSettings(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
