@@ -278,6 +278,8 @@ class Channel:
             chunk = self._compression.inflate() or self._compression.inflate(self._recv_plain(_CHUNK))
             self._inflated = memoryview(chunk)
         data, self._inflated = self._inflated[:size], self._inflated[size:]
+        if not self._inflated:
+            self._inflated = memoryview(b"")  # an empty slice would keep the whole frame in memory
         return bytes(data)
 
     def _recv_plain(self, size: int) -> bytes:

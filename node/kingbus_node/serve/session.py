@@ -16,20 +16,23 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
+from kingbus_node.serve.charsets import decode_name, greeting_collation
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.login_throttle import LoginThrottle, RateLimitedLogger
 from kingbus_node.serve.memory import ConnectionMemory, MemoryBudget
 from kingbus_node.serve.sql.executor import SqlResult, SqlSession
 from kingbus_node.serve.sql.lexer import Dialect
+from kingbus_node.serve.sql.modes import greeting_flags
 from kingbus_node.serve.sql.privileges import Privilege, check
+from kingbus_node.serve.sql.variables import format_value
 from kingbus_node.serve.sql.view import NodeServices, Process, ServerView
 from kingbus_node.serve.tls import ServerContext
 from kingbus_node.serve.users import User, Users
 from kingbus_node.store.errors import StoreError
 from kingbus_node.wire import capabilities, limits
 from kingbus_node.wire.auth import Account, Login, Outcome, Plugin, Step, make_scramble
-from kingbus_node.wire.capabilities import Capability, ServerStatus
+from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import (
     Command,
     DumpRequest,
@@ -66,8 +69,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-_MYSQL_CHARSET: Final = 255  # utf8mb4_0900_ai_ci, as MySQL 9.7's greeting has it
-_MARIADB_CHARSET: Final = 8  # latin1_swedish_ci, as in MariaDB's greeting; its clients then name their own
 _QUERY_ATTRIBUTES_SINCE: Final = 80023
 _RESULT_CHUNK: Final = 64 * 1024
 _MAX_COMPRESSED_FRAME: Final = limits.DUMP_COMMAND + 64 * 1024  # a compressed packet: one command plus framing
@@ -126,7 +127,8 @@ class Session:
         self._channel = Channel(sock, timeout=server.timeouts.connect, on_buffered=self._memory.set_usage)
         self._sql = SqlSession(self.info, server.view, server.node)
         self._capabilities = Capability(0)
-        self._charset = _MYSQL_CHARSET
+        self._collation = 0  # the id that the client named at its last login
+        self._greeting: ServerGreeting
         self._command = "Connect"
         self._statement: str | None = None
         self._since = time.monotonic()
@@ -228,7 +230,6 @@ class Session:
         if (reason := self._server.unready_reason()) is not None:
             raise error(ErrorCode.SERVER_SHUTDOWN, f"Server shutdown in progress ({reason})")
         view = self._server.view
-        self._charset = _MARIADB_CHARSET if view.mariadb else _MYSQL_CHARSET
         context = self._server.tls()
         offered = capabilities.offered(
             mariadb=view.mariadb,
@@ -238,10 +239,8 @@ class Session:
         )
         plugin = Plugin.NATIVE if view.mariadb else Plugin.CACHING_SHA2
         self._scramble = _new_scramble()
-        greeting = ServerGreeting(
-            view.version, self.info.connection_id, self._scramble, offered, plugin, view.mariadb, self._charset
-        )
-        self._channel.send_packet(greeting.encode())
+        self._greeting = self._new_greeting(offered, plugin)
+        self._channel.send_packet(self._greeting.encode())
         response = self._receive_response(offered)
         if isinstance(response, TlsRequest):
             if context is None:
@@ -254,7 +253,7 @@ class Session:
                 raise bad_handshake()
         self._handshake_done = True
         self._capabilities = response.capabilities & offered
-        self._charset = (response.charset & 0xFF) or self._charset
+        self._collation = response.charset
         self._record_client_version(response.attributes)
         if self._server.require_tls and not self.info.tls:
             raise error(
@@ -264,14 +263,12 @@ class Session:
         compression = self._choose_compression(response)
         self.info.compression = "" if compression is None else str(compression.algorithm)
         self.info.compression_level = 0 if compression is None else compression.level
-        account = self._server.users.find(response.user)
-        login = self._new_login(account or self._decoy(response.user), plugin)
-        self._authenticate(login, login.begin(response.plugin, response.auth_data), response.user, account)
+        user = decode_name(response.user, self._collation)
+        account = self._server.users.find(user)
+        login = self._new_login(account or self._decoy(user), plugin)
+        self._authenticate(login, login.begin(response.plugin, response.auth_data), user, account)
         self._channel.set_deadline(None)
-        if response.database is not None:
-            self._sql.use(response.database)
-        self._server.on_login(self.info, self._sql.database)
-        self._open_pass_through(account)
+        self._start_session(account, response.database, greeted=self._greeting.status)
         proof = (
             login.certificate_proof(context.fingerprint)
             if view.mariadb and self.info.tls and context is not None
@@ -280,12 +277,34 @@ class Session:
         self._channel.send_packet(ok_packet(status=self._status, info=proof))
         if compression is not None:
             self._channel.start_compression(compression)
+            self._limit_compressed_frames()
 
-    def _open_pass_through(self, account: User | None) -> None:
-        """Connect to the source for query pass-through, if the account has `query_as`."""
+    def _new_greeting(self, offered: Capability, plugin: Plugin) -> ServerGreeting:
+        """Return the greeting, with the collation and modes that the source's has."""
+        view, read = self._server.view, self._sql.variables.read_or_default
+        collation = greeting_collation(format_value(read("collation_server")))
+        status = greeting_flags(
+            format_value(read("sql_mode")), autocommit=bool(read("autocommit")), mariadb=view.mariadb
+        )
+        return ServerGreeting(
+            view.version, self.info.connection_id, self._scramble, offered, plugin, view.mariadb, collation, status
+        )
+
+    def _start_session(self, account: User | None, database: bytes | None, *, greeted: int | None = None) -> None:
+        """Give an authenticated user its database and, if it has `query_as`, a connection to the source."""
+        self._sql.database, self._sql.passes_through = None, False
+        if database is not None:
+            self._sql.use(decode_name(database, self._collation))
+        self._server.on_login(self.info, self._sql.database)
         if account is not None and account.query_as is not None and self._server.pass_through is not None:
+            self._sql.passes_through = True
             self._pass_through = self._server.pass_through(self._sql, self._channel)
-            self._pass_through.connect(account.query_as, self._capabilities, self._charset, self._sql.database)
+            self._pass_through.connect(account.query_as, self._capabilities, self._collation, database, greeted)
+
+    def _limit_compressed_frames(self) -> None:
+        """Let a compressed frame be as large as the current user's commands."""
+        if (compression := self._channel.compression) is not None:
+            compression.limit = _MAX_COMPRESSED_FRAME if self._pass_through is None else limits.PASS_THROUGH_FRAME
 
     def check_source_connection(self) -> None:
         """Free this session's pass-through slot if the source has closed its idle connection. Thread-safe."""
@@ -303,13 +322,13 @@ class Session:
     def _choose_compression(self, response: HandshakeResponse) -> Compression | None:
         """Choose the compression that both sides support, or None. Like MySQL, prefer zlib to zstd."""
         if self._capabilities & Capability.COMPRESS:
-            return Compression(Algorithm.ZLIB, limit=_MAX_COMPRESSED_FRAME)
+            return Compression(Algorithm.ZLIB)
         if self._capabilities & Capability.ZSTD_COMPRESSION:
             if response.zstd_level not in ZSTD_LEVELS:
                 raise error(
                     ErrorCode.WRONG_COMPRESSION_LEVEL_CLIENT, "Invalid zstd compression level for algorithm 'zstd'."
                 )
-            return Compression(Algorithm.ZSTD, response.zstd_level, limit=_MAX_COMPRESSED_FRAME)
+            return Compression(Algorithm.ZSTD, response.zstd_level)
         if UNCOMPRESSED not in self._server.view.compression_algorithms:
             raise error(
                 ErrorCode.WRONG_COMPRESSION_ALGORITHM_CLIENT, f"Invalid compression algorithm '{UNCOMPRESSED}'."
@@ -387,7 +406,7 @@ class Session:
     def _status(self) -> int:
         if self._pass_through is not None and self._pass_through.status is not None:
             return self._pass_through.status
-        return ServerStatus.AUTOCOMMIT if self._sql.autocommit else 0
+        return self._sql.status
 
     def _command_loop(self) -> None:
         while True:
@@ -455,7 +474,7 @@ class Session:
             case Command.QUIT:
                 raise _QuitError
             case Command.INIT_DB:
-                self._sql.use(arguments.decode("utf-8", "replace"), command=True)
+                self._sql.use(decode_name(arguments, self._collation), command=True)
                 self._send_ok()
             case Command.STATISTICS:
                 self._channel.send_packet(self._statistics())
@@ -463,10 +482,11 @@ class Session:
                 self._sql.kill(parse_process_kill(arguments))
                 self._send_ok()
             case Command.SET_OPTION:
-                parse_set_option(arguments)
-                self._channel.send_packet(eof_packet(status=self._status))
+                self._set_option(parse_set_option(arguments))
             case Command.RESET_CONNECTION:
                 self._reset()
+                if self._pass_through is not None:
+                    self._pass_through.reset()
                 self._send_ok()
             case Command.CHANGE_USER:
                 self._change_user(arguments)
@@ -493,6 +513,16 @@ class Session:
     def _send_ok(self) -> None:
         self._channel.send_packet(ok_packet(status=self._status))
 
+    def _set_option(self, option: int) -> None:
+        """Answer COM_SET_OPTION. As on a server, its choice outlasts COM_CHANGE_USER."""
+        self._capabilities &= ~Capability.MULTI_STATEMENTS
+        if option == 0:
+            self._capabilities |= Capability.MULTI_STATEMENTS
+        end = ok_packet(status=self._status, eof=True)
+        self._channel.send_packet(
+            end if self._capabilities & Capability.DEPRECATE_EOF else eof_packet(status=self._status)
+        )
+
     def _reset(self) -> None:
         self._sql.reset()
         self.info.registration = None
@@ -516,7 +546,8 @@ class Session:
         if isinstance(result, Ok):
             self._channel.send_packet(ok_packet(status=self._status, warnings=result.warnings, info=result.info))
             return
-        packets = result_set_packets(result, self._capabilities, charset=self._charset, status=self._status)
+        collation = self._collation or self._greeting.charset
+        packets = result_set_packets(result, self._capabilities, charset=collation, status=self._status)
         self._send_in_chunks(packets)
 
     def _send_in_chunks(self, packets: Iterable[bytes]) -> None:
@@ -542,30 +573,30 @@ class Session:
         plugin = Plugin.NATIVE if self._server.view.mariadb else Plugin.CACHING_SHA2
         if request.plugin is not None and not self._server.view.mariadb:  # MariaDB clients reuse the first scramble
             self._scramble = _new_scramble()
-        account = self._server.users.find(request.user)
-        login = self._new_login(account or self._decoy(request.user), plugin)
+        self._collation = self._collation if request.charset is None else request.charset
+        user = decode_name(request.user, self._collation)
+        account = self._server.users.find(user)
+        login = self._new_login(account or self._decoy(user), plugin)
         step = login.begin(request.plugin, request.auth_data, switch=request.plugin is not None)
         try:
-            self._authenticate(login, step, request.user, account)
-            self._sql.database = None
-            if request.database is not None:
-                self._sql.use(request.database)
-            self._charset = request.charset or self._charset
-            self._open_pass_through(account)
+            self._authenticate(login, step, user, account)
+            self._channel.set_deadline(None)
+            self._reset()
+            self._start_session(account, request.database)
         except MySQLError as exc:
             # MySQL closes the connection if it refuses the new user or database.
-            raise MalformedError(exc.code, exc.sqlstate, exc.message) from exc
-        self._channel.set_deadline(None)
-        self._reset()
+            raise MalformedError(exc.code, exc.sqlstate, exc.message, encoded=exc.encoded) from exc
+        self._limit_compressed_frames()
         if request.attributes:
             self._record_client_version(request.attributes)
-        self._server.on_login(self.info, self._sql.database)
         self._send_ok()
 
     def _dump(self, request: DumpRequest) -> None:
         check(self.info.privileges, "DUMP", mariadb=self._server.view.mariadb)
         self._set_command("Binlog Dump GTID" if request.gtid_set else "Binlog Dump")
         self._memory.set_usage(_GTID_SET_FACTOR * len(request.gtid_set))
+        if self._pass_through is not None:
+            self._pass_through.copy_dump_variables()
         self._close_pass_through()
         self.info.dumping = True
         self._server.dump(request, self.info, self._channel)

@@ -18,6 +18,7 @@ import os
 import select
 import socket
 import ssl
+import struct
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -56,8 +57,8 @@ PACKET_COST: Final = 256
 _ER_WRONG_COMPRESSION_ALGORITHM: Final = 3922
 _NAME_MISMATCH: Final = (62, 64)
 """X509_V_ERR_HOSTNAME_MISMATCH and X509_V_ERR_IP_ADDRESS_MISMATCH."""
-_COLLATION_AT: Final = 8
-"""Offset of the collation id in the handshake response and in the TLS request."""
+_HANDSHAKE_HEAD: Final = struct.Struct("<IIB")
+"""The capabilities, packet size and collation id that start the handshake response and the TLS request."""
 _TLS_REQUEST: Final = 32
 """Length of the TLS request, which is a prefix of the longer handshake response."""
 
@@ -259,9 +260,11 @@ class _Client(Connection):
         return self._read_packet()  # type: ignore[no-any-return,no-untyped-call]
 
     def write_packet(self, payload: bytes) -> None:
-        """Send a packet. Adds a pass-through client's collation and the zstd level to the handshake response."""
+        """Send a packet. Puts a pass-through client's choices and the zstd level into the handshake response."""
         if self._login is not None and not self._handshake_sent:
-            payload = payload[:_COLLATION_AT] + bytes((self._login.collation,)) + payload[_COLLATION_AT + 1 :]
+            flags, max_packet, _ = _HANDSHAKE_HEAD.unpack_from(payload)
+            flags &= self._login.flags | ~CLIENT.MULTI_RESULTS  # PyMySQL always sets it
+            payload = _HANDSHAKE_HEAD.pack(flags, max_packet, self._login.collation) + payload[_HANDSHAKE_HEAD.size :]
             self._handshake_sent = len(payload) > _TLS_REQUEST
         if self._zstd_level is not None and len(payload) > _TLS_REQUEST:
             payload += self._zstd_level

@@ -127,9 +127,10 @@ class MySQLError(Exception):
     `code`: the server error number.
     `sqlstate`: five characters.
     `message`: without the "ERROR 1234 (xxxxx)" prefix. It is truncated, since it may quote client input and is logged.
+    `encoded`: for another server's error, the message as that server sent it, in the session's character set.
     """
 
-    def __init__(self, code: int, sqlstate: str, message: str) -> None:
+    def __init__(self, code: int, sqlstate: str, message: str, *, encoded: bytes | None = None) -> None:
         if len(sqlstate) != 5:
             raise ValueError(f"an SQLSTATE has five characters, not {sqlstate!r}")
         message = message[: limits.ERROR_TEXT]
@@ -137,6 +138,7 @@ class MySQLError(Exception):
         self.code = int(code)
         self.sqlstate = sqlstate
         self.message = message
+        self.encoded = encoded
 
 
 class MalformedError(MySQLError):

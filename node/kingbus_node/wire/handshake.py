@@ -90,6 +90,7 @@ class HandshakeResponse:
 
     capabilities: as sent; only those that were also offered apply.
     max_packet: in bytes.
+    charset: a collation id. `user` and `database` are in its character set.
     plugin: the plugin that produced `auth_data`; None if the client does not support plugins.
     attributes: connection attributes, such as `_client_name`.
     zstd_level: the requested level; 0 if none.
@@ -98,9 +99,9 @@ class HandshakeResponse:
     capabilities: Capability
     max_packet: int
     charset: int
-    user: str
+    user: bytes
     auth_data: bytes
-    database: str | None
+    database: bytes | None
     plugin: str | None
     attributes: dict[str, str] = field(default_factory=dict)
     zstd_level: int = 0
@@ -128,7 +129,7 @@ def _parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | Handsh
     if reader.remaining == 0 and client & offered & Capability.SSL:
         return TlsRequest(client, max_packet, charset)
     agreed = client & offered
-    user = _text(reader.nul_terminated())
+    user = reader.nul_terminated()
     if agreed & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
         auth_data = reader.lenenc_bytes()
     elif agreed & Capability.SECURE_CONNECTION:
@@ -137,7 +138,7 @@ def _parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | Handsh
         auth_data = reader.nul_terminated()
     database = None
     if agreed & Capability.CONNECT_WITH_DB and reader.remaining:
-        database = _text(reader.nul_terminated()) or None
+        database = reader.nul_terminated() or None
     plugin = None
     if agreed & Capability.PLUGIN_AUTH and reader.remaining:
         plugin = _text(reader.nul_terminated())
@@ -163,9 +164,9 @@ def _parse_attributes(block: bytes) -> dict[str, str]:
 class ChangeUser:
     """COM_CHANGE_USER, a new login on the same connection. The fields are as in `HandshakeResponse`."""
 
-    user: str
+    user: bytes
     auth_data: bytes
-    database: str | None
+    database: bytes | None
     plugin: str | None
     charset: int | None
     attributes: dict[str, str] = field(default_factory=dict)
@@ -174,10 +175,10 @@ class ChangeUser:
 def parse_change_user(arguments: bytes, agreed: Capability) -> ChangeUser:
     """Read the arguments of COM_CHANGE_USER. Raises `MalformedError` (ER_MALFORMED_PACKET)."""
     reader = FieldReader(arguments, "COM_CHANGE_USER")
-    user = _text(reader.nul_terminated())
+    user = reader.nul_terminated()
     auth_data = reader.fixed(reader.integer(1)) if agreed & Capability.SECURE_CONNECTION else reader.nul_terminated()
-    database = (_text(reader.nul_terminated()) or None) if reader.remaining else None
-    charset = reader.integer(2) & 0xFF if reader.remaining >= 2 else None
+    database = (reader.nul_terminated() or None) if reader.remaining else None
+    charset = reader.integer(2) if reader.remaining >= 2 else None
     plugin = _text(reader.nul_terminated()) if agreed & Capability.PLUGIN_AUTH and reader.remaining else None
     attributes: dict[str, str] = {}
     if agreed & Capability.CONNECT_ATTRS and reader.remaining:

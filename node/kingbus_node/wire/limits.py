@@ -17,6 +17,7 @@ LOGIN_PACKET: Final = 64 << 10  # before login, and COM_CHANGE_USER; connection 
 COMMAND: Final = 64 << 10  # for commands that have no limit of their own below
 STATEMENT: Final = 1 << 20  # large enough for the GTID sets of thousands of servers
 PASS_THROUGH_COMMAND: Final = 0xFFFFFE  # a statement or its parameters for the source: one packet
+PASS_THROUGH_FRAME: Final = 0xFFFFFF  # for a compressed frame of such a command: the most that a frame can hold
 DUMP_COMMAND: Final = 4 << 20  # for users who may read binlogs; enough for a GTID set with 250,000 gaps
 DUMP_INPUT: Final = 64 << 10  # for a compressed frame during a dump, when a replica sends only acknowledgements
 

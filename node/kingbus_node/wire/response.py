@@ -35,6 +35,8 @@ class ResponseScanner:
         """Start before the first byte of the response to the payload `command`."""
         self.status: int | None = None
         """The flags of the last OK or EOF packet."""
+        self.failed = False
+        """Whether the response ended with an ERR packet."""
         self._deprecate_eof = deprecate_eof
         self._opens_cursor = command[0] == Command.STMT_EXECUTE and command[5:6] != b"" and bool(command[5] & 1)
         self._in_rows = False
@@ -83,7 +85,7 @@ class ResponseScanner:
 
     def _handle_packet(self, head: bytes) -> None:
         if head and head[0] == ERR:
-            self._expects_more = False
+            self._expects_more, self.failed = False, True
         elif not self._in_rows or (head and head[0] == EOF):
             self._in_rows = False
             try:
@@ -96,9 +98,8 @@ class ResponseScanner:
             case Command.STMT_CLOSE | Command.STMT_SEND_LONG_DATA:
                 return
             case Command.QUERY | Command.STMT_EXECUTE:
-                yield from self._expect_result()
-                while (self.status or 0) & ServerStatus.MORE_RESULTS:
-                    yield from self._expect_result()
+                while (yield from self._expect_result()):
+                    pass
             case Command.STMT_PREPARE:
                 fields = FieldReader((yield)[5:], "the response to COM_STMT_PREPARE")
                 for count in (fields.integer(2), fields.integer(2)):  # columns and parameters
@@ -109,18 +110,22 @@ class ResponseScanner:
             case _:
                 self.status = _ok_status((yield))
 
-    def _expect_result(self) -> _Grammar:
+    def _expect_result(self) -> Generator[None, bytes, bool]:
+        """Follow one result, and return whether another comes after it."""
         head = yield
         if head[:1] == bytes((OK,)):
             self.status = _ok_status(head)
-            return
+            return bool(self.status & ServerStatus.MORE_RESULTS)
         for _ in range(FieldReader(head, "the column count").lenenc_int()):
             yield
+        after_columns = 0
         if not self._deprecate_eof:
-            self.status = _eof_status((yield))
-            if self._opens_cursor and self.status & ServerStatus.CURSOR_EXISTS:
-                return  # the rows come with COM_STMT_FETCH
+            self.status = after_columns = _eof_status((yield))
+            if self._opens_cursor and after_columns & ServerStatus.CURSOR_EXISTS:
+                return False  # the rows come with COM_STMT_FETCH
         yield from self._expect_rows()
+        # The OK of a CALL always follows its OUT parameters, although MySQL's EOF after them does not announce it.
+        return bool(after_columns & ServerStatus.OUT_PARAMETERS or (self.status or 0) & ServerStatus.MORE_RESULTS)
 
     def _expect_rows(self) -> _Grammar:
         self._in_rows = True
@@ -165,7 +170,7 @@ def split_payloads(response: bytes) -> Iterator[bytes]:
 def parse_error(payload: bytes) -> MySQLError:
     has_state = payload[3:4] == b"#" and len(payload) >= 9
     state, text = (payload[4:9].decode("latin-1"), payload[9:]) if has_state else (GENERAL_SQLSTATE, payload[3:])
-    return MySQLError(int.from_bytes(payload[1:3], "little"), state, text.decode("utf-8", "replace"))
+    return MySQLError(int.from_bytes(payload[1:3], "little"), state, text.decode("utf-8", "replace"), encoded=text)
 
 
 def parse_row(payload: bytes) -> list[bytes | None]:

@@ -125,7 +125,7 @@ def err_packet(error: MySQLError, *, sqlstate: bool = True) -> bytes:
     if len(message) > limits.ERROR_TEXT:
         message = message[: limits.ERROR_TEXT].decode("utf-8", "ignore").encode()
     state = b"#" + error.sqlstate.encode("ascii") if sqlstate else b""
-    return b"\xff" + struct.pack("<H", error.code) + state + message
+    return b"\xff" + struct.pack("<H", error.code) + state + (error.encoded or message)
 
 
 def row_packet(values: Sequence[Value]) -> bytes:

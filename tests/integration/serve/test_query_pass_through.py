@@ -201,6 +201,37 @@ def test_binlog_statements_stay_on_the_node(session):
     )
 
 
+def test_replica_status_has_no_row_that_a_dump_tool_could_take_for_its_snapshots(chain, session):
+    synonyms = ["SHOW SLAVE STATUS", "SHOW REPLICA STATUS"]
+    if chain.source.flavor is Flavor.MYSQL:
+        point, forget = "CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT", "RESET REPLICA ALL"
+    else:
+        point, forget = "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_PORT", "RESET SLAVE ALL"
+        synonyms += ["SHOW ALL SLAVES STATUS", "SHOW SLAVE '' STATUS"]
+    chain.source.sql(f"{point} = {chain.node.port}")  # as on a server that was a candidate
+    try:
+        assert len(chain.source.sql("SHOW REPLICA STATUS")) == 1
+        assert [rows(session, statement) for statement in synonyms] == [[]] * len(synonyms)
+    finally:
+        chain.source.sql(forget)
+    with closing(
+        pymysql.connect(host="127.0.0.1", port=chain.node.port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)
+    ) as plain:
+        assert len(rows(plain, "SHOW REPLICA STATUS")) == 1
+
+
+def test_large_variable_with_a_dumps_prefix_stays_at_the_source(session):
+    rows(session, "SET @source_text = REPEAT('a', 5000000)")
+    assert rows(session, "SELECT LENGTH(@source_text)") == [(5_000_000,)]
+
+
+def test_result_that_the_node_cannot_edit_is_refused(session):
+    rows(session, "SET character_set_results = utf16")
+    assert exchange(session, b"\3SHOW VARIABLES LIKE 'server_id'", b"\3SET NAMES utf8mb4")[0].payload[:3] == (
+        b"\xff" + struct.pack("<H", 1235)
+    )
+
+
 def test_dump_is_served_by_the_node_with_settings_made_at_the_source(chain):
     wait_until(lambda: not source_sessions(chain), 60, "earlier sessions to end")
     settings = ["SET @master_binlog_checksum = (SELECT MAX('CRC32') FROM shop.items)", CHECKSUM[1]]

@@ -136,7 +136,7 @@ def test_mysqlbinlog_setup_queries(mysql: Connection) -> None:
 def test_python_mysql_replication_setup_queries(mysql: Connection) -> None:
     mysql.ok("SET NAMES utf8")
     mysql.ok("SET AUTOCOMMIT = 0")
-    assert not mysql.sql.autocommit
+    assert mysql.sql.status == 0
     assert mysql.rows("SHOW GLOBAL VARIABLES LIKE 'BINLOG_CHECKSUM'") == [("binlog_checksum", "CRC32")]
     mysql.ok("SET @master_heartbeat_period = 5000000000")
     assert mysql.rows("SHOW VARIABLES LIKE 'BINLOG_ROW_METADATA';") == [("binlog_row_metadata", "FULL")]

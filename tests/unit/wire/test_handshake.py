@@ -92,7 +92,7 @@ def test_scramble_with_a_nul_raises_value_error() -> None:
 def test_parse_mysql_replica_handshake() -> None:
     parsed = parse_handshake(response(0x99B8A285, attributes=ATTRIBUTES), MYSQL)
     assert isinstance(parsed, HandshakeResponse)
-    assert (parsed.user, parsed.plugin, parsed.database) == ("repl", "caching_sha2_password", None)
+    assert (parsed.user, parsed.plugin, parsed.database) == (b"repl", "caching_sha2_password", None)
     assert parsed.auth_data == b"a" * 32
     assert parsed.attributes == ATTRIBUTES
     assert (parsed.charset, parsed.max_packet) == (255, 1073746023)
@@ -118,7 +118,7 @@ def test_parse_handshake_with_mariadb_extended_capabilities() -> None:
 def test_database_is_read_with_connect_with_db_flag() -> None:
     parsed = parse_handshake(response(0x003AA20D, database="information_schema", attributes={}), MYSQL)
     assert isinstance(parsed, HandshakeResponse)
-    assert parsed.database == "information_schema"
+    assert parsed.database == b"information_schema"
 
 
 def test_ssl_request_is_distinguished_from_a_handshake_response() -> None:
@@ -156,7 +156,7 @@ def test_parse_change_user() -> None:
     arguments = b"other\0\x14" + b"d" * 20 + b"\0" + b"\x2d\0" + b"mysql_native_password\0"
     parsed = parse_change_user(arguments, MYSQL)
     assert (parsed.user, parsed.auth_data, parsed.plugin, parsed.charset) == (
-        "other",
+        b"other",
         b"d" * 20,
         "mysql_native_password",
         45,

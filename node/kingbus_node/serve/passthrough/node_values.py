@@ -7,13 +7,14 @@ import re
 from typing import Final
 
 from kingbus_node.serve.passthrough.positions import Positions
-from kingbus_node.serve.passthrough.statements import NODE_VARIABLES, Kind
+from kingbus_node.serve.passthrough.scan import NODE_VARIABLES
+from kingbus_node.serve.passthrough.statements import Kind
 from kingbus_node.serve.passthrough.upstream import Result, Upstream
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Dialect, TokenKind, tokenize
 from kingbus_node.serve.sql.privileges import Privilege, grants
 from kingbus_node.store.reader import LogReader
-from kingbus_node.wire.errors import MySQLError
+from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 from kingbus_node.wire.resultset import ColumnType, ResultSet, Value
 
 _NODE_STATUS: Final = frozenset(
@@ -59,6 +60,11 @@ class NodeValues:
 
     def edit(self, kind: Kind, result: Result, statement: bytes | None) -> None:
         """Put the node's values into the source's `result` of a SHOW. `statement` is its text, or None if prepared."""
+        if result.rows and b"\0" in (result.rows[0][0] or b""):
+            text = (
+                "Kingbus cannot put its values into a result in UCS-2, UTF-16 or UTF-32. Change character_set_results"
+            )
+            raise error(ErrorCode.NOT_SUPPORTED_YET, text)
         match kind:
             case Kind.POSITION:
                 for row in result.rows:
@@ -93,7 +99,7 @@ class NodeValues:
         if all(name in rows for name in names):
             pair = [rows[name] for name in names]
         else:
-            pair = self._upstream.query("SHOW STATUS LIKE 'binlog\\_snapshot\\_%'")
+            pair = self._upstream.query("SHOW STATUS LIKE 'binlog_snapshot_%'")
         for name, value in zip(names, self._translate(pair[0][1], pair[1][1]), strict=True):
             if name in rows:
                 rows[name][1] = value

@@ -15,8 +15,11 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kingbus_node.serve.channel import Channel
+from kingbus_node.serve.charsets import UTF8MB4_GENERAL_CI
 from kingbus_node.serve.passthrough.node_values import NodeValues
 from kingbus_node.serve.passthrough.route import Route, UnavailableError
+from kingbus_node.serve.passthrough.scan import Syntax
+from kingbus_node.serve.passthrough.settings import SessionSettings
 from kingbus_node.serve.passthrough.statements import Evaluate, Kind, Plan, plan
 from kingbus_node.serve.passthrough.upstream import Upstream
 from kingbus_node.serve.sql.executor import SqlSession
@@ -39,11 +42,14 @@ _RELAYED_FLAGS: Final = (
     | Capability.IGNORE_SPACE
     | Capability.INTERACTIVE
     | Capability.MULTI_STATEMENTS
+    | Capability.MULTI_RESULTS
     | Capability.PS_MULTI_RESULTS
     | Capability.DEPRECATE_EOF
     | Capability.QUERY_ATTRIBUTES
 )
 """Capabilities that change the meaning or format of relayed packets, so both connections must agree on them."""
+_FIRST_LOGIN_FLAGS: Final = Capability.IGNORE_SPACE | Capability.INTERACTIVE
+"""Capabilities that set sql_mode and wait_timeout, which MariaDB does not do again for COM_CHANGE_USER."""
 _SOURCE_COMMANDS: Final = frozenset(
     (
         Command.FIELD_LIST,
@@ -57,6 +63,7 @@ _SOURCE_COMMANDS: Final = frozenset(
     )
 )
 _REFRESH_MASTER: Final = 0x80  # the flag of COM_REFRESH that means RESET MASTER
+_NEEDS_TIME_ZONE: Final = re.compile(rb"(?i)before")  # of PURGE
 _OFFLINE_ALLOWED: Final = re.compile(
     rb"(?is)\s*(?:/\*.*?\*/\s*)*+(?:set\b|show\s++(?:\w++\s++)?(?:variables|warnings|collation)\b|select\b.*?[@(])"
 )
@@ -88,15 +95,32 @@ class PassThrough:
         self._attributes = False
         self._upstream: Upstream | None = None
         self._node_values: NodeValues
+        self._settings: SessionSettings
         self._prepared: dict[bytes, Plan] = {}  # by statement id: those that need more than relaying
         self._has_slot = False
         self._offline_reason = ""
         self._node_answered_last = False
 
-    def connect(self, account: QueryAccount, capabilities: Capability, collation: int, database: str | None) -> None:
-        """Log in to the source, or stay offline. Raises `MySQLError` if the source refuses the database."""
+    def connect(
+        self,
+        account: QueryAccount,
+        capabilities: Capability,
+        collation: int,
+        database: bytes | None,
+        greeted: int | None,
+    ) -> None:
+        """Log in to the source, or stay offline. Raises `MySQLError` if the source refuses the database.
+
+        `database` is in the character set of `collation`. `greeted`: the greeting's status flags, at the first login.
+        """
         self._attributes = bool(capabilities & Capability.QUERY_ATTRIBUTES)
-        login = ClientLogin(account.user, account.password, capabilities & _RELAYED_FLAGS, collation)
+        flags = capabilities & _RELAYED_FLAGS
+        if greeted is None and self._dialect.mariadb:
+            flags &= ~_FIRST_LOGIN_FLAGS
+        at_login = collation if collation <= 0xFF else 0  # a login has one byte for it, and 0 is the server's default
+        if not account.user.isascii():  # the source reads the name in the login's character set
+            at_login = UTF8MB4_GENERAL_CI
+        login = ClientLogin(account.user, account.password, flags, at_login)
         try:
             admission = self._services.admit()
             if problem := str_field(admission, "problem"):
@@ -110,10 +134,27 @@ class PassThrough:
             return
         self._has_slot = True
         self._node_values = NodeValues(self._sql, upstream, self._services.reader, self._dialect)
+        self._settings = SessionSettings(self._sql, upstream)
         with self._fatal_on_source_error():
-            self._copy_settings(upstream, ("@@SESSION.net_write_timeout",))  # the value that the client will read
+            self._settings.start(None if at_login == collation else collation)
+            if greeted is not None:
+                self._settings.keep_greeted_modes(greeted)
             if database is not None:
-                upstream.collect(bytes((Command.INIT_DB,)) + database.encode(), self._check_client)
+                upstream.collect(bytes((Command.INIT_DB,)) + database, self._check_client)
+
+    def reset(self) -> None:
+        """Finish COM_RESET_CONNECTION, after the source and the node have executed it."""
+        self._prepared.clear()
+        self._node_answered_last = False
+        if self._upstream is not None:
+            with self._fatal_on_source_error():
+                self._settings.reset()
+
+    def copy_dump_variables(self) -> None:
+        """Give the node the user variables with which the client has configured its dump. Raises `MySQLError`."""
+        if self._upstream is not None:
+            with self._fatal_on_source_error():
+                self._settings.copy_dump_variables()
 
     def close(self) -> None:
         """Disconnect from the source, and interrupt a statement that still runs there."""
@@ -163,8 +204,6 @@ class PassThrough:
                 upstream.collect(payload, self._check_client)  # both sides execute these
         if command == Command.STMT_CLOSE:
             self._prepared.pop(payload[1:5], None)
-        elif command == Command.RESET_CONNECTION:
-            self._prepared.clear()
         return command in _SOURCE_COMMANDS
 
     def explain(self, exc: MySQLError) -> MySQLError:
@@ -173,7 +212,10 @@ class PassThrough:
         return exc if is_final else self._offline_error()
 
     def _check_offline(self, statement: bytes) -> None:
-        self._node_answered_last = plan(statement, self._dialect, lambda _: None).kind is Kind.NODE
+        escapes = ServerStatus.NO_BACKSLASH_ESCAPES not in self._sql.status
+        self._node_answered_last = (
+            plan(statement, self._dialect, lambda _: None, backslash_escapes=escapes).kind is Kind.NODE
+        )
         if not self._node_answered_last and (
             not _OFFLINE_ALLOWED.match(statement) or _OFFLINE_REFUSED.search(statement)
         ):
@@ -192,14 +234,21 @@ class PassThrough:
             raise _fatal_error(f"Kingbus lost its query connection: {exc}. Reconnect to try again") from exc
 
     def _plan(self, upstream: Upstream, statement: bytes, evaluate: Evaluate) -> Plan:
+        def ask_syntax() -> Syntax:
+            values = upstream.values("@@SESSION.character_set_client", "@@SESSION.sql_mode")
+            return Syntax.of(*((value or b"").decode() for value in values))
+
+        self._settings.notice(statement)
         escapes = not upstream.status & ServerStatus.NO_BACKSLASH_ESCAPES
-        return plan(statement, self._dialect, evaluate, backslash_escapes=escapes)
+        return plan(statement, self._dialect, evaluate, backslash_escapes=escapes, ask_syntax=ask_syntax)
 
     def _query(self, upstream: Upstream, payload: bytes) -> bool:
         statement = parse_query(payload[1:], attributes=self._attributes)
         planned = self._plan(upstream, statement, self._node_values.evaluate)
         if planned.kind is Kind.NODE or (planned.kind is Kind.WARNINGS and self._node_answered_last):
             self._node_answered_last = True
+            if _NEEDS_TIME_ZONE.search(statement):
+                self._settings.copy_time_zone()
             return False
         self._run(upstream, payload[: len(payload) - len(statement)] + planned.statement, planned)
         return True
@@ -209,8 +258,10 @@ class PassThrough:
         self._node_answered_last = False
         if planned.kind in (Kind.SOURCE, Kind.WARNINGS):
             self._relay(upstream, command)
-            if planned.node_settings:
-                self._copy_settings(upstream, planned.node_settings)
+            if not upstream.failed:
+                self._settings.apply_timeouts(dict(planned.timeouts))
+            elif planned.several:
+                self._settings.apply_timeouts({name: None for name, _ in planned.timeouts})
             return
         binary = command[0] == Command.STMT_EXECUTE
         if binary:  # without a cursor, so that the rows come at once, as for any statement that cannot have one
@@ -228,7 +279,7 @@ class PassThrough:
         planned = self._plan(upstream, payload[1:], evaluate)
         if planned.kind in (Kind.NODE, Kind.POSITION):
             raise _not_preparable_error()
-        if planned.kind is Kind.SOURCE and not planned.node_settings:
+        if planned.kind is Kind.SOURCE and not planned.timeouts:
             self._relay(upstream, payload[:1] + planned.statement)
             return
         packets = upstream.collect(payload[:1] + planned.statement, self._check_client)
@@ -253,17 +304,6 @@ class PassThrough:
         if self._sql.info.interrupted and self._upstream is not None:
             self._sql.info.interrupted = False
             self._upstream.cancel()
-
-    def _copy_settings(self, upstream: Upstream, names: tuple[str, ...]) -> None:
-        """Copy the variables `names` from the source's session to the node's, after a SET has run at the source."""
-        try:
-            values = upstream.query(f"SELECT {', '.join(f'CAST({name} AS BINARY)' for name in names)} LIMIT 1")[0]
-            for name, value in zip(names, values, strict=True):
-                number = name.endswith("_timeout") and value is not None and value.isdigit()
-                text = b"NULL" if value is None else value if number else b"X'%s'" % value.hex().encode()
-                self._sql.execute(b"SET %s = %s" % (name.encode(), text))
-        except MySQLError as exc:  # the client has its OK already, so only a closed connection can tell it
-            raise _fatal_error(f"Kingbus cannot apply {', '.join(names)}: {exc.message}") from exc
 
 
 def _fatal_error(text: str) -> MalformedError:

@@ -3,48 +3,45 @@
 from __future__ import annotations
 
 import itertools
-import re
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final
 
 from kingbus_node.serve.memory import parse_lock
-from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, tokenize
+from kingbus_node.serve.passthrough.scan import (
+    NODE_VARIABLES,
+    TIMEOUTS,
+    Syntax,
+    concerns_node,
+    may_change_syntax,
+    possible_syntaxes,
+)
+from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, TooManyTokensError, tokenize
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
-NODE_VARIABLES: Final = frozenset(
-    (
-        "server_id",
-        "server_uuid",
-        "hostname",
-        "port",
-        "gtid_purged",
-        "kingbus_clusters",
-        "rpl_semi_sync_master_enabled",
-        "rpl_semi_sync_source_enabled",
-    )
-)
-"""System variables that describe the node as a binlog server, also in a pass-through session."""
-_NODE_SETTINGS: Final = frozenset(("net_read_timeout", "net_write_timeout", "wait_timeout", "time_zone"))
-"""Session variables that the node acts on, besides the user variables with which replicas configure a dump."""
-_DUMP_PREFIXES: Final = ("master_", "source_", "slave_", "replica_", "mariadb_slave_", "rpl_semi_sync_", "kingbus_")
-
 _MAX_EDITS: Final = 256
-_NEEDS_PARSING: Final = re.compile(rb"(?i)@|\b(?:show|kill|purge|reset|set|connection_id|binlog_gtid_pos)\b")
+_MAX_DERIVED_NAME: Final = 64  # of a column of a derived table
 _NODE_WORDS: Final = ("KILL", "PURGE")
 _STORED_PROGRAMS: Final = ("PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE")
-# For text that is not tokenized: dynamic SQL, and commands that the lexer cannot read.
-_STARTS_FOR_NODE: Final = re.compile(
-    r"(?is)(?:\s|/\*M?!\d*|/\*.*?\*/)*+(?:kill|purge|(?:reset|show)\s++(?:master|binary|binlog))\b"
-)
-_CONTINUES_FOR_NODE: Final = re.compile(
-    r"(?i);\s*+(?:kill\s++(?:\d|connection|query)|(?:purge|reset)\s++(?:binary|master))"
-)
+_READING: Final = ("SELECT", "WITH", "VALUES", "SET", "DO", "CALL")
+"""The statements that get the node's values. What is written to a table or stored as a definition gets the source's."""
+_SOURCE_IDS: Final = ("IS_USED_LOCK", "PS_THREAD_ID", "PSEUDO_THREAD_ID")
+"""Functions and variables that return or take the source's connection ids."""
 _NESTED: Final = "a KILL or binlog statement"
-_AFTER_SELECT_LIST: Final = ("FROM", "INTO", "WHERE", "GROUP", "HAVING", "ORDER", "LIMIT", "UNION", "FOR", "LOCK")
-_EXPECT_OPERAND: Final = ("IS", "NOT", "LIKE", "REGEXP", "RLIKE", "AND", "OR", "XOR", "DIV", "MOD", "COLLATE", "ESCAPE")
+# fmt: off
+_BEFORE_SELECT_LIST: Final = (
+    "ALL", "DISTINCT", "DISTINCTROW", "HIGH_PRIORITY", "STRAIGHT_JOIN", "SQL_SMALL_RESULT", "SQL_BIG_RESULT",
+    "SQL_BUFFER_RESULT", "SQL_CACHE", "SQL_NO_CACHE", "SQL_CALC_FOUND_ROWS",
+)
+_AFTER_SELECT_LIST: Final = (
+    "FROM", "INTO", "WHERE", "GROUP", "HAVING", "ORDER", "LIMIT", "UNION", "EXCEPT", "INTERSECT", "FOR", "LOCK",
+)
+_EXPECT_OPERAND: Final = (
+    "IS", "NOT", "LIKE", "REGEXP", "RLIKE", "AND", "OR", "XOR", "DIV", "MOD", "COLLATE", "ESCAPE", "BINARY",
+)
+# fmt: on
 
 
 class Kind(Enum):
@@ -76,38 +73,60 @@ class Plan:
 
     kind: Kind
     statement: bytes  # the text for the source, or for the node if the kind is NODE
-    node_settings: tuple[str, ...] = ()
-    """Variables that the statement may SET and that the node needs too, written as in a SELECT."""
+    timeouts: tuple[tuple[str, int | None], ...] = ()
+    """The `TIMEOUTS` that the command may SET, each with its value, or None if only the source can compute it."""
+    several: bool = False  # there are several statements, so some may take effect although the command fails
 
 
 Evaluate = Callable[[str], str | None]
 """Returns SQL for the node's value of an expression, or None to leave the expression to the source."""
 
 
-def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_escapes: bool = True) -> Plan:
+def plan(
+    statement: bytes,
+    dialect: Dialect,
+    evaluate: Evaluate,
+    *,
+    backslash_escapes: bool = True,
+    ask_syntax: Callable[[], Syntax] = Syntax,
+) -> Plan:
     """Decide whether the node or the source answers a command's text, which may be several statements.
 
-    Raises `MySQLError` if a statement that needs the node is sent together with others.
+    `ask_syntax` returns the session's syntax, and is called only if the decision depends on it. Raises `MySQLError` if
+    a statement that may need the node cannot be parsed, or is sent together with others.
     """
-    if not _NEEDS_PARSING.search(statement):
+    syntaxes = possible_syntaxes(statement, backslash_escapes=backslash_escapes)
+    if not syntaxes:
         return Plan(Kind.SOURCE, statement)
-    text = statement.decode("utf-8", "surrogateescape")
-    try:
-        with parse_lock(len(statement)):
-            tokens = (
-                tokenize(text if backslash_escapes else text.replace("\\", "_"), dialect)
-                if len(statement) <= limits.STATEMENT
-                else None
-            )
-    except MySQLError:
-        tokens = None
-    if tokens is None:  # too long, or in a syntax that only the source knows
-        if _STARTS_FOR_NODE.match(text[:4096]) or _CONTINUES_FOR_NODE.search(text):
-            raise _not_alone_error(_NESTED)
-        return Plan(Kind.SOURCE, statement)
+    syntax = syntaxes[0]
+    if len(syntaxes) > 1:
+        syntax = ask_syntax()
+        if may_change_syntax(statement, syntax):
+            text = "Kingbus cannot parse statements after a change of character set or sql_mode. Send that SET alone"
+            raise error(ErrorCode.NOT_SUPPORTED_YET, text)
+        if not concerns_node(statement, syntax):
+            return Plan(Kind.SOURCE, statement)
+    dialect = replace(dialect, backslash_escapes=syntax.backslash_escapes, ansi_quotes=syntax.ansi_quotes)
+    return _plan_parsed(statement, *_tokenize(statement, syntax, dialect), dialect, evaluate)
+
+
+def _tokenize(statement: bytes, syntax: Syntax, dialect: Dialect) -> tuple[str, list[Token]]:
+    """Return the statement in ASCII, and its tokens, whose offsets count bytes. Raises `MySQLError`."""
+    if len(statement) > limits.STATEMENT:
+        raise _too_long_error()
+    with parse_lock(len(statement)):
+        plain = syntax.to_ascii(statement)
+        try:
+            return plain, tokenize(plain, dialect)
+        except TooManyTokensError:
+            raise _too_long_error() from None
+
+
+def _plan_parsed(statement: bytes, plain: str, tokens: list[Token], dialect: Dialect, evaluate: Evaluate) -> Plan:
+    text = statement.decode("ascii", "surrogateescape")
     parts = [_without_set_statement(part) for part in _split(tokens)]
     edits: list[tuple[int, int, str]] = []
-    settings: list[str] = []
+    timeouts: dict[str, int | None] = {}
     stored = False  # the semicolons in a stored program's body do not end statements of this session
     for part in parts:
         stored = stored or (part[0].is_word("CREATE", "ALTER") and any(t.is_word(*_STORED_PROGRAMS) for t in part))
@@ -117,17 +136,28 @@ def plan(statement: bytes, dialect: Dialect, evaluate: Evaluate, *, backslash_es
         if kind is not Kind.SOURCE and len(parts) == 1:
             return Plan(kind, statement)
         if kind not in (Kind.SOURCE, Kind.WARNINGS):
-            raise _not_alone_error(text[part[0].start : part[-1].start][:64].strip())
+            raise _not_alone_error(plain[part[0].start : part[-1].start][:64].strip())
         _refuse_nested(part)
-        if part[0].is_word("SELECT", "SET") and not stored:
-            for edit in _edits(text, part, evaluate):
+        if stored:
+            continue
+        _refuse_dynamic(part, dialect)
+        if part[0].is_word(*_READING) or part[0].is_operator("("):
+            for edit in _edits(text, plain, part, dialect, evaluate):
                 edits.append(edit)
                 if len(edits) > _MAX_EDITS or sum(len(new) for _, _, new in edits) > limits.EDITED_RESULT:
                     raise error(ErrorCode.OUT_OF_RESOURCES, "The statement reads too many of the node's own values")
-            settings += _node_settings(part)
+            timeouts.update(_timeouts(part))
     for start, end, replacement in sorted(edits, reverse=True):
         text = text[:start] + replacement + text[end:]
-    return Plan(Kind.SOURCE, text.encode("utf-8", "surrogateescape"), tuple(dict.fromkeys(settings)))
+    return Plan(Kind.SOURCE, text.encode("utf-8", "surrogateescape"), tuple(timeouts.items()), len(parts) > 1)
+
+
+def _too_long_error() -> MySQLError:
+    return error(
+        ErrorCode.NOT_SUPPORTED_YET,
+        f"Kingbus may have to answer a part of this command itself, but parses at most {limits.STATEMENT >> 20} MiB "
+        f"and {limits.TOKENS} tokens. Send that part as a statement of its own",
+    )
 
 
 def _not_alone_error(what: str) -> MySQLError:
@@ -174,31 +204,43 @@ def _show_kind(tokens: Sequence[Token]) -> Kind:
 
 
 def _refuse_nested(tokens: Sequence[Token]) -> None:
-    """Raise `MySQLError` if a statement for the node is hidden in dynamic SQL, or KILL or PURGE is nested anywhere."""
-    dynamic = tokens[0].is_word("PREPARE", "EXECUTE")
+    """Raise `MySQLError` if KILL or PURGE is nested in a statement."""
     for before, token in itertools.pairwise(tokens):
-        quoted = dynamic and token.kind is TokenKind.STRING and _STARTS_FOR_NODE.match(token.value[:4096])
-        if quoted or (token.is_word(*_NODE_WORDS) and not before.is_operator(".")):
+        if token.is_word(*_NODE_WORDS) and not before.is_operator("."):
             raise _not_alone_error(_NESTED)
 
 
-def _node_settings(tokens: Sequence[Token]) -> tuple[str, ...]:
+def _refuse_dynamic(tokens: Sequence[Token], dialect: Dialect) -> None:
+    """Raise `MySQLError` if the literal text of PREPARE or EXECUTE IMMEDIATE needs the node."""
+    if not tokens[0].is_word("PREPARE", "EXECUTE"):
+        return
+    escapes = dialect.backslash_escapes
+    syntax = Syntax(escapes, dialect.ansi_quotes)
+    for token in itertools.takewhile(lambda token: not token.is_word("USING"), tokens):
+        if token.kind is TokenKind.STRING:
+            inner = token.value.encode("utf-8", "surrogateescape")
+            planned = plan(inner, dialect, lambda _: "NULL", backslash_escapes=escapes, ask_syntax=lambda: syntax)
+            if planned.kind not in (Kind.SOURCE, Kind.WARNINGS) or planned.statement != inner:
+                raise _not_alone_error("the statement in this dynamic SQL")
+
+
+def _timeouts(tokens: Sequence[Token]) -> Iterator[tuple[str, int | None]]:
+    """Yield the `TIMEOUTS` that a SET may assign, with the value if it is plainly the session's, and a number."""
     if not tokens[0].is_word("SET"):
-        return ()
-    names: dict[str, None] = {}
-    for token, after in itertools.pairwise(tokens):
-        name = token.value.lower()
-        if not after.is_operator("=", ":="):
-            continue
-        if token.kind is TokenKind.USER_VARIABLE:
-            if name.startswith(_DUMP_PREFIXES) and name.isascii() and name.isidentifier():
-                names[f"@{name}"] = None
-        elif name in _NODE_SETTINGS:
-            names[f"@@SESSION.{name}"] = None
-    return tuple(names)
+        return
+    only_session = not any(token.is_word("GLOBAL", "PERSIST", "PERSIST_ONLY") for token in tokens)
+    for first, last in _list_items(tokens, 1):
+        item = tokens[first : last + 1]
+        target = list(itertools.takewhile(lambda token: not token.is_operator("=", ":="), item))
+        value = item[len(target) + 1 :]
+        if target and target[-1].kind is not TokenKind.USER_VARIABLE and (name := target[-1].value.lower()) in TIMEOUTS:
+            literal = only_session and len(value) == 1 and value[0].kind is TokenKind.NUMBER
+            yield name, int(value[0].value) if literal and value[0].value.isdigit() else None
 
 
-def _edits(text: str, tokens: Sequence[Token], evaluate: Evaluate) -> Iterator[tuple[int, int, str]]:
+def _edits(
+    text: str, plain: str, tokens: Sequence[Token], dialect: Dialect, evaluate: Evaluate
+) -> Iterator[tuple[int, int, str]]:
     """Yield (start, end, new text) edits that substitute the node's values, with aliases that keep the column names."""
     replaced = []
     for first, last in _node_expressions(tokens):
@@ -206,16 +248,30 @@ def _edits(text: str, tokens: Sequence[Token], evaluate: Evaluate) -> Iterator[t
         if (value := evaluate(text[start:end])) is not None:
             replaced.append(first)
             yield start, end, f"({value})"
-    for first, last in _select_items(tokens) if replaced else ():
+    for number, (first, last) in _select_items(tokens) if replaced else ():
         if any(first <= at <= last for at in replaced) and not _has_alias(tokens[first : last + 1]):
-            label = text[tokens[first].start : tokens[last].end][: limits.COLUMN_NAME].replace("`", "``")
-            yield tokens[last].end, tokens[last].end, f" AS `{label}`"
+            start, end = tokens[first].start, tokens[last].end
+            if number == 0 or end - start <= _MAX_DERIVED_NAME:
+                yield end, end, f" AS '{_label(text[start:end], plain[start:end], dialect)}'"
+
+
+def _label(text: str, plain: str, dialect: Dialect) -> str:
+    """Return the column name for an expression, to go between single quotes. `plain` is `text` in ASCII.
+
+    Between backticks, MariaDB would garble characters whose second byte is that of a backtick.
+    """
+    doubled = "'\\" if dialect.backslash_escapes else "'"
+    end = min(len(text), limits.COLUMN_NAME)
+    while 0 < end < len(text) and (text[end - 1] != plain[end - 1] or text[end - 1].isspace()):
+        end -= 1  # keep whole characters
+    return "".join(byte * 2 if seen in doubled else byte for byte, seen in zip(text[:end], plain, strict=False))
 
 
 def _node_expressions(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
     """Yield the first and last token index of each expression that the node must evaluate, such as @@server_id."""
     # A query on a table, such as the process list, compares CONNECTION_ID() with the source's ids.
     reads_table = any(a.is_word("FROM") and not b.is_word("DUAL") for a, b in itertools.pairwise(tokens))
+    has_source_ids = reads_table or any(token.is_word(*_SOURCE_IDS) for token in tokens)
     is_set = tokens[0].is_word("SET")
     for at, token in enumerate(tokens[:-2]):
         if token.is_operator("@@"):
@@ -223,8 +279,8 @@ def _node_expressions(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
             assigned = is_set and tokens[last + 1].is_operator("=", ":=")
             if tokens[last].value.lower() in NODE_VARIABLES and not assigned:
                 yield at, last
-        elif tokens[at + 1].is_operator("(") and not reads_table:
-            if token.is_word("CONNECTION_ID") and tokens[at + 2].is_operator(")"):
+        elif tokens[at + 1].is_operator("("):
+            if token.is_word("CONNECTION_ID") and tokens[at + 2].is_operator(")") and not has_source_ids:
                 yield at, at + 2
             elif token.is_word("BINLOG_GTID_POS") and _are_file_and_position(tokens[at + 2 : at + 6]):
                 yield at, at + 5
@@ -237,15 +293,26 @@ def _are_file_and_position(tokens: Sequence[Token]) -> bool:
     return literals and tokens[-1].is_operator(")")
 
 
-def _select_items(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
-    """Yield the first and last token of each item of a SELECT list."""
-    if not tokens[0].is_word("SELECT"):
-        return
-    first, depth = 2 if tokens[1].is_word("DISTINCT", "ALL") else 1, 0
-    for at, token in enumerate(tokens):
+def _select_items(tokens: Sequence[Token]) -> Iterator[tuple[int, tuple[int, int]]]:
+    """Yield the index of each SELECT, with the first and last token of each item of its list."""
+    selects = (at for at, token in enumerate(tokens) if token.is_word("SELECT"))
+    for at in itertools.islice(selects, _MAX_EDITS):
+        first = at + 1
+        while tokens[first].is_word(*_BEFORE_SELECT_LIST):
+            first += 1
+        for item in _list_items(tokens, first):
+            yield at, item
+
+
+def _list_items(tokens: Sequence[Token], first: int) -> Iterator[tuple[int, int]]:
+    """Yield the first and last token of each item of the list of a SELECT or SET, which starts at `first`."""
+    depth = 0
+    for at in range(first, len(tokens)):
+        token = tokens[at]
         depth += token.is_operator("(") - token.is_operator(")")
-        ends = token.kind is TokenKind.END or token.is_operator(";") or token.is_word(*_AFTER_SELECT_LIST)
-        if not depth and (ends or token.is_operator(",")):
+        keyword = token.is_word(*_AFTER_SELECT_LIST) and not tokens[at - 1].is_operator(".")
+        ends = depth < 0 or at == len(tokens) - 1 or (keyword and not depth)
+        if ends or (token.is_operator(",") and not depth):
             yield first, at - 1
             first = at + 1
             if ends:
@@ -255,6 +322,8 @@ def _select_items(tokens: Sequence[Token]) -> Iterator[tuple[int, int]]:
 def _has_alias(item: Sequence[Token]) -> bool:
     """Return whether a SELECT item ends with an alias. If unsure, return True: a second alias is a syntax error."""
     if len(item) < 2 or item[-1].kind not in (TokenKind.WORD, TokenKind.QUOTED, TokenKind.STRING):
+        return False
+    if item[-1].is_word("END") and sum(token.is_word("CASE") - token.is_word("END") for token in item) == 0:
         return False
     before = item[-2]
     return before.is_operator(")") if before.kind is TokenKind.OPERATOR else not before.is_word(*_EXPECT_OPERAND)

@@ -49,6 +49,7 @@ _SESSION_FLAGS: Final = (
     | ServerStatus.AUTOCOMMIT
     | ServerStatus.NO_BACKSLASH_ESCAPES
     | ServerStatus.IN_READ_ONLY_TRANSACTION
+    | ServerStatus.ANSI_QUOTES
 )
 
 
@@ -74,6 +75,7 @@ class Upstream:
         self.route = route
         self.status: int = ServerStatus.AUTOCOMMIT  # the status flags of the session at the source
         self.busy = False  # a command has been sent and its response is incomplete
+        self.failed = False  # the last response ended with an error
         self._endpoint = endpoint
         self._login = login
         self._opened = time.monotonic()
@@ -86,8 +88,7 @@ class Upstream:
         self._link = connection.detach(self._wakeup)
         try:
             kind = route.identity.partition(":")[0]
-            variable = f"CAST(LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]}) AS BINARY)"
-            found, conn_id = self.query(f"SELECT {variable}, CAST(CONNECTION_ID() AS BINARY) LIMIT 1")[0]
+            found, conn_id = self.values(f"LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})", "CONNECTION_ID()")
             identity = f"{kind}:{(found or b'').decode('ascii', 'replace')}"
             if identity != route.identity:
                 raise Refused(f"{endpoint} is not the source: expected {route.identity}, found {identity}")
@@ -136,7 +137,7 @@ class Upstream:
                 yield view[:consumed]
                 buffered -= consumed
                 view[:buffered] = view[consumed : consumed + buffered]
-        self.busy = False
+        self.busy, self.failed = False, response.failed
         if response.status is not None:
             self.status = response.status & _SESSION_FLAGS
 
@@ -180,6 +181,10 @@ class Upstream:
         no_attributes = b"\0\1" if self._login.flags & Capability.QUERY_ATTRIBUTES else b""
         packets = self.collect(bytes((Command.QUERY,)) + no_attributes + sql.encode(), on_wait)
         return [] if packets[0][0] == OK else self.result(packets).rows
+
+    def values(self, *expressions: str) -> list[Value]:
+        """Return the values of at most 250 expressions, unconverted. This resets the session's ROW_COUNT()."""
+        return self.query(f"SELECT {', '.join(f'CAST({one} AS BINARY)' for one in expressions)} LIMIT 1")[0]
 
     def was_closed_by_source(self) -> bool:
         """Return whether the source has closed this idle connection. Any thread may ask."""

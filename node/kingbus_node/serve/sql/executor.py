@@ -51,6 +51,7 @@ from kingbus_node.serve.sql.variables import Changes
 from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.store.source_variables import VariableValue
 from kingbus_node.wire import limits
+from kingbus_node.wire.capabilities import ServerStatus
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
 from kingbus_node.wire.resultset import Ok, ResultSet
 
@@ -65,9 +66,10 @@ class SqlSession(SessionState):
         """Execute one statement. Raises `MySQLError`, after which the connection is still usable."""
         view = self.view
         self.begin_statement()
+        escapes = ServerStatus.NO_BACKSLASH_ESCAPES not in self.status
         try:
             with parse_lock(len(statement)):
-                parsed = parse(statement, Dialect.of(view.version, mariadb=view.mariadb))
+                parsed = parse(statement, Dialect.of(view.version, mariadb=view.mariadb, backslash_escapes=escapes))
             if isinstance(parsed, ShowWarnings):
                 return show_warnings(self, parsed)
             if not (isinstance(parsed, Select) and (view.mariadb or all(map(_is_diagnostic_count, parsed.items)))):

@@ -8,6 +8,7 @@ memory are linear in the statement's length. The session limits that length; thi
 
 from __future__ import annotations
 
+import functools
 import re
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -15,6 +16,10 @@ from typing import Final
 
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
+
+
+class TooManyTokensError(MySQLError):
+    """The syntax error for a statement with more than `limits.TOKENS` tokens."""
 
 
 class TokenKind(Enum):
@@ -52,6 +57,8 @@ class Dialect:
 
     mariadb: bool
     version: int
+    backslash_escapes: bool = True
+    ansi_quotes: bool = False  # whether double quotes enclose an identifier
 
     @property
     def product(self) -> str:
@@ -59,11 +66,11 @@ class Dialect:
         return "MariaDB" if self.mariadb else "MySQL"
 
     @classmethod
-    def of(cls, version: str, *, mariadb: bool) -> Dialect:
+    def of(cls, version: str, *, mariadb: bool, backslash_escapes: bool = True) -> Dialect:
         """Return the dialect of a server with this version string."""
         numbers = [int(part) for part in re.findall(r"\d{1,4}", version)[:3]]
         major, minor, patch = [*numbers, 0, 0, 0][:3]
-        return cls(mariadb, major * 10000 + minor * 100 + patch)
+        return cls(mariadb, major * 10000 + minor * 100 + patch, backslash_escapes)
 
     def executes(self, maria_only: bool, version: int) -> bool:
         """Return whether this dialect executes the content of an executable comment."""
@@ -74,22 +81,42 @@ class Dialect:
         return version <= self.version
 
 
-# Possessive quantifiers (++, *+) make an unterminated quote fail without backtracking.
-_TOKEN: Final = re.compile(
-    r"""
+def quoted_pattern(quote: str, *, escapes: bool, lead_bytes: str = "") -> str:
+    """Return a regular expression for text in `quote`s. `lead_bytes`: the range that starts a two-byte character."""
+    backslash, escape = (r"\\", r"|\\.") if escapes else ("", "")
+    pair = rf"|[{lead_bytes}][\x40-\xfe]?" if lead_bytes else ""
+    # Possessive quantifiers (++, *+) make an unterminated quote fail without backtracking.
+    return f"{quote}(?:[^{quote}{backslash}{lead_bytes}]++{escape}{pair}|{quote}{quote})*+{quote}"
+
+
+@functools.cache
+def _token_pattern(backslash_escapes: bool, ansi_quotes: bool) -> re.Pattern[str]:
+    string = quoted_pattern("'", escapes=backslash_escapes)
+    identifier = quoted_pattern("`", escapes=False)
+    if ansi_quotes:
+        identifier += "|" + quoted_pattern('"', escapes=False)
+    else:
+        string += "|" + quoted_pattern('"', escapes=backslash_escapes)
+    return re.compile(
+        rf"""
+          (?P<string>  {string} )
+        | (?P<user>    @ (?: {string} | {identifier} | [\w.$]+ ) )
+        | (?P<quoted>  {identifier} )
+        | {_UNQUOTED}
+        """,
+        re.VERBOSE | re.DOTALL,
+    )
+
+
+_UNQUOTED: Final = r"""
       (?P<space>   \s+ | \#[^\n]* | --(?=[\s\x00-\x1f]|$)[^\n]* )
     | (?P<comment> /\*(?P<maria>M?)(?P<code>!?) )
     | (?P<close>   \*/ )
-    | (?P<string>  '(?:[^'\\]++|\\.|'')*+' | "(?:[^"\\]++|\\.|"")*+" )
-    | (?P<user>    @ (?: '(?:[^'\\]++|\\.|'')*+' | "(?:[^"\\]++|\\.|"")*+" | `(?:[^`]++|``)*+` | [\w.$]+ ) )
-    | (?P<quoted>  `(?:[^`]++|``)*+` )
     | (?P<hex>     0x[0-9a-fA-F]+ (?![\w$]) | [xX]'[0-9a-fA-F]*' )
     | (?P<number>  \d{1,80}\.\d{0,80}(?![\w$.]) | \.\d{1,80}(?![\w$.]) | \d{1,80}(?![\w$]) )
     | (?P<word>    [\w$]+ )
-    | (?P<operator> :=|<=>|<=|>=|<>|!=|@@|\|\||&&|[-+*/%=<>(),;.!?:&|^~{}\[\]@] )
-    """,
-    re.VERBOSE | re.DOTALL,
-)
+    | (?P<operator> :=|<=>|<=|>=|<>|!=|@@|\|\||&&|[-+*/%=<>(),;.!?:&|^~{}\[\]@\\] )
+"""
 _VERSION: Final = re.compile(r"\d{5,6}")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _ESCAPES: Final = {"0": "\0", "b": "\b", "n": "\n", "r": "\r", "t": "\t", "Z": "\x1a", "%": "\\%", "_": "\\_"}
@@ -106,11 +133,11 @@ def syntax_error(text: str, at: int, dialect: Dialect) -> MySQLError:
     )
 
 
-def unquote(raw: str) -> str:
-    """Return the value of a quoted string or identifier, resolving doubled quotes and, in strings, escapes."""
+def unquote(raw: str, *, escapes: bool) -> str:
+    """Return the value of a quoted string or identifier, resolving doubled quotes and, if asked, escapes."""
     quote = raw[0]
     inner = raw[1:-1].replace(quote * 2, quote)
-    if quote == "`" or "\\" not in inner:
+    if not escapes or "\\" not in inner:
         return inner
     return _ESCAPE.sub(lambda match: _ESCAPES.get(match[1], match[1]), inner)
 
@@ -120,10 +147,14 @@ def tokenize(text: str, dialect: Dialect) -> list[Token]:
     tokens: list[Token] = []
     at = 0
     inside_code = False
+    pattern = _token_pattern(dialect.backslash_escapes, dialect.ansi_quotes)
     while at < len(text):
-        match = _TOKEN.match(text, at)
-        if match is None or len(tokens) >= limits.TOKENS:
+        match = pattern.match(text, at)
+        if match is None:
             raise syntax_error(text, at, dialect)
+        if len(tokens) >= limits.TOKENS:
+            refusal = syntax_error(text, at, dialect)
+            raise TooManyTokensError(refusal.code, refusal.sqlstate, refusal.message)
         start, at = at, match.end()
         group = match.lastgroup
         if group == "space":
@@ -134,10 +165,13 @@ def tokenize(text: str, dialect: Dialect) -> list[Token]:
             continue
         if group == "close":
             if not inside_code:
-                raise syntax_error(text, start, dialect)
+                if not text.startswith("*", at):  # or else a comment starts, as in COUNT(*/* all */)
+                    raise syntax_error(text, start, dialect)
+                at = start + 1
+                tokens.append(Token(TokenKind.OPERATOR, "*", start, at))
             inside_code = False
             continue
-        tokens.append(_token(str(group), match[0], start, at))
+        tokens.append(_token(str(group), match[0], start, at, dialect.backslash_escapes))
     if inside_code:
         raise syntax_error(text, len(text), dialect)
     tokens.append(Token(TokenKind.END, "", len(text), len(text)))
@@ -157,15 +191,17 @@ def _comment(text: str, match: re.Match[str], dialect: Dialect) -> tuple[int, bo
     return end + 2, False
 
 
-def _token(group: str, raw: str, start: int, end: int) -> Token:
+def _token(group: str, raw: str, start: int, end: int, escapes: bool) -> Token:
     match group:
         case "string":
-            return Token(TokenKind.STRING, unquote(raw), start, end)
+            return Token(TokenKind.STRING, unquote(raw, escapes=escapes), start, end)
         case "quoted":
-            return Token(TokenKind.QUOTED, unquote(raw), start, end)
+            return Token(TokenKind.QUOTED, unquote(raw, escapes=False), start, end)
         case "user":
             name = raw[1:]
-            return Token(TokenKind.USER_VARIABLE, unquote(name) if name[0] in "'\"`" else name, start, end)
+            if name[0] in "'\"`":
+                name = unquote(name, escapes=escapes and name[0] != "`")
+            return Token(TokenKind.USER_VARIABLE, name, start, end)
         case "hex":
             digits = raw[2:] if raw.startswith("0x") else raw[2:-1]
             value = bytes.fromhex(digits if len(digits) % 2 == 0 else "0" + digits)

@@ -11,11 +11,13 @@ from typing import Final, TypeVar
 
 from kingbus_node.serve.connection_info import ConnectionInfo, UserValue
 from kingbus_node.serve.sql.datetimes import time_zone
+from kingbus_node.serve.sql.modes import sql_mode_flags
 from kingbus_node.serve.sql.privileges import check
 from kingbus_node.serve.sql.statements import to_bytes
 from kingbus_node.serve.sql.variables import SystemVariables, format_value
 from kingbus_node.serve.sql.view import NodeServices, ServerView
 from kingbus_node.wire import limits
+from kingbus_node.wire.capabilities import ServerStatus
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 COUNT_VARIABLES: Final = frozenset(("error_count", "warning_count"))
@@ -41,6 +43,7 @@ class SessionState:
         self.node = node
         self.variables = SystemVariables(view, info)
         self.database: str | None = None
+        self.passes_through = False  # the session's tables and snapshots are the source's
         self.diagnostic: Diagnostic | None = None
         self.started = 0.0  # Unix time at which the statement began
         self._bytes_read = 0  # bytes read by the current statement
@@ -59,9 +62,10 @@ class SessionState:
         return size_of(self.info.user_variables) + self.variables.size
 
     @property
-    def autocommit(self) -> bool:
-        """The session's @@autocommit, which the status flags report."""
-        return bool(self.variables.read("autocommit"))
+    def status(self) -> ServerStatus:
+        """The status flags that report the session's autocommit and sql_mode."""
+        flags = sql_mode_flags(format_value(self.variables.read_or_default("sql_mode")), mariadb=self.view.mariadb)
+        return flags | ServerStatus.AUTOCOMMIT if self.variables.read_or_default("autocommit") else flags
 
     def time_zone(self) -> tzinfo:
         """Return the session's time zone. Raises error 1298 if it is unknown, since PURGE … BEFORE must not guess."""

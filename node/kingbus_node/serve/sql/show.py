@@ -124,7 +124,9 @@ def _replica_status(session: SessionState, show: Show) -> ResultSet:
     if show.channel:
         raise error(ErrorCode.NO_CHANNEL, f"Replica channel '{show.channel}' does not exist.")
     return replica_status(
-        session.node.source_status(),
+        # Dump tools record this row as the position of their snapshot. In a pass-through session the snapshot is the
+        # source's, which the log lags behind. The source's own row is about a server that the client does not read.
+        {} if session.passes_through else session.node.source_status(),
         mariadb=session.view.mariadb,
         new_keywords=show.new_keywords,
         all_channels=show.all_channels and session.view.mariadb,

@@ -101,6 +101,10 @@ class SystemVariables:
             raise error(ErrorCode.INCORRECT_GLOBAL_LOCAL_VAR, f"Variable '{variable.name}' is a GLOBAL variable")
         return variable.read(self._view) if scope == "GLOBAL" else self._session_value(variable)
 
+    def read_or_default(self, name: str) -> VariableValue:
+        """Return the session's value of one of the `DEFAULTS`, even if the source does not list it."""
+        return self._session_value(self._look_up(name, self._view.source_variables) or _DEFAULTS[name])
+
     def _session_value(self, variable: Variable) -> VariableValue:
         name = variable.name
         if name in self._assigned:
