@@ -41,7 +41,7 @@ def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: She
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
     shell.run("echo reads-the-source > source.password")
     output = shell.run(
-        f"kingbus setup {' '.join(hosts)} --source 127.0.0.1:3307 --user kingbus --password-file source.password"
+        f"kingbus setup {' '.join(hosts)} --source 127.0.0.1:3306 --user kingbus --password-file source.password"
     )
     started = shell.run(MACHINES + output.partition("start the nodes:\n\n")[2])
     assert re.findall(r"^Cluster +(\w+):", started, re.MULTILINE) == ["Healthy"]

@@ -61,7 +61,7 @@ def test_manual_install_of_three_nodes_with_certificates(shell: Shell) -> None:
     for number in (1, 2, 3):
         here = f"{shell.network}{number}"
         own = settings.replace("0.0.0.0", here).replace("node-2.example", here).replace("node-2", f"node-{number}")
-        own = own.replace("/var/lib/kingbus", "data").replace("db.example:3307", "127.0.0.1:3307")
+        own = own.replace("/var/lib/kingbus", "data").replace("db.example:3306", "127.0.0.1:3306")
         shell.run(f"cd {here}\ncat > kingbus.yaml <<END\n{own}END\nkingbus node --config kingbus.yaml &")
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")

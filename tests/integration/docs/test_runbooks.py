@@ -91,6 +91,9 @@ def test_all_runbooks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
     admin.set_up(grow)
     shell.wait_voters(3)
     admin.follow("## Change a password")
+    logged = b"".join(file.read_bytes() for file in db1.directory.rglob("binlog.0*"))
+    assert b"ALTER USER" in logged
+    assert (first / "source.password").read_bytes().strip() not in logged
     db1.sql("INSERT INTO shop.t VALUES (2)")
     wait_caught_up(db1, db2)
     admin.follow("## Retire a replica")

@@ -32,8 +32,8 @@ class Shell:
 
     def run(self, text: str) -> str:
         """Run a block of commands and return its output. Background jobs keep running until ``end``."""
-        text = text.replace(".venv/bin/", "").replace("127.0.0.1:3307", f"127.0.0.1:{self.source.port}")
-        text = text.replace("-P3307", f"-P{self.source.port}")
+        text = text.replace(".venv/bin/", "").replace("127.0.0.1:3306", f"127.0.0.1:{self.source.port}")
+        text = text.replace("-P3306", f"-P{self.source.port}")
         text = text.replace("127.0.0.1:3308", f"{self.network}1:3308")
         text = re.sub(r"127\.0\.0\.(?=[1-3]:(7401|8080)|\$n)", self.network, text)
         output = self.directory / f"output-{len(self._processes)}"
