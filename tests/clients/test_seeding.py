@@ -6,6 +6,7 @@ import subprocess
 
 import pytest
 from support.servers.compatibility import Works
+from support.servers.documents import blocks
 
 from clients.conftest import Chains
 from kingbus_node.binlog.constants import Flavor
@@ -13,6 +14,9 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.replication import replicate
 
 pytestmark = pytest.mark.thorough
+
+CONTENTS = blocks("docs/clients.md", "## Seeding a replica")[0].partition("--set-gtid-purged=ON")[2].split()[:-2]
+"""The manual's options that choose what to dump."""
 
 
 def run(server: Server, program: str, *arguments: str, stdin: bytes = b"") -> bytes:
@@ -30,15 +34,14 @@ def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains
     chain = chains(release)
     mysql = chain.source.flavor is Flavor.MYSQL
     chain.workload.everything()
+    chain.source.sql("CREATE USER seeded")
     with chain.workload.in_background():
         if mysql:
             arguments = ["--source-data=1", "--set-gtid-purged=ON", "--ssl-mode=DISABLED"]
-            dump = run(chain.source, "mysqldump", *arguments, "--single-transaction", "--routines", "--databases", "w")
+            dump = run(chain.source, "mysqldump", *arguments, "--single-transaction", *CONTENTS)
         else:
             arguments = ["--master-data=1", "--skip-ssl", *(["--gtid"] if by_gtid else [])]
-            dump = run(
-                chain.source, "mariadb-dump", *arguments, "--single-transaction", "--routines", "--databases", "w"
-            )
+            dump = run(chain.source, "mariadb-dump", *arguments, "--single-transaction", *CONTENTS)
         assert b"CHANGE " in dump
         replica = chain.pool.server(release)
         upstream = chain.upstream
@@ -56,6 +59,7 @@ def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains
             replicate(replica, upstream)
         else:
             replica.sql("START REPLICA" if mysql else "START SLAVE")
+        chain.source.sql("ALTER USER seeded IDENTIFIED BY 'changed'", "DROP USER seeded")
         chain.workload.everything()  # by file and position, a MariaDB replica knows only the GTIDs that it has read
     chain.converge(replica)
     works(
