@@ -41,7 +41,7 @@ class LastPromotion:
 
 
 def announce_failover(
-    topology: Topology, request: Promotion, *, is_switchover: bool, was_reached: bool = False
+    topology: Topology, request: Promotion, *, is_switchover: bool, was_reached: bool
 ) -> dict[str, Json]:
     """Return the metadata change to commit just before the source is switched to the target of `request`.
     `was_reached`: the promotion could begin to stop writes on the old source.
