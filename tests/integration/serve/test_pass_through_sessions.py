@@ -51,8 +51,8 @@ CHARSETS = (
     Charset("big5", 1, "big5", b"\xa4\x60\xb3\x5c".decode("big5")),
     Charset("sjis", 13, "shift_jis", "チ表"),
 )
-TWO_BYTE_COLLATIONS = (309, 608)
-"""Of utf8mb4. MySQL knows only the first, and MariaDB 10.11 only the second."""
+TWO_BYTE_COLLATIONS = {Flavor.MYSQL: 309, Flavor.MARIADB: 608}
+"""Ids that only COM_CHANGE_USER can carry. Both are of utf8mb4."""
 SQL_MODES = ("", "NO_BACKSLASH_ESCAPES", "ANSI_QUOTES", "ANSI,NO_BACKSLASH_ESCAPES", "TRADITIONAL")
 FLAGS = (
     Capability.FOUND_ROWS,
@@ -150,6 +150,7 @@ class Pair:
         flags = sum(flag for flag in FLAGS if self.random.random() < 0.5)
         self.direct, self.through = RawClient(chain.source.port, flags), RawClient(chain.node.port, flags)
         self.ids = [b"%d" % chain.source.value("SELECT @@server_id"), b"900101"]
+        self.two_byte_collation = TWO_BYTE_COLLATIONS[chain.source.flavor]
         self.history = [f"seed {seed}: {Capability(flags)!r}"]
 
     def close(self):
@@ -181,13 +182,13 @@ class Pair:
     def log_in(self, method=RawClient.log_in, collations=()):
         charset = self.random.choice(CHARSETS)
         database = self.random.choice((b"", b"shop", charset.word.encode(charset.codec)))
-        collation = self.random.choice((charset.collation, *(() if not database.isascii() else collations)))
+        collation = self.random.choice((charset.collation, *(collations if database.isascii() else ())))
         direct = method(self.direct, SOURCE_USER.encode(), SOURCE_PASSWORD, collation, database)
         through = method(self.through, USER.encode(), PASSWORD, collation, database)
         self.compare((method.__name__, collation, database), direct[:7], through[:7])
 
     def change_user(self):
-        self.log_in(RawClient.change_user, TWO_BYTE_COLLATIONS)
+        self.log_in(RawClient.change_user, (self.two_byte_collation,))
 
     def reset(self):
         self.command(bytes((Command.RESET_CONNECTION,)))
