@@ -34,8 +34,8 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
-from kingbus_node.ingest.variable_refresh import VariableRefresher
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusError,
@@ -393,9 +393,7 @@ class IngestManager:
             return self._restart
         settings = effective_settings(self._config, metadata)
         identity = ReplicaIdentity(settings.server_id, uuid, port=self._config.serve.listen.port)
-        refresher = VariableRefresher(
-            settings, lambda: self._log.state.metadata, partial(self.metadata.update, leader_term)
-        )
+        poll = SourcePoll(settings, lambda: self._log.state.metadata, partial(self.metadata.update, leader_term))
         reader = SourceReader(
             settings,
             self._log,
@@ -405,7 +403,7 @@ class IngestManager:
             switch=switch,
             lend=None if self._lend is None else partial(self._lend, leader_term),
             on_ack=self._on_ack,
-            on_connect=refresher.refresh_now,
+            on_connect=poll.poll_now,
         )
         probe = SourceProbe(settings, reader, self._log)
         with self._changed:
@@ -414,7 +412,7 @@ class IngestManager:
             self._reader, self._reader_term = reader, leader_term
         try:
             reader.start()
-            refresher.start(reader.status)
+            poll.start(reader)
             with self._changed:
                 self._applied = not self._restart
                 self._changed.notify_all()
@@ -422,7 +420,7 @@ class IngestManager:
             self._wait(leader_term)
         finally:
             self._probe = None
-            refresher.stop()
+            poll.stop()
             self._stop_reader(reader, leader_term)  # before anything else that may fail: nothing would stop it later
             probe.close()
         if switch is not None:  # the outcome of the switch is known once the reader's entries are committed

@@ -26,11 +26,11 @@ from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.checks import IDENTITY_VARIABLES, clock_offset_of, gtid_position
-from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
-from kingbus_node.source.errors import Refused, SourceError
+from kingbus_node.source.checks import clock_offset_of, gtid_position
+from kingbus_node.source.connection import Interrupter, SourceConnection
+from kingbus_node.source.errors import SourceError
+from kingbus_node.source.history import BinlogPosition, binlog_end, check_identity, reaches
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.names import split
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.settings import accepted_missing
 from kingbus_node.store.entry import Json
@@ -44,10 +44,6 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 _POLL_INTERVAL: Final = 0.01
-
-
-BinlogPosition = tuple[str, int]
-"""A binlog file name on the source, and a position in it."""
 
 
 class SourceProbe:
@@ -87,17 +83,17 @@ class SourceProbe:
         deadline = time.monotonic() + seconds
         reader = self._reader
         status, connection = reader.status(), reader.connections
-        end = self._query(status, _binlog_end, seconds)
+        end = self._query(status, binlog_end, seconds)
         if end is None:
             return None
         received: BinlogPosition | None = None
         while time.monotonic() < deadline and reader.connections == connection:
-            if received is None and _reaches(reader.skipped_to, end):
+            if received is None and reaches(reader.skipped_to, end):
                 received = reader.position
             state = self._log.state
             if state.file is not None and received is not None and source_identity(state) == status.identity:
                 log_end = state.file.source_name, state.end_pos
-                if _reaches(log_end, received):
+                if reaches(log_end, received):
                     return state.visible_index
             time.sleep(_POLL_INTERVAL)
         return None
@@ -183,12 +179,7 @@ class SourceProbe:
             self._connection = SourceConnection.open(
                 status.endpoint, self._settings, self._closing, self._interrupter.track
             )
-            kind, _, _ = (status.identity or "").partition(":")
-            found = self._connection.query(f"SELECT LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})")[0][0]
-            if status.identity != f"{kind}:{found}":
-                raise Refused(
-                    f"{status.endpoint} leads to several servers: expected {status.identity}, found {kind}:{found}"
-                )
+            check_identity(self._connection, str(status.identity))
             self._server = server
         return self._connection
 
@@ -198,17 +189,6 @@ class SourceProbe:
                 self._connection.close()
             self._connection = None
         self._interrupter.close()
-
-
-def _binlog_end(connection: SourceConnection) -> BinlogPosition:
-    try:
-        rows = connection.query("SHOW BINARY LOG STATUS")
-    except QueryError:  # MariaDB, and MySQL before 8.2
-        rows = connection.query("SHOW MASTER STATUS")
-    if not rows:
-        raise Refused("the source has binary logging disabled")
-    name, position, *_ = rows[0]
-    return str(name), int(position or 0)
 
 
 def _gtid_purged(connection: SourceConnection) -> GtidSet:
@@ -240,9 +220,3 @@ def _missing_domains(state: LogState, connection: SourceConnection) -> Json:
 
 def _last_gtid(entry: Json) -> Json:
     return entry[0] if isinstance(entry, list) else None
-
-
-def _reaches(position: BinlogPosition, end: BinlogPosition) -> bool:
-    """Return whether `position` is at or after `end`. Both are positions on the same server."""
-    (_, number), (_, other) = split(position[0]), split(end[0])
-    return (number or 0, position[1]) >= (other or 0, end[1])

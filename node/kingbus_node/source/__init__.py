@@ -10,6 +10,7 @@ The main modules, from the wire up:
 `framing`     received bytes -> whole packets in their stored form, without semi-sync prefixes
 `batch`       packets -> log entries, cut at transaction boundaries, with positions checked
 `resume`      chooses the dump that continues the log, or refuses the source (`gtid_gaps`, `gtid_reuse`)
+`history`     checks, outside that dump, that the source's binlog is still the one in the log
 `reader`      the thread that runs all of this, reconnects, and reports its status
 
 `requests`, `framing` and `batch` do no I/O.

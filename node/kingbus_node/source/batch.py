@@ -16,6 +16,8 @@ index or term yet.
 from __future__ import annotations
 
 import logging
+import math
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
@@ -28,7 +30,6 @@ from kingbus_node.binlog.constants import (
     CHECKSUM_LENGTH,
     FIRST_POSITION,
     GTID_EVENTS,
-    HEADER_LENGTH,
     ChecksumAlgorithm,
     EventFlag,
     EventType,
@@ -44,9 +45,10 @@ from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, Bools, Events, Ints,
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.entry_builder import Batch, EntryBuilder, FrameEvents, IngestCounters, PendingEntry
-from kingbus_node.source.errors import Diverged, StreamError
+from kingbus_node.source.errors import Diverged, StreamError, UnexpectedFile
 from kingbus_node.source.framing import Frame, Framer
 from kingbus_node.source.gtid_reuse import duplicate_error, reappeared_error
+from kingbus_node.source.history import FORMAT_CREATED, LOG_POS, is_same_format
 from kingbus_node.source.names import comes_after, served_name
 from kingbus_node.source.resume import Plan
 from kingbus_node.source.scalar import ScalarParser
@@ -61,8 +63,8 @@ _FRAGMENTS: Final = 4
 """The maximum fragment size as a multiple of `TARGET`, unless a single packet is larger."""
 _IN_EARLIER_BLOCK: Final = -1
 _WRAP: Final = 1 << 32
-_FORMAT_CREATED: Final = slice(HEADER_LENGTH + 52, HEADER_LENGTH + 56)
-_LOG_POS: Final = 13
+_CLOCK_SLACK: Final = 2
+"""Seconds by which two timestamps of the same moment on the source may differ."""
 _CRC32: Final = ChecksumAlgorithm.CRC32
 _DATA: Final = Kind.DATA
 
@@ -99,9 +101,11 @@ class Batcher:
         served: str | None,
         counters: IngestCounters | None = None,
         target: int = TARGET,
+        rechecked: str = "",
     ) -> None:
         """`repeated`: the bytes that the source sends again first (`resume.Overlap.chunks`), in a dump by position.
         `file_id`, `served`: the id of the log's last file, and the name that replicas see; 0 and None for an empty log.
+        `rechecked`: the file of the last `UnexpectedFile`, which this dump accepts.
         """
         self._framer = framer
         self._flavor = info.flavor
@@ -123,6 +127,10 @@ class Batcher:
         self._pos = 0
         self._skip_to: int | None = None
         self._closed = False
+        self._rotated_at = 0  # the timestamp of the ROTATE that ended the file
+        # Another cluster never reuses a name, and omits the ROTATE of a renamed file.
+        self._started_at = math.inf if info.clusters else time.monotonic() + info.clock_offset - _CLOCK_SLACK
+        self._rechecked = rechecked
         # The log's last file.
         self._served = served
         self._known_name = plan.last_file.file.source_name if plan.last_file is not None and plan.same_source else None
@@ -318,7 +326,7 @@ class Batcher:
         for i in np.flatnonzero(block.events.type == EventType.FORMAT_DESCRIPTION).tolist():
             start = int(block.events.start[i])
             event = bytes(block.buffer[start : start + int(block.events.size[i])])
-            edited = not (int(block.events.log_pos[i]) and any(event[_FORMAT_CREATED]))
+            edited = not (int(block.events.log_pos[i]) and any(event[FORMAT_CREATED]))
             if edited and format_checksum(event) is ChecksumAlgorithm.NONE:
                 block.buffer[start : start + len(event)] = with_checksum(event[:-CHECKSUM_LENGTH])
 
@@ -561,6 +569,7 @@ class Batcher:
             self._process(block, i, i + 1)
             self._builder.close_whole(Flag.FILE_END)
             self._closed = True
+            self._rotated_at = int(events.timestamp[i]) if kind == EventType.ROTATE else 0
         else:
             if kind in _BEFORE_FILE and self._awaits_base:
                 self._set_base(_executed_before(event, has_checksum))
@@ -589,7 +598,7 @@ class Batcher:
             return
         if self._file == "" and last_file is not None and name == self._known_name:
             self._file = self._builder.source_name = name
-            if _stable_fields(event) != _stable_fields(last_file.format):
+            if not is_same_format(event, last_file.format):
                 raise self._diverged("its FORMAT_DESCRIPTION event, which holds the file's creation time, differs")
             if wanted is not None and position != wanted:
                 raise self._diverged(f"asked for position {wanted}, the source begins at {position}")
@@ -605,21 +614,30 @@ class Batcher:
                 f"the source's file {name} follows {self._known_name}, but its number is not higher. The source may "
                 "have been reset (RESET BINARY LOGS, RESET MASTER)"
             )
+        self._check_rotation(name, int(block.events.timestamp[i]))
         if position != FIRST_POSITION or int(block.events.log_pos[i]) != head:
             self._start_mid_file(block, i, event, name, position)
         if wanted is not None and self._pos < self._log_end:
             raise self._diverged(f"it ends before position {self._log_end}, where the log ends")
         self._discard_incomplete(f"{self._file} ends within a transaction")
         self._builder.close_whole()
+        self._served = served_name(name, self._served, self._known_name)
         self._file = self._builder.source_name = self._known_name = name
         self._builder.file_id += 1
-        self._served = served_name(name, self._served)
         self._log_end, self._closed, self._repeated, self._skip_to = 0, False, None, None
         self._tracker.feed(block.buffer, block.slice(i, i + 1))
         pending = block.pending_entry(i, i + 1, np.array([head]))
         pending.flags, pending.file = Flag.FILE_START, SourceFile(self._served, name)
         self._builder.add_whole(pending)
         self._pos = head
+
+    def _check_rotation(self, name: str, created: int) -> None:
+        """Raise UnexpectedFile for a file that was created during this dump, but not by a rotation of the previous one.
+        After a reset, a dump finishes the deleted file and goes on with the new binlog's file of the next number.
+        """
+        rotated = self._closed and abs(created - self._rotated_at) <= _CLOCK_SLACK
+        if self._file and created >= self._started_at and not rotated and name != self._rechecked:
+            raise UnexpectedFile(name, self._file)
 
     def _start_mid_file(self, block: FrameEvents, i: int, event: bytes, name: str, position: int) -> None:
         """Accept a file without its beginning: MariaDB 11.4 and later seek with the GTID index (MDEV-4991).
@@ -646,15 +664,7 @@ class Batcher:
 
 def _with_log_pos(event: bytes, log_pos: int) -> bytes:
     """Return `event` with a new log_pos. The checksum is not updated."""
-    return event[:_LOG_POS] + log_pos.to_bytes(4, "little") + event[_LOG_POS + 4 :]
-
-
-def _stable_fields(event: bytes) -> bytes:
-    """Return a FORMAT_DESCRIPTION without the fields that a dump changes: position, flags, creation time, checksum."""
-    changed = bytearray(event[:-CHECKSUM_LENGTH])
-    changed[_LOG_POS:HEADER_LENGTH] = bytes(6)  # log_pos and the flags after it
-    changed[_FORMAT_CREATED] = bytes(4)
-    return bytes(changed)
+    return event[:LOG_POS] + log_pos.to_bytes(4, "little") + event[LOG_POS + 4 :]
 
 
 def _executed_before(event: memoryview, has_checksum: bool) -> ExecutedSet:

@@ -34,6 +34,14 @@ class PositionGone(SourceError):
     """A source that no longer has the file in which the log ends. Resume by GTID instead of by position."""
 
 
+class UnexpectedFile(SourceError):
+    """A new binlog `file` that may belong to another history. Reconnect, which compares the source with the log."""
+
+    def __init__(self, file: str, previous: str) -> None:
+        super().__init__(f"the source has started {file} without rotating from {previous}")
+        self.file = file
+
+
 class DumpError(SourceError):
     """An ERR packet that ended a dump, with the `code`, `sqlstate` and `text` that the source sent."""
 

@@ -29,13 +29,13 @@ OpenDump = Callable[[bytes, str | None], DumpSocket]
 
 
 def read_events(
-    link: DumpSocket, stopping: threading.Event, *, has_checksum: bool = False
+    link: DumpSocket, stopping: threading.Event, *, has_checksum: bool = False, seconds: float = _TIMEOUT
 ) -> Iterator[tuple[memoryview, bool]]:
-    """Yield each event, valid until the next, and whether it has a checksum. Ends after `_TIMEOUT` seconds.
+    """Yield each event, valid until the next, and whether it has a checksum. Ends after `seconds`.
     `has_checksum` applies before the first FORMAT_DESCRIPTION. Raises SourceError when the dump ends.
     """
     framer = Framer(semi_sync=False, buffers=Buffers(_BLOCK))
-    deadline = time.monotonic() + _TIMEOUT
+    deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
         if stopping.is_set():
             raise Stopped("stopped")

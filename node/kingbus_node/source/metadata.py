@@ -54,6 +54,13 @@ def source_identity(state: LogState) -> str | None:
     return identity if isinstance(identity, str) else None
 
 
+def first_file_id(metadata: Mapping[str, Json]) -> int:
+    """Return the id of the log's first file from the current source, or 0 if there is no source yet."""
+    stored = metadata.get(KEY_SOURCE)
+    since = stored.get("since_file") if isinstance(stored, dict) else None
+    return since if isinstance(since, int) else 0
+
+
 def unlogged_after_switch(unlogged: Mapping[str, Json], info: SourceInfo) -> dict[str, Json]:
     """Return the unlogged MariaDB domain changes that still apply after a source switch. The new source may have a
     domain that a forced switch abandoned. Replicas of the old source lack that domain, and must now receive it.

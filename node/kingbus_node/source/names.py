@@ -8,6 +8,8 @@ from collections.abc import Iterator
 _NUMBERED = re.compile(r"(?P<base>.*)\.(?P<number>\d{1,18})", re.DOTALL)
 _DIGITS = 6
 _SERIES = 100_000
+RESERVED = 10_000
+"""How many names after the log's last file belong to its source, whether or not those files ever arrive."""
 
 
 def split(name: str) -> tuple[str, int | None]:
@@ -34,12 +36,23 @@ def comes_after(name: str, other: str) -> bool:
     return number is not None and other_number is not None and number > other_number
 
 
-def served_name(source_name: str, previous: str | None) -> str:
-    """Return the name that replicas see for a source's file. `previous`: the served name of the file before it.
+def follows_closely(name: str, other: str) -> bool:
+    """Return whether `name` has the base name of `other`, and a number that is higher by at most `RESERVED`."""
+    (base, number), (other_base, other_number) = split(name), split(other)
+    if base != other_base or number is None or other_number is None:
+        return False
+    return 0 < number - other_number <= RESERVED
 
-    The source's name is kept if it continues the ascending series. Otherwise, as after a source switch, the previous
-    base name stays, and the source's number is raised by a multiple of 100,000. The original number stays recognizable,
-    and a name that the source uses later never denotes one of its earlier files.
+
+def served_name(source_name: str, previous: str | None, previous_at_source: str | None = None) -> str:
+    """Return the name that replicas see for a source's file.
+
+    `previous`: the served name of the file before it, if any. `previous_at_source`: that file's name on this source,
+    or None after a change of source.
+
+    The base name stays that of `previous`. The number is the source's, raised by the smallest multiple of 100,000 that
+    puts it after `previous`. Unless the file follows closely on the same source, it is also put after the `RESERVED`
+    names, which a node may have handed out for files that never arrived.
     """
     if previous is None:
         return source_name
@@ -47,13 +60,15 @@ def served_name(source_name: str, previous: str | None) -> str:
     source_base, source_number = split(source_name)
     if number is None:
         return source_name if source_base != base else f"{base}.{1:0{_DIGITS}d}"
+    continues = previous_at_source is not None and follows_closely(source_name, previous_at_source)
+    taken = number if continues else number + RESERVED
     if source_number is None:
-        following = number + 1
-    elif source_number > number:
+        following = taken + 1
+    elif source_number > taken:
         if base == source_base:
             return source_name
         following = source_number
     else:
-        following = source_number + ((number - source_number) // _SERIES + 1) * _SERIES
+        following = source_number + ((taken - source_number) // _SERIES + 1) * _SERIES
     digits = max(_DIGITS, len(previous) - len(base) - 1)
     return f"{base}.{following:0{digits}d}"

@@ -55,6 +55,7 @@ from kingbus_node.source.errors import (
     SourceError,
     Stopped,
     StreamError,
+    UnexpectedFile,
 )
 from kingbus_node.source.extra_dump import OpenDump
 from kingbus_node.source.framing import Buffers, Framer
@@ -63,7 +64,6 @@ from kingbus_node.source.gtid_reuse import refuse_reused_gtid
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.metadata import KEY_SEMI_SYNC, source_identity, source_metadata, unlogged_after_switch
-from kingbus_node.source.names import next_file_names
 from kingbus_node.source.proposal_queue import ProposalQueue, Proposer
 from kingbus_node.source.refusals import classify
 from kingbus_node.source.requests import semi_sync_ack
@@ -261,6 +261,7 @@ class SourceReader:
         # Used only by the thread.
         self._failures: dict[Address, _Failure] = {}
         self._purged_file: tuple[str, int] | None = None
+        self._rechecked = ""
         self._corrupt = False  # the last connection ended on corrupt data
         self._wasted_attempts = 0  # consecutive failed attempts that left part of a large transaction in the log
         self._skip_variables = False
@@ -289,13 +290,21 @@ class SourceReader:
             self._stop_signal.set()
             self._wakeup.set()
             self._returned.set()
-            if self._socket is not None:
-                with contextlib.suppress(OSError):
-                    self._socket.shutdown(socket.SHUT_RDWR)
+            self._shut_down_socket()
         if thread is None:
             return True
         thread.join(timeout)
         return not thread.is_alive()
+
+    def reconnect(self) -> None:
+        """End the current connection. The next one checks again that the source continues the log."""
+        with self._lock:
+            self._shut_down_socket()
+
+    def _shut_down_socket(self) -> None:
+        if self._socket is not None:
+            with contextlib.suppress(OSError):
+                self._socket.shutdown(socket.SHUT_RDWR)
 
     def committed(self, index: int) -> None:
         """Report that entries up to `index` are committed and may be acknowledged. Fast and thread-safe."""
@@ -426,6 +435,10 @@ class SourceReader:
             logger.info("%s; resuming by GTID", error)
             state = self._log.state
             self._purged_file = (self._info.identity, state.file_id) if self._info is not None else None
+            return True
+        except UnexpectedFile as error:
+            logger.info("%s; reconnecting to compare it with the log", error)
+            self._rechecked = error.file
             return True
         except Diverged as error:
             self._fail(SourceState.REFUSED, error if error.missing else self._with_advice(error), error.missing)
@@ -594,10 +607,6 @@ class SourceReader:
             else None
         )
         file_id, served = (0, None) if state.file is None else (state.file.id, state.file.name)
-        after_gap = state.flavor is not None and file_id + 1 in accepted_purged(state.flavor, state.metadata)
-        if served is not None and (plan.base is not None or plan.last_file is None or after_gap):
-            # A replica that got the last ROTATE will ask for the next name. Skip it: the new file does not follow on.
-            served = next(next_file_names(served, 1), served)
         batcher = Batcher(
             framer,
             info,
@@ -607,6 +616,7 @@ class SourceReader:
             served=served,
             counters=self._counters,
             target=self._entry_bytes,
+            rechecked=self._rechecked,
         )
         changes = _metadata_changes(state, info, plan, self._pending_switch())
         if variables is not None and (KEY_SOURCE in changes or variables != stored_variables(state.metadata)):

@@ -10,7 +10,7 @@ from support import golden
 from support.paths import ROOT
 from unit.serve.fakes import FakeNeighbours, FakeView
 
-from kingbus_node.ingest import variable_refresh
+from kingbus_node.ingest import source_poll
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.sql import executor, expressions, statements, variable_tables
 from kingbus_node.serve.sql.lexer import Dialect
@@ -119,7 +119,7 @@ def test_sql_page_is_current():
         read_only=listed(statements._READ_ONLY),
         administration=listed(statements._ADMINISTRATION),
         functions=listed(f"{name}()" for name in (*expressions._FUNCTIONS, *expressions._FUNCTIONS_WITH_ARGS)),
-        interval=variable_refresh.INTERVAL,
+        interval=source_poll.INTERVAL,
         net=variable_tables.MAX_NET_TIMEOUT,
         wait=variable_tables.MAX_WAIT_TIMEOUT,
         flavoured=", ".join(f"`{name}` ({'MariaDB' if own else 'MySQL'})" for name, own in TWO_ARGUMENTS.items()),

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from kingbus_node.source.names import comes_after, next_file_names, served_name, split
+from kingbus_node.source.names import RESERVED, comes_after, next_file_names, served_name, split
 
 
 def test_split_returns_basename_and_number() -> None:
@@ -35,23 +37,57 @@ def test_following_names_keep_width_until_overflow() -> None:
 
 
 @pytest.mark.parametrize(
+    ("source", "previous", "at_source", "served"),
+    [
+        ("binlog.000003", None, None, "binlog.000003"),
+        ("binlog.000004", "binlog.000003", "binlog.000003", "binlog.000004"),
+        ("binlog.000009", "binlog.000003", "binlog.000003", "binlog.000009"),
+        ("binlog.000003", "binlog.100002", "binlog.000002", "binlog.100003"),
+        ("mysql-bin.000003", "binlog.100002", "mysql-bin.000002", "binlog.100003"),
+        ("binlog.100000", "binlog.199999", "binlog.099999", "binlog.200000"),
+        # An earlier release kept this name after a switch.
+        ("mysql-bin.000010", "binlog.000009", "mysql-bin.000009", "binlog.000010"),
+        # The source is another cluster, which has changed its own source.
+        ("binlog.100002", "binlog.000007", "binlog.000007", "binlog.100002"),
+        ("binlog.100007", "binlog.100002", "binlog.000002", "binlog.200007"),
+        # The source was restarted with another log_bin.
+        ("mysql-bin.000009", "binlog.000007", "binlog.000007", "binlog.100009"),
+    ],
+)
+def test_served_names_of_one_source_keep_their_distance(source, previous, at_source, served):
+    assert served_name(source, previous, at_source) == served
+
+
+@pytest.mark.parametrize(
     ("source", "previous", "served"),
     [
-        ("binlog.000003", None, "binlog.000003"),
-        ("binlog.000004", "binlog.000003", "binlog.000004"),
-        ("binlog.000009", "binlog.000003", "binlog.000009"),
+        ("binlog.000004", "binlog.000003", "binlog.100004"),
         ("binlog.000002", "binlog.000007", "binlog.100002"),
-        ("binlog.000003", "binlog.100002", "binlog.100003"),
         ("binlog.000007", "binlog.000007", "binlog.100007"),
-        ("binlog.100000", "binlog.199999", "binlog.200000"),
-        ("binlog.000002", "binlog.100002", "binlog.200002"),
-        ("mysql-bin.000002", "binlog.000007", "binlog.100002"),
-        ("mysql-bin.000009", "binlog.000007", "binlog.000009"),
-        ("mysql-bin", "binlog.000007", "binlog.000008"),
+        ("binlog.000003", "binlog.100002", "binlog.200003"),
+        ("binlog.000002", "binlog.099999", "binlog.200002"),
+        ("binlog.020000", "binlog.000007", "binlog.020000"),
+        ("mysql-bin.000009", "binlog.000007", "binlog.100009"),
+        ("mysql-bin", "binlog.000007", "binlog.010008"),
         ("binlog.999999", "binlog.1000000", "binlog.1099999"),
         ("other", "single", "other"),
         ("single", "single", "single.000001"),
     ],
 )
-def test_served_name_is_source_name_while_names_increase(source: str, previous: str | None, served: str) -> None:
+def test_change_of_source_raises_the_number(source, previous, served):
     assert served_name(source, previous) == served
+
+
+numbers = st.integers(1, 300_000)
+
+
+@given(at_source=numbers, series=st.integers(0, 3), ahead=st.integers(1, RESERVED), lag=numbers, new=numbers)
+def test_new_source_never_gets_a_name_that_was_handed_out(at_source, series, ahead, lag, new):
+    def name(number):
+        return f"binlog.{number:06d}"
+
+    last = at_source + series * 100_000
+    promised = served_name(name(at_source + ahead), name(last), name(at_source))
+    assert promised == name(last + ahead)
+    arrived = name(last + lag % ahead)
+    assert comes_after(served_name(name(new), arrived), promised)

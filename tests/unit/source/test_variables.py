@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.ingest.variable_refresh import ChangeDetector
+from kingbus_node.ingest.source_poll import ChangeDetector
 from kingbus_node.source.variables import is_withheld, row_logging_warnings
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 

@@ -1,21 +1,22 @@
-"""Keeps the source's system variables in the log up to date while the leader reads from that source."""
+"""Polls the source for what its binlog stream does not show: changed system variables, and a reset of the binlog."""
 
 from __future__ import annotations
 
 import logging
 import threading
 import time
-from collections.abc import Callable, Mapping
-from contextlib import closing
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import IDENTITY_VARIABLES
-from kingbus_node.source.connection import Interrupter, SourceConnection
+from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
-from kingbus_node.source.reader import SourceState, SourceStatus
+from kingbus_node.source.history import binlog_end, reaches
+from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
 from kingbus_node.store.entry import Json
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
@@ -49,8 +50,8 @@ class ChangeDetector:
         return settled or any(count <= _VOLATILE_AFTER for count in self._streaks.values())
 
 
-class VariableRefresher:
-    """A thread that polls the source's system variables and stores changes in the log. Call `start` and `stop` once."""
+class SourcePoll:
+    """A thread that polls the source while a reader is connected to it. Call `start` and `stop` once."""
 
     def __init__(
         self,
@@ -69,10 +70,10 @@ class VariableRefresher:
         self._detector = ChangeDetector()
         self._latest: SourceVariables | None = None
 
-    def start(self, status: Callable[[], SourceStatus]) -> None:
-        threading.Thread(target=self._run, args=(status,), name="source-variables", daemon=True).start()
+    def start(self, reader: SourceReader) -> None:
+        threading.Thread(target=self._run, args=(reader,), name="source-poll", daemon=True).start()
 
-    def refresh_now(self) -> None:
+    def poll_now(self) -> None:
         """Poll at once. Called when the reader has connected, because the source may have been restarted."""
         self._due.set()
 
@@ -83,20 +84,25 @@ class VariableRefresher:
         self._stop_signal.set()
         self._interrupter.stop()
 
-    def _run(self, status: Callable[[], SourceStatus]) -> None:
+    def _run(self, reader: SourceReader) -> None:
         pause, failing = INTERVAL, False
         while self._sleep(pause):
-            pause, current = INTERVAL, status()
+            pause, current = INTERVAL, reader.status()
             if current.state is not SourceState.CONNECTED:
                 continue
             try:
-                self._store(str(current.identity), self._read(current))
+                with self._connect(current) as connection:
+                    variables = self._read_variables(connection, current)
+                    if _was_reset(connection, current):
+                        logger.warning("the source's binlog ends before %s %s", current.file, current.position)
+                        reader.reconnect()  # which compares the source with the log, and refuses it with the reason
+                self._store(str(current.identity), variables)
                 failing = False
             except ConsensusError as error:
                 logger.debug("cannot store the source's variables now: %s", error)
             except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
                 if not failing and not self._stopping:
-                    logger.warning("cannot refresh the source's variables; clients get the last known ones: %s", error)
+                    logger.warning("cannot poll the source; clients get its last known variables: %s", error)
                 failing = True
                 if isinstance(error, Refused) and error.code == ErrorCode.ACCESS_DENIED:
                     pause = _AFTER_DENIED_LOGIN
@@ -108,26 +114,30 @@ class VariableRefresher:
             self._due.clear()
         return not self._stopping
 
-    def _read(self, status: SourceStatus) -> SourceVariables:
-        """Read the source's variables on a brief connection, so as not to block the slot kept for administrators."""
+    @contextmanager
+    def _connect(self, status: SourceStatus) -> Iterator[SourceConnection]:
+        """Open a brief connection, so as not to block the slot that the source keeps for administrators."""
         try:
             opened = SourceConnection.open(
                 status.endpoint, self._settings, self._stop_signal, self._interrupter.track, _TIMEOUT
             )
             with closing(opened) as connection:
                 connection.set_timeout(_TIMEOUT)
-                listing = list_globals(connection)
-                identities = [f"{kind}:{listing.get(name, '').lower()}" for kind, name in IDENTITY_VARIABLES.items()]
-                if status.identity not in identities:
-                    raise SourceError(f"the server at {status.endpoint} is not the source {status.identity}")
-                if self._detector.has_changed(listing) or self._latest is None:
-                    self._latest = None  # so that a failed read is repeated
-                    self._latest = read_variables(connection, listing)
-                    return self._latest
-                # Daylight saving time changes the offset without changing any variable of MariaDB.
-                return replace(self._latest, utc_offset=utc_offset(connection))
+                yield connection
         finally:
             self._interrupter.close()
+
+    def _read_variables(self, connection: SourceConnection, status: SourceStatus) -> SourceVariables:
+        listing = list_globals(connection)
+        identities = [f"{kind}:{listing.get(name, '').lower()}" for kind, name in IDENTITY_VARIABLES.items()]
+        if status.identity not in identities:
+            raise SourceError(f"the server at {status.endpoint} is not the source {status.identity}")
+        if self._detector.has_changed(listing) or self._latest is None:
+            self._latest = None  # so that a failed read is repeated
+            self._latest = read_variables(connection, listing)
+            return self._latest
+        # Daylight saving time changes the offset without changing any variable of MariaDB.
+        return replace(self._latest, utc_offset=utc_offset(connection))
 
     def _store(self, identity: str, variables: SourceVariables) -> None:
         def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
@@ -139,3 +149,12 @@ class VariableRefresher:
 
         if change(self._metadata()):
             self._propose(change, time.monotonic() + _TIMEOUT)
+
+
+def _was_reset(connection: SourceConnection, earlier: SourceStatus) -> bool:
+    """Return whether the source's binlog ends before what it has sent. Its dump only waits then, with heartbeats."""
+    try:
+        end = binlog_end(connection)
+    except (QueryError, Refused):  # without REPLICATION CLIENT, the dump fails once the source has written enough
+        return False
+    return not reaches(end, (earlier.file or "", earlier.position or 0))
