@@ -7,7 +7,7 @@ import pytest
 from kingbus_node.config.loader import parse
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
 
-METADATA = {"source": {"identity": "server_id:1"}}
+METADATA = {"source": {"identity": "server_id:1", "since_file": 3}}
 
 
 def config(tmp_path, mode):
@@ -22,6 +22,12 @@ def test_route_message_keeps_the_source_tls_and_key_settings(tmp_path):
     received = Route.from_message(route.to_message())
     assert (received.destination, received.reserved_users) == (route.destination, ("kb", "kb_admin"))
     assert (received.settings.tls.mode, received.settings.public_key_file) == ("required", tmp_path / "admin")
+
+
+def test_switch_to_the_same_server_changes_the_destination(tmp_path):
+    before = current_route(config(tmp_path, "manual"), METADATA, writable=True)
+    switched = {"source": METADATA["source"] | {"since_file": 4}}
+    assert current_route(config(tmp_path, "manual"), switched, writable=True).destination != before.destination
 
 
 def test_fenced_source_has_no_route(tmp_path):

@@ -41,7 +41,7 @@ class NodeValues:
         self._sql = sql
         self._upstream = upstream
         self._dialect = dialect
-        self._positions = Positions(reader, upstream.route.identity, upstream.logged_gtids)
+        self.positions = Positions(reader, upstream)
 
     def evaluate(self, expression: str) -> str | None:
         """Return SQL to substitute for `expression`, or None to leave it unchanged. This is a `statements.Evaluate`."""
@@ -49,7 +49,7 @@ class NodeValues:
             if not self._dialect.mariadb:
                 return None
             name = next(token for token in tokenize(expression, self._dialect) if token.kind is TokenKind.STRING)
-            source_name = self._positions.source_names.get(name.value)
+            source_name = self.positions.source_names.get(name.value)
             if source_name is not None:  # the log may not have reached that position yet
                 return expression[: name.start] + _literal(source_name.encode()) + expression[name.end :]
         result = self._query_node(b"SELECT " + expression.encode("utf-8", "surrogateescape") + b" LIMIT 1")
@@ -87,7 +87,7 @@ class NodeValues:
         return result
 
     def _translate(self, name: Value, position: Value) -> tuple[bytes, bytes]:
-        served, offset = self._positions.translate((name or b"").decode("utf-8", "replace"), int(position or 0))
+        served, offset = self.positions.translate((name or b"").decode("utf-8", "replace"), int(position or 0))
         return served.encode(), b"%d" % offset
 
     def _translate_snapshot(self, result: Result) -> None:

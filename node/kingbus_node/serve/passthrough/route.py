@@ -11,9 +11,10 @@ from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.source import settings
 from kingbus_node.source.connection import read_user
 from kingbus_node.source.errors import Refused
+from kingbus_node.source.metadata import first_file_id
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_SOURCE
-from kingbus_node.util.control import Message, str_field
+from kingbus_node.util.control import Message, int_field, str_field
 
 
 class UnavailableError(Exception):
@@ -26,25 +27,32 @@ class Route:
 
     settings: SourceSettings  # the source's endpoints, and how to verify the server
     identity: str  # uuid:… or server_id:… of the server whose binlog the cluster reads
+    since_file: int  # the id of the log's first file from it; a switch changes this, even one to the same server
     reserved_users: tuple[str, ...]  # Kingbus's own accounts at the source
 
     @property
     def destination(self) -> object:
-        """The server's identity and endpoints. When this value changes, open sessions lead to the wrong server."""
-        return self.identity, self.settings.endpoints
+        """The server and the history that it continues. When this value changes, open sessions must end."""
+        return self.identity, self.since_file, self.settings.endpoints
 
     def to_message(self) -> Message:
         """Encode the route for a serve process."""
         source = self.settings.model_dump(mode="json", exclude={"endpoints", "failover"})
         source["endpoints"] = [str(endpoint) for endpoint in self.settings.endpoints]
-        return {"settings": source, "identity": self.identity, "reserved_users": [*self.reserved_users]}
+        return {
+            "settings": source,
+            "identity": self.identity,
+            "since_file": self.since_file,
+            "reserved_users": [*self.reserved_users],
+        }
 
     @classmethod
     def from_message(cls, message: Message) -> Route:
         """Decode the result of `to_message`."""
         users = message["reserved_users"]
         reserved = tuple(map(str, users)) if isinstance(users, list) else ()
-        return cls(SourceSettings.model_validate(message["settings"]), str_field(message, "identity"), reserved)
+        source = SourceSettings.model_validate(message["settings"])
+        return cls(source, str_field(message, "identity"), int_field(message, "since_file"), reserved)
 
 
 def current_route(config: Config, metadata: Mapping[str, Json], *, writable: bool) -> Route:
@@ -58,7 +66,7 @@ def current_route(config: Config, metadata: Mapping[str, Json], *, writable: boo
         effective = settings.effective_settings(config, metadata)
     except ConfigError as exc:
         raise UnavailableError(str(exc)) from exc
-    return Route(effective, str(source.get("identity")), reserved_users(effective))
+    return Route(effective, str(source.get("identity")), first_file_id(metadata), reserved_users(effective))
 
 
 def reserved_users(source: SourceSettings) -> tuple[str, ...]:

@@ -238,6 +238,7 @@ class PassThrough:
             values = upstream.values("@@SESSION.character_set_client", "@@SESSION.sql_mode")
             return Syntax.of(*((value or b"").decode() for value in values))
 
+        self._node_values.positions.check_statement(statement)
         self._settings.notice(statement)
         escapes = not upstream.status & ServerStatus.NO_BACKSLASH_ESCAPES
         return plan(statement, self._dialect, evaluate, backslash_escapes=escapes, ask_syntax=ask_syntax)

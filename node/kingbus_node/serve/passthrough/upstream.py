@@ -76,7 +76,7 @@ class Upstream:
         self.status: int = ServerStatus.AUTOCOMMIT  # the status flags of the session at the source
         self.busy = False  # a command has been sent and its response is incomplete
         self.failed = False  # the last response ended with an error
-        self._endpoint = endpoint
+        self.endpoint = endpoint
         self._login = login
         self._opened = time.monotonic()
         self._buffer = bytearray(_BUFFER)
@@ -176,7 +176,7 @@ class Upstream:
 
         def on_wait() -> None:
             if time.monotonic() > deadline:
-                raise Disconnected(f"the source at {self._endpoint} did not answer within {_QUERY_SECONDS:g} s")
+                raise Disconnected(f"the source at {self.endpoint} did not answer within {_QUERY_SECONDS:g} s")
 
         no_attributes = b"\0\1" if self._login.flags & Capability.QUERY_ATTRIBUTES else b""
         packets = self.collect(bytes((Command.QUERY,)) + no_attributes + sql.encode(), on_wait)
@@ -201,7 +201,7 @@ class Upstream:
     def cancel(self) -> None:
         """Interrupt the running statement, over a second connection. A failure is logged."""
         try:
-            with contextlib.closing(Upstream(self.route, self._endpoint, self._login)) as other:
+            with contextlib.closing(Upstream(self.route, self.endpoint, self._login)) as other:
                 age = int(time.monotonic() - self._opened)
                 uptime = other.query("SHOW GLOBAL STATUS LIKE 'Uptime'")[0][1]
                 if int(uptime or 0) + 1 >= age:  # after a restart, our id may belong to another session
