@@ -27,11 +27,14 @@ MARIADB = ServerStatus(Flavor.MARIADB, "11.8", "2", "id:2", AccessMode.READ_ONLY
 NO = "Kingbus will not fail over automatically: "
 
 
-def topology(polls, *, mode="automatic", flavor=Flavor.MYSQL, protected=True, able=True, promotion=None):
+def topology(
+    polls, *, mode="automatic", flavor=Flavor.MYSQL, protected=True, able=True, promotion=None, repointing=False
+):
     made = Mock(polls=polls, is_managed=mode != "off", source=lambda: SOURCE, is_protected=lambda: protected)
     made.config.source.failover = Failover(mode=mode, after="100s")
     made.state = Mock(flavor=flavor, metadata={KEY_PROMOTION: promotion and promotion.stored})
     made.candidates = lambda: [Candidate(str(OTHER), able, [])]
+    made.awaits_repointing = lambda: repointing
     return made
 
 
@@ -39,6 +42,10 @@ def outlook(*, silent=40.0, error="refused", reader=SourceState.CONNECTING, vote
     polls = {SOURCE: LastPoll(MARIADB, error, time.monotonic() - silent)}
     ingest = Mock(state=reader, error=None if reader is SourceState.CONNECTED else "lost")
     return next_failover(topology(polls, **settings), ingest, voters, refusal)
+
+
+def test_failover_is_still_announced_while_the_only_candidate_is_being_repointed():
+    assert outlook(able=False, repointing=True).state == "waiting"
 
 
 def test_countdown_is_what_remains_of_the_configured_time():
