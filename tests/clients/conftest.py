@@ -13,7 +13,7 @@ from kingbus_node.demo.servers.instance import Options
 
 Chains = Callable[[str], Chain]
 
-_OPTIONS: Options = {"binlog-row-metadata": "FULL"}
+_OPTIONS: Options = {"loose-binlog-row-metadata": "FULL"}
 """Readers need column names; python-mysql-replication fails without them."""
 
 

@@ -20,6 +20,8 @@ class CuttingProxy:
         self.target_port = target_port
         self.admits = b""
         """Only clients whose first bytes contain this are let through."""
+        self.received: list[bytearray] | None = None
+        """If set to a list, it gets the bytes that each client sends."""
         self.connections = 0
         """The number of connections accepted so far."""
         self.cut_count = 0
@@ -92,11 +94,15 @@ class CuttingProxy:
                 upward.join()
 
     def _client_filter(self) -> Callable[[bytes], int | None]:
-        """Return a function that applies `admits` to the bytes of one client."""
-        passed = False
+        """Return a function that records the bytes of one client, and applies `admits` to them."""
+        passed, received = False, bytearray()
+        if self.received is not None:
+            self.received.append(received)
 
         def inspect(seen: bytes) -> int | None:
             nonlocal passed
+            if self.received is not None:
+                received.extend(seen)
             passed = passed or self.admits in seen
             return None if passed else -len(seen)
 
