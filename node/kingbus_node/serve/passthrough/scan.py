@@ -44,10 +44,12 @@ _NODE_WORD: Final = rf"""
                       | (?:connection_id|binlog_gtid_pos) \s*+ [(/\#-] )
     | [`"]? (?:{"|".join(TIMEOUTS)}) [`"]? \s*+ [:=/\#-]
 """
-_FLAGS: Final = re.VERBOSE | re.IGNORECASE | re.DOTALL
-_ANY_NODE_WORD: Final = re.compile(_NODE_WORD.encode(), _FLAGS)
+_NODE_WORD_PARTS: Final = tuple(
+    b"@@ show kill purge reset prepare execute connection_id binlog_gtid_pos _timeout".split()
+)
+"""Each `_NODE_WORD` has one of these. Looking for them is much faster, and settles most commands."""
 _PAIR_OR_PUNCTUATION: Final = re.compile(rb"[\x81-\xfe][\\`]")
-_SETS_SYNTAX: Final = re.compile(rb"(?i)\bset\s++(?:names|charset|character)\b|(?:sql_mode|_set_client)\s*+:?=")
+_SETS_SYNTAX: Final = (re.compile(rb"set(?:\s++(?:names|char)|_client\s*+:?=)"), re.compile(rb"sql_mode\s*+:?="))
 _UNUSUAL_SYNTAX: Final = re.compile(
     rf"(?i)\b(?:{'|'.join(_LEAD_BYTES)}|no_backslash_escapes|ansi|ansi_quotes)\b".encode()
 )
@@ -78,9 +80,10 @@ class Syntax:
 
 def possible_syntaxes(command: bytes, *, backslash_escapes: bool) -> list[Syntax]:
     """Return the syntaxes that read `command` differently. The list is empty if it concerns the node in none."""
-    if not _ANY_NODE_WORD.search(command):
+    lowered = command.lower()
+    if not any(part in lowered for part in _NODE_WORD_PARTS):
         return []
-    escapes = (True, False) if b"\\" in command and _sets_syntax(command) else (backslash_escapes,)
+    escapes = (True, False) if b"\\" in command and _sets_syntax(lowered) else (backslash_escapes,)
     quotes = (False, True) if b'\\"' in command else (False,)
     leads = ("", *dict.fromkeys(_LEAD_BYTES.values())) if _PAIR_OR_PUNCTUATION.search(command) else ("",)
     syntaxes = list(itertools.starmap(Syntax, itertools.product(escapes, quotes, leads)))
@@ -89,12 +92,12 @@ def possible_syntaxes(command: bytes, *, backslash_escapes: bool) -> list[Syntax
 
 def may_change_syntax(command: bytes, current: Syntax) -> bool:
     """Return whether one statement of `command` may change how the source reads the next."""
-    return _sets_syntax(command) and (current != Syntax() or bool(_UNUSUAL_SYNTAX.search(command)))
+    return _sets_syntax(command.lower()) and (current != Syntax() or bool(_UNUSUAL_SYNTAX.search(command)))
 
 
-def _sets_syntax(command: bytes) -> bool:
-    found = _SETS_SYNTAX.search(command)
-    return found is not None and command.find(b";", found.end()) >= 0
+def _sets_syntax(lowered: bytes) -> bool:
+    matches = (pattern.search(lowered) for pattern in _SETS_SYNTAX)
+    return any(found is not None and lowered.find(b";", found.end()) >= 0 for found in matches)
 
 
 def concerns_node(command: bytes, syntax: Syntax) -> bool:
@@ -122,4 +125,4 @@ def _skip_pattern(syntax: Syntax) -> re.Pattern[bytes]:
                                | ['"`].* )  # never closed, which the source will report
         ){{1,4096}}
     """
-    return re.compile(pattern.encode(), _FLAGS)
+    return re.compile(pattern.encode(), re.VERBOSE | re.IGNORECASE | re.DOTALL)
