@@ -42,7 +42,7 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     def rejoin(server: ManagedServer) -> None:
         server.fence()
         server.disable_semi_sync()
-        server.replicate(upstream, "PASSWORD")
+        server.replicate(upstream, "PASSWORD", lambda: None)
         server.unfence()
 
     seconds = {Stage.CHECK: check_seconds, Stage.DRAIN: lag, Stage.APPLY: apply_seconds}

@@ -41,7 +41,8 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
     _refuse_errant(topology, endpoint, status)
     if status.backup:
         raise _conflict(f"{endpoint} {status.backup}")
-    upstream = None if topology.replicates_here(status) else _upstream(topology, endpoint, status)
+    is_configured = topology.replicates_here(status) or topology.is_stranded(endpoint, status)
+    upstream = None if is_configured else _upstream(topology, endpoint, status)
     try:
         server.set_read_only(topology.deadline())
     except QueryError as error:
@@ -56,7 +57,7 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
         server.disable_semi_sync(topology.deadline())
     with topology.repoint_lock:
         if upstream is not None:
-            server.replicate(*upstream, topology.deadline())
+            server.replicate(*upstream, topology.deadline)
         await_connected(topology, server)
         if topology.is_stranded(endpoint, server.poll()):
             repoint(topology, leader_term, endpoint, server, urgent=True)
@@ -74,7 +75,7 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
             why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"
             raise _conflict(f"{endpoint} does not replicate: {why}. Correct that and try again")
         if not topology.is_this_cluster(upstream):
-            raise _conflict(f"{endpoint} replicates from {upstream.address}, which is not this cluster: repoint it")
+            raise _conflict(f"{endpoint} replicates from {upstream.address}, which is not this cluster")
         has_caught_up = log_gtids is None or not status.unapplied_gtids(log_gtids)
         if watched >= (_MIN_WATCH if has_caught_up else _MAX_WATCH):
             return

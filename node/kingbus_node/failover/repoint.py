@@ -30,6 +30,8 @@ _PATIENCE: Final = 10.0
 _URGENT_PATIENCE: Final = 2.0
 """The same while writes are waiting for the candidate."""
 _CONNECT_TIMEOUT: Final = 4.0
+_STALE_ERROR_TIME: Final = 0.3
+"""Seconds after its start in which a receiver may still show the error of its previous address."""
 _POLL_INTERVAL: Final = 0.05
 
 
@@ -103,11 +105,11 @@ def repoint(
 
 def await_connected(topology: Topology, server: ManagedServer) -> str | None:
     """Wait for a receiver that was just started to connect to this cluster. Return why it did not, or None."""
-    deadline = time.monotonic() + _CONNECT_TIMEOUT
+    started = time.monotonic()
     while (upstream := server.upstream()) is not None:
         if upstream.receiver is Receiver.CONNECTED and (upstream.uuid or upstream.server_id):
             return None if topology.is_this_cluster(upstream) else "it is not this cluster"
-        if upstream.error or time.monotonic() > deadline:
+        if time.monotonic() - started > (_STALE_ERROR_TIME if upstream.error else _CONNECT_TIMEOUT):
             return _failure(upstream)
         time.sleep(_POLL_INTERVAL)
     return "its replication was reset"

@@ -16,11 +16,10 @@ KEY_UPSTREAMS: Final = "upstreams"
 
 _DEFAULTS: Final[Options] = {"CONNECT_RETRY": 1, "RETRY_COUNT": 0, "SSL_VERIFY_SERVER_CERT": 0}
 """Retry every second, without a limit. Certificates cannot be verified without a file on that server."""
-_PORTABLE: Final = (
-    *("CONNECT_RETRY", "RETRY_COUNT", "CONNECTION_AUTO_FAILOVER", "HEARTBEAT_PERIOD"),
-    *("COMPRESSION_ALGORITHMS", "ZSTD_COMPRESSION_LEVEL"),
-)
+_PORTABLE: Final = ("HEARTBEAT_PERIOD", "COMPRESSION_ALGORITHMS", "ZSTD_COMPRESSION_LEVEL")
 """The options that one server can take from another: they name none of its files or network interfaces."""
+_LIST: Final = ("CONNECTION_AUTO_FAILOVER", "CONNECT_RETRY", "RETRY_COUNT")
+"""The options that make a MySQL replica move along its list of sources."""
 
 
 def upstream_changes(
@@ -53,7 +52,8 @@ def shared_upstream(metadata: Mapping[str, Json]) -> Upstream | None:
 
 def borrowed(upstream: Upstream) -> Upstream:
     """Return another server's settings, for a server that has never been a replica."""
-    options = {name: value for name, value in upstream.options.items() if name in _PORTABLE}
+    names = (*_PORTABLE, *_LIST) if upstream.options.get("CONNECTION_AUTO_FAILOVER") else _PORTABLE
+    options = {name: value for name, value in upstream.options.items() if name in names}
     return replace(upstream, options={**_DEFAULTS, **options})
 
 

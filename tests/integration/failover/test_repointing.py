@@ -130,6 +130,7 @@ def test_rejoin_moves_a_replica_off_a_dead_node_and_keeps_its_file_position(stag
     wait_until(lambda: stage.try_rejoin(candidate), 60, "the server to rejoin")
     assert channel(candidate)["IO_Running"] == "Yes"
     assert stage.node_of(candidate) in stage.cluster.running
+    assert channel(candidate).get("Auto_Position") == 0 or channel(candidate)["Using_Gtid"] == "No"
     wait_caught_up(source, candidate)
     assert rows(candidate) == rows(source)
 

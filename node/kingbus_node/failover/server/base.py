@@ -446,15 +446,15 @@ class ManagedServer(ABC):
         """Stop replication and delete its configuration, so that it does not resume after a restart."""
 
     @abstractmethod
-    def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
+    def replicate(self, upstream: Upstream, password: str, deadline: Callable[[], float | None]) -> None:
         """Start replicating from `upstream`, after the server's own last transaction. Options that `upstream` does not
-        name keep their values.
+        name keep their values. Stopping can take long, so `deadline` is asked for each batch of statements.
         """
 
     @abstractmethod
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
-        """Restart replication at `node`, with all other settings and the position unchanged. Stopping can take long, so
-        `deadline` is asked again afterwards.
+        """Restart replication at `node`, with all other settings and the position unchanged. For `deadline`, see
+        `replicate`.
         """
 
     @abstractmethod

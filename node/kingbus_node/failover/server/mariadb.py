@@ -121,16 +121,16 @@ class MariadbServer(ManagedServer):
         names = [quote(row["Connection_name"] or "") for row in self._statements.table(self._show_channels)] or ["''"]
         self.execute(deadline, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
 
-    def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
+    def replicate(self, upstream: Upstream, password: str, deadline: Callable[[], float | None]) -> None:
         account: Options = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
         parts = (
             assignments("MASTER", {**account, "SSL": int(upstream.tls)}),
             "MASTER_USE_GTID = slave_pos",
             assignments("MASTER", upstream.options, {*TLS_FILES, *_NUMBER_OPTIONS}),
         )
-        self.execute(deadline, "STOP SLAVE")  # first: a running applier would move the position
+        self.execute(deadline(), "STOP SLAVE")  # first: a running applier would move the position
         self.execute(
-            deadline,
+            deadline(),
             f"SET GLOBAL gtid_slave_pos = {self._last_position()}",
             f"CHANGE MASTER TO {', '.join(filter(None, parts))}",
             "START SLAVE",

@@ -189,7 +189,7 @@ class MysqlServer(ManagedServer):
     def reset_replication(self, deadline: float | None = None) -> None:
         self.execute(deadline, "STOP REPLICA", "RESET REPLICA ALL")
 
-    def replicate(self, upstream: Upstream, password: str, deadline: float | None = None) -> None:
+    def replicate(self, upstream: Upstream, password: str, deadline: Callable[[], float | None]) -> None:
         account: Options = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
         parts = (
             assignments("SOURCE", {**account, "AUTO_POSITION": 1}),
@@ -197,7 +197,7 @@ class MysqlServer(ManagedServer):
             assignments("SOURCE", upstream.options, {*_TEXT_OPTIONS, *_NUMBER_OPTIONS}),
         )
         change = ", ".join(filter(None, parts))
-        self.execute(deadline, "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
+        self.execute(deadline(), "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
 
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
         # The applier keeps running, so the relay log is kept, and a long transaction delays nothing.
