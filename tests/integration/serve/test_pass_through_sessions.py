@@ -7,6 +7,7 @@ import struct
 import zlib
 from contextlib import closing
 from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from support.servers import passthrough
@@ -284,6 +285,18 @@ def test_session_agrees_with_its_greeting_right_after_set_global(chain):
             assert rows(session, "SELECT %s", "C:\\tmp") == [("C:\\tmp",)]
     finally:
         chain.source.sql(f"SET GLOBAL autocommit = {autocommit}, GLOBAL sql_mode = '{sql_mode}'")
+
+
+def test_purge_reads_its_time_in_the_sessions_zone(chain):
+    chain.source.sql("FLUSH BINARY LOGS", "CREATE DATABASE later")
+    chain.wait_node()
+    soon = datetime.now(UTC) + timedelta(hours=6)
+    with closing(connect(chain.node)) as session:
+        oldest = rows(session, "SHOW BINARY LOGS")[0][0]
+        for zone, kept in (("+12:00", True), ("+00:00", False)):
+            rows(session, f"SET time_zone = '{zone}'")
+            rows(session, f"PURGE BINARY LOGS BEFORE '{soon:%F %T}'")
+            assert (rows(session, "SHOW BINARY LOGS")[0][0] == oldest) is kept
 
 
 def test_user_without_query_as_can_quote_as_the_greeting_says(chain):

@@ -21,7 +21,9 @@ EXAMPLES = {
     ("SHOW BINARY LOG STATUS", "SHOW MASTER STATUS", "SHOW BINLOG STATUS"): "The current file and position.",
     ("SHOW BINLOG EVENTS IN 'binlog.000002' FROM 4 LIMIT 10",): "Events. Each clause is optional.",
     ("SHOW REPLICAS", "SHOW SLAVE HOSTS"): "The connected replicas.",
-    ("SHOW REPLICA STATUS", "SHOW SLAVE STATUS"): "The cluster's connection to its source.",
+    ("SHOW REPLICA STATUS", "SHOW SLAVE STATUS"): (
+        "The cluster's connection to its source. No row in a [pass-through](cdc.md#how-pass-through-works) session."
+    ),
     ("SHOW PROCESSLIST", "SHOW FULL PROCESSLIST"): "The connections.",
     ("SHOW VARIABLES LIKE 'gtid%'", "SHOW GLOBAL STATUS"): "Both accept `LIKE` and `WHERE`.",
     ("SHOW COLLATION",): "The collations that a node can name in a result, without `Sortlen`.",
@@ -93,6 +95,7 @@ These variables describe the node instead:
 | `net_read_timeout` | How long a client may leave a command unfinished, with the same default and limit. |
 | `wait_timeout` | How long a session may be idle. At most {wait:,} seconds, which is the default. |
 | `time_zone` | Applies to `NOW()` and `PURGE ... BEFORE`. `SYSTEM` is the source's current UTC offset. |
+| `sql_mode`, `autocommit` | The greeting and the status flags report them. `NO_BACKSLASH_ESCAPES` applies to strings. |
 | `sql_select_limit` | Applies to `SELECT`, `SHOW VARIABLES` and `SHOW STATUS`. |
 | `max_statement_time` (MariaDB) | Applies to `SHOW BINLOG EVENTS`, `SHOW BINARY LOGS` and `SHOW VARIABLES`. |
 | `character_set_client`, `character_set_results` | Text is not converted. UCS-2, UTF-16 and UTF-32 are refused. |
