@@ -59,13 +59,18 @@ format: venv ## apply the fixes and formatting of ruff
 test-unit: venv ## the unit tests, which need no servers
 	$(PYTEST) --slice tests/unit $(ARGS)
 
-# With ARGS, `programs` is skipped: the selected tests fetch what they need.
+# With ARGS, the selected tests fetch what they need.
 .PHONY: test
-test: venv servers $(if $(ARGS),,programs) ## every feature, on real servers; ARGS="tests/unit -k gtid" selects tests, WORKERS=0 runs one at a time
-	$(PYTEST) $(or $(ARGS),--slice)
+test: venv ## the unit tests, and each feature once on real parts; ARGS="tests/unit -k gtid" selects any tests, WORKERS=0 runs one at a time
+	$(if $(ARGS),,PYTHONPATH=tests $(PY) -m support.tools.fetch --quick)
+	$(PYTEST) $(or $(ARGS),--part quick)
+
+.PHONY: test-rest
+test-rest: venv servers programs ## the other tests that CI runs: every fault and special case, on real parts
+	$(PYTEST) --part rest $(ARGS)
 
 .PHONY: test-all
-test-all: venv servers programs ## the same, with every flavour and size
+test-all: venv servers programs ## both of those, with every flavour and size
 	$(PYTEST) $(ARGS)
 
 ##@ Tests of one part

@@ -1,4 +1,4 @@
-"""Shared test configuration: fixtures for real servers, Hypothesis profiles, and which tests are deselected."""
+"""Shared test configuration: fixtures for real servers, and Hypothesis profiles."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from hypothesis import HealthCheck, settings
 from kingbus_node.util.startup import limit_blas_threads
 
 pytest.register_assert_rewrite("support.servers", "support.clusters")  # so that their assertions show values too
-pytest_plugins = ["support.servers.fixtures", "support.servers.compatibility", "support.costs"]
+pytest_plugins = ["support.servers.fixtures", "support.servers.compatibility", "support.costs", "support.selection"]
 
 # `make test` tries the same examples on every run, so that failures are reproducible; `make fuzz` tries new ones.
 settings.register_profile(
@@ -24,27 +24,5 @@ limit_blas_threads()  # for this process and its children
 os.environ.setdefault("GOGC", "400")  # kube-apiserver, etcd and the S3 server use more memory and less CPU time
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--slice", action="store_true", help="leave out what is marked `long`, as `make test` does")
-    parser.addoption("--on-request", action="store_true", help="also run the tests that are marked `on_request`")
-
-
 def pytest_collection_finish() -> None:
     gc.freeze()  # otherwise every full garbage collection walks thousands of tests and modules
-
-
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    deselected = _long_tests(items) if config.getoption("--slice") else set()
-    if not config.getoption("--on-request"):
-        deselected |= {item for item in items if item.get_closest_marker("on_request") is not None}
-    config.hook.pytest_deselected(items=list(deselected))
-    items[:] = [item for item in items if item not in deselected]
-
-
-def _long_tests(items: list[pytest.Item]) -> set[pytest.Item]:
-    """Return the tests marked `long`. `long(but="mysql")` exempts the case of that name, which must exist."""
-    marks = {item: mark for item in items if (mark := item.get_closest_marker("long")) is not None}
-    kept = {f"{item.nodeid.partition('[')[0]}[{mark.kwargs['but']}]" for item, mark in marks.items() if mark.kwargs}
-    if unknown := kept - {item.nodeid for item in marks}:
-        raise pytest.UsageError(f"long(but=…) names cases that do not exist: {', '.join(sorted(unknown))}")
-    return {item for item in marks if item.nodeid not in kept}

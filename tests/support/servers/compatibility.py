@@ -25,7 +25,7 @@ Limit = Callable[[str, str, str, str], None]
 """Called with client, mode, source, and the client's own error."""
 
 OTHER_MYSQL = [pytest.param(release, marks=pytest.mark.thorough) for release in ("mysql-8.0", "mysql-9.7")]
-"""The releases besides the default one. `make test` covers them in test_mysql_releases.py."""
+"""The releases besides the default one. CI covers them in test_mysql_releases.py."""
 
 _WORKS = "compatibility: works"
 _READS = "compatibility: reads"
@@ -126,7 +126,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "thorough: for `make test-clients`, not for `make test`")
+    config.addinivalue_line("markers", "thorough: for `make test-clients`, not for CI")
     config.pluginmanager.register(Collector(config), "kingbus-compatibility")
 
 

@@ -1,4 +1,7 @@
-"""`make programs`: fetches every program that the tests run, so that no test has to download or initialise one."""
+"""Fetches the programs that the tests run, so that no test has to download or initialise one.
+
+`make programs` fetches all of them. With ``--quick``, it fetches only those of `make test`.
+"""
 
 from __future__ import annotations
 
@@ -9,16 +12,25 @@ from kingbus_node.demo.servers import releases
 from kingbus_node.demo.servers.instance import data_template
 from support.kube import binaries
 from support.servers import minio, object_store
+from support.servers.chain import SOURCE
 from support.tools import ToolMissing, browser, conda_python, haproxy, helm, percona, prometheus
 
 
+def fetch_quick() -> None:
+    """Fetch what the tests in quick.txt need and the cache lacks. Raises ToolMissing or ServerMissing."""
+    for name in SOURCE.values():
+        data_template(releases.ensure(name, print))
+    for fetch in (binaries.ensure, helm.ensure, object_store.program):
+        fetch()
+
+
 def fetch_all() -> None:
-    """Fetch what is not in the cache yet. Raises ToolMissing or ServerMissing."""
+    """Fetch everything that the cache lacks. Raises ToolMissing or ServerMissing."""
+    fetch_quick()
     for name in releases.RELEASES:
         data_template(releases.ensure(name, print))
-    for fetch in (binaries.ensure, helm.ensure, object_store.program, minio.program, prometheus.ensure, haproxy.ensure):
+    for fetch in (minio.program, prometheus.ensure, haproxy.ensure, percona.ensure):
         fetch()
-    percona.ensure()
     for version in conda_python.VERSIONS:
         conda_python.ensure(version)
     if os.geteuid() == 0:  # only root can run it
@@ -27,6 +39,6 @@ def fetch_all() -> None:
 
 if __name__ == "__main__":
     try:
-        fetch_all()
+        (fetch_quick if sys.argv[1:] == ["--quick"] else fetch_all)()
     except (ToolMissing, releases.ServerMissing) as error:
         sys.exit(str(error))
