@@ -137,15 +137,15 @@ def _logging_errors(file: FileInfo) -> Iterator[None]:
 
 
 def _in_order(summaries: Iterable[_Summary | None]) -> Iterator[_Summary]:
-    """Yield the summaries, moving a file without transactions so that it does not start before the previous one ends.
-    Its only times are those of its header, which a new source may have written long before the switch.
+    """Yield the summaries, moving a file without known GTIDs so that it does not start before the previous one ends.
+    Its only time may be that of its header, which a new source may have written long before the switch.
     """
     ended = 0
     for known in summaries:
         summary = known or _Summary()
-        if summary.gtids == "" and summary.first_time is not None:
+        if not summary.gtids and summary.first_time is not None:
             first = max(summary.first_time, ended)
-            summary = _Summary(first, max(first, summary.last_time or 0), "")
+            summary = _Summary(first, max(first, summary.last_time or 0), summary.gtids)
         ended = summary.last_time or ended
         yield summary
 

@@ -11,7 +11,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from support.binlogs.make import UUID, Maker
 from unit.archive.buckets import catalog_in, upload_all
@@ -164,6 +164,7 @@ def assert_listed(index: BinlogIndex, written: History) -> None:
     plan=st.lists(st.tuples(st.sampled_from(CHANGES), st.integers(0, 4)), min_size=1, max_size=8),
     segment_bytes=st.sampled_from([4096, 10_000, 1 << 27]),
 )
+@example(flavor=Flavor.MARIADB, plan=[("rotate", 1), ("promote", 0), ("gap", 1)], segment_bytes=4096)
 def test_each_file_is_listed_with_its_own_gtids_and_times(flavor: Flavor, plan: Plan, segment_bytes: int) -> None:
     with history(flavor, plan, segment_bytes) as (written, directory):
         assert_listed(BinlogIndex(written.served.reader), written)
