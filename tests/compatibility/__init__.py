@@ -1,1 +1,1 @@
-"""Compatibility of the working tree with the last release: stored data and the protocol between nodes."""
+"""Compatibility of the working tree with earlier releases: stored data and the protocol between nodes."""

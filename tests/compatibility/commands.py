@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
-from compatibility.versions import VersionedNode
+from compatibility.versions import FIRST, VersionedNode
 from kingbus_node.cli.app import main
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -118,14 +118,16 @@ def purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -
 
 
 @_forwards("order/free_disk")
-def keep_archived_is_never_a_purge(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
-    # One of the two is the release, which lacks the option. Whichever it is, it has to refuse.
+def keep_archived_is_never_a_purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
+    # The first release lacks the option, and has to refuse as leader and as follower. Later ones miss the archive.
+    older = "runs an older version without --keep-archived, so nothing was deleted"
+    refusal = older if mixed.release == FIRST else "--keep-archived needs an archive"
     names = binlog_names(leader.port)
     command = ["binlogs", "purge", "--to", names[-1], "--keep-archived"]
     node = ["--admin", f"http://127.0.0.1:{follower.admin_port}", "--token-file", str(follower.directory / "token")]
     done = CliRunner().invoke(main, [*command, *node])
     assert done.exit_code == 1
-    assert "runs an older version without --keep-archived, so nothing was deleted" in done.output
+    assert refusal in done.output
     assert binlog_names(leader.port) == names
 
 

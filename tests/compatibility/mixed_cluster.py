@@ -10,7 +10,7 @@ from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, local_status
-from compatibility.versions import Version, VersionedNode, cluster_of
+from compatibility.versions import LATEST, Version, VersionedNode, cluster_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
@@ -28,8 +28,9 @@ class MixedCluster:
     is the source, but they leave all three nodes running and replicating.
     """
 
-    def __init__(self, pool: Pool) -> None:
-        """Start the servers and the nodes."""
+    def __init__(self, pool: Pool, release: str = LATEST) -> None:
+        """Start the servers and the nodes. The OLD nodes run `release`."""
+        self.release = release
         self._pool = pool
         self._numbers = itertools.count(1)
         self._servers = [pool.server(MYSQL, START_FENCED[Flavor.MYSQL]) for _ in range(2)]
@@ -137,4 +138,4 @@ class MixedCluster:
 
     def _new_node(self, version: Version) -> VersionedNode:
         directory = self._pool.directory / f"node-{next(self._numbers)}"
-        return VersionedNode(self._servers[0], directory, version, self._settings)
+        return VersionedNode(self._servers[0], directory, version, self._settings, self.release)

@@ -7,7 +7,7 @@ import json
 import re
 import tempfile
 import urllib.request
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import closing
 from pathlib import Path
 from typing import Any
@@ -41,6 +41,11 @@ def query(port: int, statement: str, user: str = REPLICATION_USER) -> list[Row]:
     with closing(connect(port, user=user, password=REPLICATION_PASSWORD)) as connection, connection.cursor() as cursor:
         cursor.execute(statement)
         return list(cursor.fetchall())
+
+
+def global_variables(port: int, names: Iterable[str]) -> list[object]:
+    """Return the values of global variables on the server or node at `port`."""
+    return [query(port, f"SELECT @@GLOBAL.{name}")[0][0] for name in names]
 
 
 def binlog_names(port: int) -> list[str]:

@@ -1,4 +1,7 @@
-"""Record the files in `data/` with the released code and a real MySQL source.
+"""Record the files in `data/` of the latest release, with its code and real MySQL servers.
+
+The cluster's log has a promotion, a source switch and the sources' variables. The node that writes the encrypted
+archive switches to another source too.
 
     PYTHONPATH=tests .venv/bin/python -m compatibility.record
 
@@ -11,96 +14,140 @@ import json
 import socket
 import tarfile
 from collections.abc import Callable, Iterator
-from dataclasses import asdict
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
 from support.paths import ROOT
-from support.servers import semi_sync
 from support.servers.archives import wait_archived
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.long_runs import temporary_pool
 from support.servers.workload import Workload
 
-from compatibility.observe import MYSQL, binlog_digests, call, local_status, query, verify_log
+from compatibility.observe import (
+    MYSQL,
+    TIMEOUT,
+    binlog_digests,
+    call,
+    global_variables,
+    local_status,
+    query,
+    verify_log,
+)
 from compatibility.recording import (
     ARCHIVES,
-    MANIFEST,
+    CANDIDATE_PORT,
     SOURCE_HOST,
     SOURCE_PORT,
-    TARBALL,
     UTC,
     Manifest,
     archive_settings,
+    data_file,
     recorded_nodes,
 )
-from compatibility.versions import Version, VersionedNode, cluster_of
+from compatibility.versions import LATEST, Version, VersionedNode, cluster_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import text
-from kingbus_node.demo.servers.replication import executed_gtids
+from kingbus_node.demo.servers.managed import START_FENCED, accounts
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
+from kingbus_node.demo.waiting import wait_until
+
+_VARIABLES = ("auto_increment_offset", "lock_wait_timeout", "time_zone", "binlog_row_image", "autocommit")
 
 
 def record(pool: Pool) -> Manifest:
     """Write the data directories and both archives into the pool's directory."""
-    options = {**semi_sync.OPTIONS[Flavor.MYSQL], **UTC, "bind-address": f"127.0.0.1,{SOURCE_HOST}"}
-    source = pool.server(MYSQL, options, SOURCE_PORT)
+    options = {**START_FENCED[Flavor.MYSQL], **UTC, "bind-address": f"127.0.0.1,{SOURCE_HOST}"}
+    servers = [
+        pool.server(MYSQL, {**options, "server-id": number, "auto-increment-offset": number}, port)
+        for number, port in ((1, SOURCE_PORT), (3, CANDIDATE_PORT))
+    ]
+    first, candidate = servers
+    first.sql(*accounts(first.binaries))
     for kind in ARCHIVES:
         (pool.directory / f"archive-{kind}").mkdir()
-    nodes = recorded_nodes(source, pool.directory, Version.OLD)
-    cluster = cluster_of(pool, source, nodes).start()
+    nodes = recorded_nodes(first, pool.directory, Version.OLD, LATEST, servers)
+    cluster = cluster_of(pool, first, nodes).start()
+    replicate(candidate, Upstream(nodes[0].port))
 
     # A cluster has one archive, so a separate node writes the encrypted one.
     settings: dict[str, dict[str, object]] = {
-        "source": {"server_id": 900_200, "semi_sync": False},
+        "source": {"server_id": 900_200, "semi_sync": False, "public_key_file": None, "get_public_key": True},
         "storage": {"segment_bytes": "64KiB"},
         "archive": archive_settings(pool.directory, "encrypted"),
     }
-    encrypting = VersionedNode(source, pool.directory / "encrypting", Version.OLD, settings)
-    cluster_of(pool, source, [encrypting]).start()
+    encrypting = VersionedNode(first, pool.directory / "encrypting", Version.OLD, settings)
+    cluster_of(pool, first, [encrypting]).start()
 
-    semi_sync.wait_for_node(source)
-    workload = Workload(source).create()
-    binlogs: tuple[tuple[Callable[[], None], ...], ...] = (
-        (workload.small, workload.changes, workload.documents, workload.column_types, workload.ddl),
-        (partial(workload.many_rows, 1_000), workload.xa, workload.savepoints, workload.tagged, workload.foreign_gtids),
-        (workload.compressed, partial(workload.blobs, (0, 1, 200_000)), workload.statements),
-    )
-    for writes in binlogs:
+    def protection() -> dict[str, object]:
+        return dict(call(cluster.wait_leader(), "GET", "/v1/source/primary")["protected"])
+
+    def settle() -> None:
+        for node in nodes:
+            Chain(pool, workload, node).wait_node()
+        wait_until(lambda: encrypting.executed_gtids() == nodes[0].executed_gtids(), TIMEOUT, "the separate node")
+        wait_archived(cluster.wait_leader())
+        wait_archived(encrypting)
+
+    def write_binlog(*writes: Callable[[], None]) -> None:
         for write in writes:
             write()
         workload.flush_logs()
-        wait_archived(cluster.wait_leader())
-        wait_archived(encrypting)
+        settle()
         call(cluster.wait_leader(), "POST", "/v1/leader/transfer", {})  # entries of several terms
+        settle()
+
+    workload = Workload(first).create()
+    write_binlog(workload.small, workload.changes, workload.documents, workload.column_types, workload.ddl)
+    write_binlog(
+        partial(workload.many_rows, 1_000), workload.xa, workload.savepoints, workload.tagged, workload.foreign_gtids
+    )
+
+    # A managed source may have no other readers.
+    call(encrypting, "POST", "/v1/source/switch", {"endpoints": [f"127.0.0.1:{nodes[0].port}"]})
+    wait_until(lambda: protection()["state"] == "protected", TIMEOUT, "protection", found=lambda: str(protection()))
+    source = f"{SOURCE_HOST}:{CANDIDATE_PORT}"
+    call(cluster.wait_leader(), "POST", "/v1/source/promote", {"to": source})
+    workload = workload.at(candidate)
+    write_binlog(workload.compressed, partial(workload.blobs, (0, 1, 200_000)), workload.statements)
+
+    call(cluster.wait_leader(), "POST", "/v1/source/switch", {"endpoints": [source], "server_id": 900_099})
+    write_binlog(workload.small)
+    candidate.sql("SET GLOBAL lock_wait_timeout = 4321")  # a change, which the log stores apart from the source
+    variables = dict(zip(_VARIABLES, global_variables(candidate.port, _VARIABLES), strict=True))
+    wait_until(
+        lambda: all(global_variables(node.port, _VARIABLES) == [*variables.values()] for node in nodes),
+        TIMEOUT,
+        "the nodes to have the changed variable",
+        interval=0.5,
+    )
     workload.small()
+    settle()
 
     for node in (*nodes, encrypting):
         node.check_version()
-        Chain(pool, workload, node).wait_node()
     leader = cluster.wait_leader()
-    wait_archived(leader)
-    wait_archived(encrypting)
     call(leader, "POST", "/v1/source/stop")  # the tests have no source
-
-    cluster_id = local_status(leader)["cluster_id"]
-    incarnations = {node.name: local_status(node)["disk"] for node in nodes}
-    server_uuid = text(query(leader.port, "SELECT @@server_uuid")[0][0])
-    transactions = verify_log(leader)["transactions"]
+    manifest = Manifest(
+        cluster_id=local_status(leader)["cluster_id"],
+        incarnations={node.name: local_status(node)["disk"] for node in nodes},
+        server_uuid=text(query(leader.port, "SELECT @@server_uuid")[0][0]),
+        gtid_executed=executed_gtids(candidate),
+        transactions=verify_log(leader)["transactions"],
+        binlogs=binlog_digests(leader.port),
+        tables={name: [table.rows, table.checksum] for name, table in table_sums(candidate).items()},
+        archive_objects={},
+        source=source,
+        variables=variables,
+        encrypted_binlogs=binlog_digests(encrypting.port),
+    )
     encrypting.stop()
     cluster.followers(leader)[0].kill()  # one directory needs crash recovery
     cluster.stop()
-    return Manifest(
-        cluster_id=cluster_id,
-        incarnations=incarnations,
-        server_uuid=server_uuid,
-        gtid_executed=executed_gtids(source),
-        transactions=transactions,
-        binlogs=binlog_digests(source.port),
-        tables={name: [table.rows, table.checksum] for name, table in table_sums(source).items()},
-        archive_objects={kind: len(list(_files(pool.directory, f"archive-{kind}/**/*"))) for kind in ARCHIVES},
-    )
+    objects = {kind: len(list(_files(pool.directory, f"archive-{kind}/**/*"))) for kind in ARCHIVES}
+    return replace(manifest, archive_objects=objects)
 
 
 def pack(directory: Path) -> None:
@@ -113,7 +160,7 @@ def pack(directory: Path) -> None:
     for file in files:
         if found := [word for word in private if word.encode() in file.read_bytes()]:
             raise RuntimeError(f"{file} contains {found}, which must not be committed")
-    with tarfile.open(TARBALL, "w:xz") as archive:
+    with tarfile.open(data_file(LATEST, "tar.xz"), "w:xz") as archive:
         for file in files:
             archive.add(file, str(file.relative_to(directory)), filter=_without_owner)
 
@@ -130,7 +177,7 @@ def main() -> None:
     with temporary_pool("recording") as pool:
         manifest = record(pool)
         pack(pool.directory)
-    MANIFEST.write_text(json.dumps(asdict(manifest), indent=2) + "\n")
+    manifest.save(LATEST)
 
 
 if __name__ == "__main__":

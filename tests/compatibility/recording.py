@@ -1,25 +1,27 @@
-"""The layout of the data that the release wrote, shared by `record.py` and the tests that open it.
+"""The layout of the data that each release wrote, shared by `record.py` and the tests that open it.
 
-The tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`.
+A tarball holds the data directories `node-N/data` and the archives `archive-plain` and `archive-encrypted`.
 """
 
 from __future__ import annotations
 
 import json
 import tarfile
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
-from compatibility.versions import RELEASE, Version, VersionedNode
+from compatibility.versions import FIRST, Version, VersionedNode
 from kingbus_node.demo.nodes.node_process import Placement, SourceServer
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import failover_settings
 
-TARBALL = Path(__file__).parent / "data" / f"release-{RELEASE}.tar.xz"
-MANIFEST = TARBALL.with_name(f"release-{RELEASE}.json")
 ARCHIVES = ("plain", "encrypted")
 
 # Addresses are stored in the log, so they are fixed. No other test uses 127.78.0.0/24 or these ports.
 SOURCE_HOST = "127.78.0.100"
 SOURCE_PORT = 7532
+CANDIDATE_PORT = 7533
 _RAFT_PORT = 7531
 
 UTC = {"default-time-zone": "+00:00"}
@@ -40,20 +42,33 @@ class Manifest:
     gtid_executed: str
     transactions: int
     binlogs: dict[str, str]
-    """The SHA-256 of each binlog as the source served it, by name."""
+    """The SHA-256 of each binlog as the release served it, by name."""
     tables: dict[str, list[int]]
     """The row count and checksum of each table on the source."""
     archive_objects: dict[str, int]
     """The number of objects in each archive."""
+    source: str = f"{SOURCE_HOST}:{SOURCE_PORT}"
+    """The address of the last source."""
+    variables: dict[str, object] = field(default_factory=dict)
+    """Some of the last source's global variables, which the log holds."""
+    encrypted_binlogs: dict[str, str] = field(default_factory=dict)
+    """`binlogs` of the node that wrote the encrypted archive, if they differ: it did not switch as often."""
 
     @classmethod
-    def load(cls) -> Manifest:
-        return cls(**json.loads(MANIFEST.read_text()))
+    def load(cls, release: str) -> Manifest:
+        return cls(**json.loads(data_file(release, "json").read_text()))
+
+    def save(self, release: str) -> None:
+        data_file(release, "json").write_text(json.dumps(asdict(self), indent=2) + "\n")
 
 
-def extract(directory: Path) -> None:
-    """Unpack the tarball into `directory`."""
-    with tarfile.open(TARBALL) as archive:
+def data_file(release: str, extension: str) -> Path:
+    return Path(__file__).parent / "data" / f"release-{release}.{extension}"
+
+
+def extract(release: str, directory: Path) -> None:
+    """Unpack the release's tarball into `directory`."""
+    with tarfile.open(data_file(release, "tar.xz")) as archive:
         archive.extractall(directory, filter="data")
 
 
@@ -67,13 +82,21 @@ def archive_settings(directory: Path, kind: str) -> dict[str, object]:
     return settings
 
 
-def recorded_nodes(source: SourceServer, directory: Path, version: Version) -> list[VersionedNode]:
-    """Return the three nodes of the recorded cluster, which writes the plain archive."""
+def recorded_nodes(
+    source: SourceServer, directory: Path, version: Version, release: str, servers: Sequence[Server] = ()
+) -> list[VersionedNode]:
+    """Return the three nodes of the recorded cluster, which writes the plain archive.
+
+    Except in the first release's recording, it manages the source and a candidate: `servers`, if they are running.
+    """
     settings: dict[str, dict[str, object]] = {
         "storage": {"segment_bytes": "64KiB", "retention": {"max_age": None}},  # the data gets older every day
         "archive": archive_settings(directory, "plain"),
     }
-    nodes = [VersionedNode(source, directory / f"node-{number}", version, settings) for number in (1, 2, 3)]
+    if release != FIRST:
+        settings["source"] = failover_settings(directory, servers, (), "manual")
+        settings["source"]["failover"]["candidates"] = [f"{SOURCE_HOST}:{CANDIDATE_PORT}"]
+    nodes = [VersionedNode(source, directory / f"node-{number}", version, settings, release) for number in (1, 2, 3)]
     for number, node in enumerate(nodes, 1):
         node.place = Placement(address=f"127.78.0.{number}", source=SOURCE_HOST)
         node.raft_port = _RAFT_PORT

@@ -1,4 +1,4 @@
-"""Nodes of the release ("old") and of the working tree ("new") run in one cluster, as in a rolling upgrade."""
+"""Nodes of a release ("old") and of the working tree ("new") run in one cluster, as in a rolling upgrade."""
 
 from __future__ import annotations
 
@@ -7,21 +7,22 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import MagicMock
 
 import pytest
-from support.servers.fixtures import Pool
+from support.servers.fixtures import _pool
 
 from compatibility.commands import SCENARIOS
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
-from compatibility.versions import Version, VersionedNode
+from compatibility.versions import RELEASES, Version, VersionedNode
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.cluster.forwarding import LeaderForwarder
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
 
 
-@pytest.fixture(scope="module")
-def mixed(module_pool: Pool) -> MixedCluster:
-    return MixedCluster(module_pool)
+@pytest.fixture(scope="module", params=RELEASES)
+def mixed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MixedCluster]:
+    for pool in _pool(request, tmp_path_factory.mktemp("pool")):  # `module_pool` would outlive the first release
+        yield MixedCluster(pool, request.param)
 
 
 def test_every_forwarded_command_has_a_scenario() -> None:

@@ -1,4 +1,4 @@
-"""The working tree opens the data directories and archives that the release wrote."""
+"""The working tree opens the data directories and archives that each release wrote."""
 
 from __future__ import annotations
 
@@ -11,9 +11,19 @@ from support.servers.archives import kingbus, restoring
 from support.servers.fixtures import Pool
 from support.tools import cache_directory
 
-from compatibility.observe import MYSQL, TIMEOUT, binlog_digests, call, has_copied_log, local_status, query, verify_log
+from compatibility.observe import (
+    MYSQL,
+    TIMEOUT,
+    binlog_digests,
+    call,
+    global_variables,
+    has_copied_log,
+    local_status,
+    query,
+    verify_log,
+)
 from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archive_settings, extract, recorded_nodes
-from compatibility.versions import Version, cluster_of
+from compatibility.versions import RELEASES, Version, cluster_of
 from kingbus_node.archive.verify import walk
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.demo.nodes.node_process import NodeProcess
@@ -33,14 +43,16 @@ class StoppedSource:
     public_key: Path | None = None
 
 
-def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool) -> None:
-    expected = Manifest.load()
-    extract(pool.directory)
-    cluster = cluster_of(pool, StoppedSource(), recorded_nodes(StoppedSource(), pool.directory, Version.NEW))
+@pytest.mark.parametrize("release", RELEASES)
+def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool, release: str) -> None:
+    expected = Manifest.load(release)
+    extract(release, pool.directory)
+    cluster = cluster_of(pool, StoppedSource(), recorded_nodes(StoppedSource(), pool.directory, Version.NEW, release))
     # The Raft addresses are fixed, so test runs on one machine take turns.
     with locked(cache_directory() / "released-cluster.lock"), cluster:
         # Append to the released segments before they are verified.
-        call(cluster.wait_leader(), "PUT", "/v1/source", {"server_id": 4711})
+        settings = call(cluster.wait_leader(), "PUT", "/v1/source", {"server_id": 4711})["settings"]
+        assert settings["endpoints"] == [expected.source]
         for node in cluster.nodes:
             node_status = local_status(node)
             assert node_status["cluster_id"] == expected.cluster_id
@@ -48,15 +60,17 @@ def test_released_cluster_starts_with_same_identity_gtids_and_binlogs(pool: Pool
             assert {member["name"] for member in node_status["members"]} == expected.incarnations.keys()
             assert node.executed_gtids() == expected.gtid_executed
             assert query(node.port, "SELECT @@server_uuid") == [(expected.server_uuid,)]
+            assert global_variables(node.port, expected.variables) == list(expected.variables.values())
             assert binlog_digests(node.port) == expected.binlogs
             assert verify_log(node)["transactions"] == expected.transactions
             assert not has_copied_log(node)
 
 
 @pytest.mark.parametrize("kind", ARCHIVES)
-def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> None:
-    expected = Manifest.load()
-    extract(pool.directory)
+@pytest.mark.parametrize("release", RELEASES)
+def test_released_archive_lists_verifies_and_restores(pool: Pool, release: str, kind: str) -> None:
+    expected = Manifest.load(release)
+    extract(release, pool.directory)
     host = NodeProcess(StoppedSource(), pool.directory)  # never started: the commands only read its configuration
     config = pool.directory / "kingbus.yaml"
     config.write_text(yaml.safe_dump({"archive": archive_settings(pool.directory, kind)}))
@@ -72,9 +86,9 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, kind: str) -> 
     assert verified.returncode == 0, verified.stdout + verified.stderr
     assert "Can be restored: any backup" in verified.stdout
 
-    server = pool.server(MYSQL, {**UTC, "server-id": 2})  # the recorded source had server id 1
+    server = pool.server(MYSQL, {**UTC, "server-id": 2})  # the recorded sources had the ids 1 and 3
     with restoring(host, pool.directory / "restore.log") as port:
-        assert binlog_digests(port) == expected.binlogs
+        assert binlog_digests(port) == ((kind == "encrypted" and expected.encrypted_binlogs) or expected.binlogs)
         replicate(server, Upstream(port))
         wait_until(
             lambda: caught_up(server, expected.gtid_executed),

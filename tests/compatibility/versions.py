@@ -1,4 +1,4 @@
-"""Node processes that run either the released code or the working tree."""
+"""Node processes that run either a release or the working tree."""
 
 from __future__ import annotations
 
@@ -21,8 +21,12 @@ from kingbus_node.demo.nodes.node_process import NodeProcess, Settings, SourceSe
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.waiting import wait_until
 
-RELEASE_COMMIT = "531b6517ced73562a5d618c73cd399ea0c357f1e"
-RELEASE = RELEASE_COMMIT[:7]
+RELEASES = {
+    "531b651": "531b6517ced73562a5d618c73cd399ea0c357f1e",
+    "aecb160": "aecb160266e0c48a08fa4541e116fcb665ee2962",
+}
+"""The commit of each release, oldest first."""
+FIRST, *_, LATEST = RELEASES
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
 # The version number does not tell the two trees apart. This is the only change to the released code: a process that
@@ -31,7 +35,7 @@ _MARKER_CODE = "\nimport os as _os\n\n_os.open(__file__, _os.O_RDONLY)\n"
 
 
 class Version(StrEnum):
-    """The code that a node runs: OLD is the release, NEW is the working tree."""
+    """The code that a node runs: OLD is a release, NEW is the working tree."""
 
     OLD = "old"
     NEW = "new"
@@ -41,20 +45,20 @@ class Version(StrEnum):
         return Version.NEW if self is Version.OLD else Version.OLD
 
 
-def released_code() -> Path:
-    """Return the import root of the release, exported from git into the cache on first use.
+def released_code(release: str) -> Path:
+    """Return the import root of one of `RELEASES`, exported from git into the cache on first use.
 
     Raises RuntimeError if the repository lacks the commit.
     """
-    target = cache_directory() / f"kingbus-node-{RELEASE}"
+    target = cache_directory() / f"kingbus-node-{release}"
     with locked(target.with_suffix(".lock")):
         if target.is_dir():
             return target
-        command = ["git", "-C", str(ROOT), "archive", f"{RELEASE_COMMIT}:node"]
+        command = ["git", "-C", str(ROOT), "archive", f"{RELEASES[release]}:node"]
         export = subprocess.run(command, capture_output=True, check=False)
         if export.returncode:
             raise RuntimeError(
-                f"cannot export release {RELEASE} from git: {export.stderr.decode(errors='replace').strip()}. "
+                f"cannot export release {release} from git: {export.stderr.decode(errors='replace').strip()}. "
                 "These tests need the full history; in a shallow clone, run `git fetch --unshallow`"
             )
         partial = target.with_suffix(".partial")
@@ -69,10 +73,13 @@ def released_code() -> Path:
 class VersionedNode(NodeProcess):
     """A cluster node on loopback. A change of `version` takes effect at its next start."""
 
-    def __init__(self, source: SourceServer, directory: Path, version: Version, settings: Settings) -> None:
-        """Name the node after `directory`."""
+    def __init__(
+        self, source: SourceServer, directory: Path, version: Version, settings: Settings, release: str = LATEST
+    ) -> None:
+        """Name the node after `directory`. `release` is what it runs while `version` is OLD."""
         super().__init__(source, directory, name=directory.name, settings=settings)
         self.version = version
+        self.release = release
         self.standalone = False
 
     def __repr__(self) -> str:
@@ -85,7 +92,7 @@ class VersionedNode(NodeProcess):
         return super().configuration() | {"admin": admin}
 
     def launch(self) -> None:
-        prefix = ("env", f"PYTHONPATH={released_code()}") if self.version is Version.OLD else ()
+        prefix = ("env", f"PYTHONPATH={released_code(self.release)}") if self.version is Version.OLD else ()
         self.place = replace(self.place, command=prefix)
         super().launch()
 
@@ -93,7 +100,7 @@ class VersionedNode(NodeProcess):
         """Raise Timeout unless the core process and all its children run the code of `version`."""
 
         def versions() -> set[Version]:
-            return {_version_of(pid) for pid in (self.pid, *children(self.pid))}
+            return {_version_of(pid, self.release) for pid in (self.pid, *children(self.pid))}
 
         # A child that has just started may not have imported anything yet.
         what = f"all processes of {self!r} to run the {self.version} code"
@@ -108,8 +115,8 @@ def cluster_of(pool: Pool, source: SourceServer, nodes: list[VersionedNode]) -> 
     return cluster
 
 
-def _version_of(pid: int) -> Version:
-    marker = released_code() / _MARKER_FILE
+def _version_of(pid: int, release: str) -> Version:
+    marker = released_code(release) / _MARKER_FILE
     with suppress(FileNotFoundError, ProcessLookupError):
         for descriptor in Path(f"/proc/{pid}/fd").iterdir():
             with suppress(FileNotFoundError):
