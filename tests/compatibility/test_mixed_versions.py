@@ -55,11 +55,11 @@ def test_source_variables_survive_an_old_leader(mixed: MixedCluster) -> None:
         mixed.source.sql("SET GLOBAL auto_increment_offset = 3")
         mixed.make_leader(new)
         wait_until(lambda: offset() == 3, TIMEOUT, "the new leader to store the variables")
-    finally:
         mixed.make_leader(old)
+        mixed.check_replication()
+        assert offset() == 3
+    finally:
         mixed.source.sql("SET GLOBAL auto_increment_offset = 1")
-    mixed.check_replication()
-    assert offset() == 3
     verify_log(old)
 
 
