@@ -42,12 +42,6 @@ export KINGBUS_ADMIN={nodes}
 export KINGBUS_ADMIN_CA_FILE={directory}/{first}/peer/ca.crt
 export KINGBUS_ADMIN_TOKEN_FILE={directory}/{first}/token
 """
-# The paths are absolute, because a node resolves a relative one against its configuration file.
-_START_HERE = """\
-for host in {hosts}; do
-KINGBUS_NODE__DATA_DIR={directory}/$host/{data} kingbus node --config {directory}/$host/kingbus.yaml &
-done
-"""
 # Unlike systemctl, `&` returns before the node listens.
 _WAIT_STARTED = """\
 for node in {started}; do
@@ -148,14 +142,17 @@ def setup(
         "hosts": " ".join(hosts),
         "first": first,
         "directory": shlex.quote(str(directory.absolute())),
-        "data": parts.TRIAL_DATA,
         "install": _INSTALL,
         "nodes": ",".join(urls.values()),
         "started": " ".join(urls[host] for host in hosts),
     }
     if len(local) > 1 and len(local) == len(hosts):
         click.echo(f"{', '.join(local)} are all this machine. To try the cluster here, run:\n")
-        click.echo((_START_HERE + _CLIENT_ENV + _WAIT_STARTED + join + _STATUS).format(**values))
+        for host in hosts:
+            # A node would resolve a relative path against its configuration file.
+            home = shlex.quote(str(directory.absolute() / host))
+            click.echo(f"KINGBUS_NODE__DATA_DIR={home}/{parts.TRIAL_DATA} kingbus node --config {home}/kingbus.yaml &")
+        click.echo((_CLIENT_ENV + _WAIT_STARTED + join + _STATUS).format(**values))
         click.echo("\nThe commands below are for one machine each.")
     click.echo("Install Kingbus in /opt/kingbus on each host, then start the nodes:\n")
     single_host = not known and local == list(hosts) and len(hosts) == 1
