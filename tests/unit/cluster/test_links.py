@@ -20,6 +20,7 @@ from kingbus_node.cluster.transport.frames import Framed, Ping, Pong, encode_fra
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.links import Lane, Link, LinkError
 from kingbus_node.cluster.transport.transport import NewLink
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.messages import Append, Entry, Install, Kind, TimeoutNow
 from kingbus_node.store.durable import FileHandle, FileSlice
@@ -138,29 +139,24 @@ def test_election_timeouts_cover_ten_round_trips(
     assert election_timeout(1.0, trips, quorum, to_leader) == pytest.approx(seconds)
 
 
-def test_fair_lock_does_not_starve_a_waiter() -> None:
+def test_fair_lock_holder_cannot_overtake_a_waiter() -> None:
     lock = FairLock()
-    over = threading.Event()
-    turns = [0, 0]
+    order: list[str] = []
 
-    def greedy() -> None:
-        while not over.is_set():
-            with lock:
-                turns[0] += 1
+    def take_turn(name: str) -> None:
+        with lock:
+            order.append(name)
 
-    def patient() -> None:
-        for _ in range(200):
-            before = turns[0]
-            with lock:
-                turns[1] = max(turns[1], turns[0] - before)
-        over.set()
-
-    threads = [threading.Thread(target=greedy), threading.Thread(target=patient)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join(60)
-    assert over.is_set()
+    # A plain lock goes to its last holder unless the waiter wakes up very fast, so one round could pass by luck.
+    for _ in range(50):
+        order.clear()
+        waiter = threading.Thread(target=take_turn, args=("waiter",), daemon=True)
+        with lock:
+            waiter.start()
+            wait_until(lock._next.locked, 60, "the waiter to be next in line", interval=0.001)
+        take_turn("holder")
+        waiter.join(60)
+        assert order == ["waiter", "holder"]
 
 
 @pytest.mark.parametrize("encrypted", [False, True])
