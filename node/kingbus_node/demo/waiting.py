@@ -24,7 +24,7 @@ def wait_until(
     what: str,
     *,
     interval: float | None = None,
-    found: Callable[[], str] | None = None,
+    found: Callable[[], object] | None = None,
 ) -> T:
     """Call `condition` until it returns a true value, and return that. Raises Timeout after `timeout` seconds.
 

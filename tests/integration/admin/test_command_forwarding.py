@@ -12,13 +12,14 @@ from http import HTTPStatus
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, new_deadline, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError
 from kingbus_node.cluster.transport import transport
 from kingbus_node.cluster.transport.hello import Hello
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.util.errors import CommandRejected
@@ -67,7 +68,12 @@ def kitchens(lab: Lab) -> list[Kitchen]:
     """Return the commands of three nodes, the leader's first."""
     nodes = lab.start_cluster(3, election_timeout=6.0)  # no spurious election on a busy machine
     leader = lab.write("known to all")
-    poll_until(lambda: {node.cluster.leader for node in nodes} == {leader.name}, "all to know the leader")
+    wait_until(
+        lambda: {node.cluster.leader for node in nodes} == {leader.name},
+        TIMEOUT,
+        "all to know the leader",
+        interval=0.005,
+    )
     return [Kitchen(node) for node in sorted(nodes, key=lambda node: node is not leader)]
 
 
@@ -114,7 +120,7 @@ def test_proposal_has_unknown_outcome_after_leadership_loss(lab: Lab, kitchens: 
     with pytest.raises(NotLeaderError) as lost:
         leader_term.barrier(new_deadline())
     assert not isinstance(lost.value, OutcomeUnknownError)
-    poll_until(lambda: any(other.cluster.is_leader for other in others), "another leader")
+    wait_until(lambda: any(other.cluster.is_leader for other in others), TIMEOUT, "another leader", interval=0.005)
 
 
 def test_waiting_for_hung_leader_ends_when_leader_changes(kitchens: list[Kitchen]) -> None:
@@ -139,7 +145,7 @@ def test_command_is_rejected_without_a_leader(kitchens: list[Kitchen]) -> None:
     leader, follower, third = kitchens
     leader.node.stop()
     third.node.stop()
-    poll_until(lambda: follower.node.cluster.leader is None, "the leader to be missed")
+    wait_until(lambda: follower.node.cluster.leader is None, TIMEOUT, "the leader to be missed", interval=0.005)
     with pytest.raises(LeaderlessError, match="needs a leader, and there is none"):
         follower.forward(follower.bake, ["bread"])
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Callable
 from contextlib import closing
 
 import pymysql
@@ -69,12 +68,14 @@ def transfer(chain: ClusterChain, via: NodeProcess, *to: str) -> str:
     def known() -> set[object]:
         return {node.status(local=True)["leader"] for node in chain.cluster.nodes}
 
-    eventually(lambda: known() == {output.removesuffix(" is the leader\n")}, f"all to know that {output}", known)
+    wait_until(
+        lambda: known() == {output.removesuffix(" is the leader\n")},
+        90,
+        f"all to know that {output}",
+        interval=0.1,
+        found=known,
+    )
     return output
-
-
-def eventually(condition: Callable[[], bool], what: str, found: Callable[[], object]) -> None:
-    wait_until(condition, 90, what, interval=0.1, found=lambda: str(found()))
 
 
 def test_every_node_reports_same_members_and_leader(shared: ClusterChain) -> None:
@@ -86,7 +87,13 @@ def test_every_node_reports_same_members_and_leader(shared: ClusterChain) -> Non
                 one["connected"] and one["admin"] and one["match_index"] for one in rows(node, "members", "list")
             )
 
-        eventually(all_known, "all members to be known", lambda node=node: rows(node, "members", "list"))  # type: ignore[misc]
+        wait_until(
+            all_known,
+            90,
+            "all members to be known",
+            interval=0.1,
+            found=lambda node=node: rows(node, "members", "list"),
+        )
         members = rows(node, "members", "list")
         assert [one["name"] for one in members if one["role"] == "leader"] == [leader.name]
         assert {one["name"]: one["address"] for one in members} == {
@@ -100,13 +107,21 @@ def test_every_node_reports_same_members_and_leader(shared: ClusterChain) -> Non
             assert isinstance(found, dict)
             return found["leader"], found["admin"]
 
-        eventually(lambda shown=shown, wanted=wanted: shown() == wanted, f"the leader to be {wanted}", shown)  # type: ignore[misc]
+        wait_until(
+            lambda shown=shown, wanted=wanted: shown() == wanted,
+            90,
+            f"the leader to be {wanted}",
+            interval=0.1,
+            found=shown,
+        )
 
         def source(node: NodeProcess = node) -> object:
             """Return the source state, which is incomplete if the leader does not respond in time."""
             return part(node, "source", "status")["state"]
 
-        eventually(lambda source=source: source() == "connected", "the source to be connected", source)  # type: ignore[misc]
+        wait_until(
+            lambda source=source: source() == "connected", 90, "the source to be connected", interval=0.1, found=source
+        )
 
 
 def test_leader_transfer_through_a_follower(shared: ClusterChain) -> None:
@@ -144,13 +159,19 @@ def test_any_node_lists_and_kills_replicas_of_all_nodes(shared: ClusterChain) ->
         assert done.returncode == 0 or f"no connected replica '{victim}'" in done.stderr, done.stderr
         return done.returncode == 0
 
-    eventually(killed, "the replica to be killed", listed)
+    wait_until(killed, 90, "the replica to be killed", interval=0.1, found=listed)
 
     def back() -> bool:
         now = {row["id"]: row["connection"] for row in rows(leader, "replicas", "list")}
         return now.get(victim) not in (None, before[victim]) and len(now) == 2
 
-    eventually(back, "the replica to be back on another connection", lambda: rows(leader, "replicas", "list"))
+    wait_until(
+        back,
+        90,
+        "the replica to be back on another connection",
+        interval=0.1,
+        found=lambda: rows(leader, "replicas", "list"),
+    )
     shared.workload.small()
     shared.converge(*replicas.values())
 
@@ -176,7 +197,13 @@ def test_binlogs_are_purged_by_sql_on_any_node(shared: ClusterChain) -> None:
         query(follower, f"PURGE BINARY LOGS TO '{files[1]}'")
         return str(query(follower, "SHOW BINARY LOGS")[0][0]) == files[1]
 
-    eventually(purged, "the purge to take effect where it was asked for", lambda: query(follower, "SHOW BINARY LOGS"))
+    wait_until(
+        purged,
+        90,
+        "the purge to take effect where it was asked for",
+        interval=0.1,
+        found=lambda: query(follower, "SHOW BINARY LOGS"),
+    )
     assert str(query(shared.leader, "SHOW BINARY LOGS")[0][0]) == files[1]
     query(follower, "PURGE BINARY LOGS BEFORE '2000-01-01'")
     for node in (follower, shared.leader):
@@ -188,7 +215,9 @@ def test_binlogs_are_purged_by_sql_on_any_node(shared: ClusterChain) -> None:
         query(follower, "PURGE BINARY LOGS BEFORE NOW() + INTERVAL 1 DAY")
         return [str(row[0]) for row in query(follower, "SHOW BINARY LOGS")] == files[-1:]
 
-    eventually(all_purged, "all but the last file to go", lambda: query(follower, "SHOW BINARY LOGS"))
+    wait_until(
+        all_purged, 90, "all but the last file to go", interval=0.1, found=lambda: query(follower, "SHOW BINARY LOGS")
+    )
 
 
 def source_status(node: NodeProcess) -> dict[str, object]:
@@ -215,7 +244,13 @@ def test_show_replica_status_is_the_same_on_every_node(shared: ClusterChain) -> 
             status["Executed_Gtid_Set"] = str(status["Executed_Gtid_Set"]).replace("\n", "")
             return {name: status[name] for name in wanted}
 
-        eventually(lambda reported=reported: reported() == wanted, f"{node.name} to tell {wanted}", reported)  # type: ignore[misc]
+        wait_until(
+            lambda reported=reported: reported() == wanted,
+            90,
+            f"{node.name} to tell {wanted}",
+            interval=0.1,
+            found=reported,
+        )
 
 
 def test_stopped_source_stays_stopped_after_leader_change(shared: ClusterChain) -> None:
@@ -228,17 +263,23 @@ def test_stopped_source_stays_stopped_after_leader_change(shared: ClusterChain) 
         """The source reader stops shortly after the command returns."""
         return part(via, "status", "source", "show")["state"]
 
-    eventually(lambda: state() == "stopped", "the source to be stopped", state)
+    wait_until(lambda: state() == "stopped", 90, "the source to be stopped", interval=0.1, found=state)
     before = executed_gtids(shared.source)
     shared.workload.small()
     transfer(shared, via)
-    eventually(lambda: state() == "stopped", "the source to be stopped", state)
+    wait_until(lambda: state() == "stopped", 90, "the source to be stopped", interval=0.1, found=state)
     assert {node.executed_gtids() for node in shared.cluster.nodes} == {before}
 
     def running() -> dict[str, str]:
         return {node.name: str(source_status(node)["Replica_IO_Running"]) for node in shared.cluster.nodes}
 
-    eventually(lambda: set(running().values()) == {"No"}, "every node to tell that the source is stopped", running)
+    wait_until(
+        lambda: set(running().values()) == {"No"},
+        90,
+        "every node to tell that the source is stopped",
+        interval=0.1,
+        found=running,
+    )
     kingbus(via, "source", "start")
     shared.settle()
 
@@ -253,7 +294,13 @@ def test_source_settings_survive_leader_change(shared: ClusterChain) -> None:
         now = part(via, "settings", "source", "show")
         return now["retry"], now["semi_sync"]
 
-    eventually(lambda: settings() == ({"initial": 0.05, "max": 2.0}, False), "the settings to be those", settings)
+    wait_until(
+        lambda: settings() == ({"initial": 0.05, "max": 2.0}, False),
+        90,
+        "the settings to be those",
+        interval=0.1,
+        found=settings,
+    )
     refused = run(via, "source", "set", "--retry-max", "soon")
     assert refused.returncode == 1
     assert "source.retry.max: 'soon': expected a duration" in refused.stderr
@@ -295,16 +342,25 @@ def test_source_switch_needs_force_if_server_lacks_transactions(pool: Pool) -> N
             """Return the source's endpoint, which may be missing if the leader does not respond in time."""
             return part(node, "source", "status")["endpoint"]
 
-        eventually(lambda endpoint=endpoint: endpoint() == there, f"{node.name} to name {there}", endpoint)  # type: ignore[misc]
+        wait_until(
+            lambda endpoint=endpoint: endpoint() == there,
+            90,
+            f"{node.name} to name {there}",
+            interval=0.1,
+            found=endpoint,
+        )
 
     unrelated.sql("CREATE DATABASE of_the_stranger")
     kingbus(via, "source", "switch", f"127.0.0.1:{unrelated.port}", "--force")
     settings = part(via, "settings", "source", "show")
     assert uuid in str(settings["accept_missing"])
-    eventually(
-        lambda: text(unrelated.value("SELECT @@server_uuid")) in via.executed_gtids(), "the stranger's transactions",
-        lambda: json_output(via, "source", "show"),
-    )  # fmt: skip
+    wait_until(
+        lambda: text(unrelated.value("SELECT @@server_uuid")) in via.executed_gtids(),
+        90,
+        "the stranger's transactions",
+        interval=0.1,
+        found=lambda: json_output(via, "source", "show"),
+    )
 
 
 def promote(replica: Server) -> None:
@@ -328,13 +384,19 @@ def test_member_is_added_and_removed_under_load(pool: Pool) -> None:
         def votes() -> bool:
             return {row["name"]: row["role"] for row in rows(via, "members", "list")}.get("node-4") == "follower"
 
-        eventually(votes, "node-4 to vote", lambda: rows(via, "members", "list"))
+        wait_until(votes, 90, "node-4 to vote", interval=0.1, found=lambda: rows(via, "members", "list"))
         refused = run(via, "members", "add", f"127.0.0.1:{joining.raft_port}")
         assert refused.returncode == 1
         assert "member" in refused.stderr
     chain.settle()
     kingbus(via, "members", "remove", "node-4")
-    eventually(lambda: len(rows(via, "members", "list")) == 3, "three members", lambda: rows(via, "members", "list"))
+    wait_until(
+        lambda: len(rows(via, "members", "list")) == 3,
+        90,
+        "three members",
+        interval=0.1,
+        found=lambda: rows(via, "members", "list"),
+    )
     joining.kill()
     chain.cluster.nodes.remove(joining)
     chain.workload.small()

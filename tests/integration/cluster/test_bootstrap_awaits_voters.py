@@ -6,9 +6,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, new_deadline, poll_until
+from support.clusters.lab import TIMEOUT, Lab, new_deadline
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ChangeRefusedError
 
 
@@ -47,4 +48,9 @@ def test_repeated_bootstrap_lowers_expected_voters(lab: Lab) -> None:
         == bootstrapped
     )
     assert cluster.expected_voters == 0
-    poll_until(lambda: terms == [None, cluster.leader_term()], "who leads knows that the work can begin")
+    wait_until(
+        lambda: terms == [None, cluster.leader_term()],
+        TIMEOUT,
+        "who leads knows that the work can begin",
+        interval=0.005,
+    )

@@ -15,10 +15,11 @@ from pathlib import Path
 
 import pytest
 from support.clusters.founders import create_founder
-from support.clusters.lab import contents, notes, poll_until
+from support.clusters.lab import TIMEOUT, contents, notes
 from support.paths import TESTS
 
 from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 
@@ -98,7 +99,7 @@ class Trio:
         """Wait for `count` more commits, and return the member that reported most of them: the leader."""
         before = {member.name: len(member.committed) for member in self.members}
         goal = self.count() + count
-        poll_until(lambda: self.count() >= goal, f"{count} more commits")
+        wait_until(lambda: self.count() >= goal, TIMEOUT, f"{count} more commits", interval=0.005)
         return max(self.members, key=lambda member: len(member.committed) - before[member.name])
 
 
@@ -123,7 +124,12 @@ def test_committed_entries_survive_kills_and_pauses(trio: Trio) -> None:
         if kind == "frozen leader":  # it resumes believing that it is still the leader
             os.kill(leader.process.pid, signal.SIGSTOP)
             before = sum(len(member.committed) for member in others)
-            poll_until(lambda b=before, o=others: sum(len(m.committed) for m in o) > b, "another one leads")  # type: ignore[misc]
+            wait_until(
+                lambda b=before, o=others: sum(len(m.committed) for m in o) > b,
+                TIMEOUT,
+                "another one leads",
+                interval=0.005,
+            )
             os.kill(leader.process.pid, signal.SIGCONT)
             continue
         victims = {"leader": [leader], "follower": [rng.choice(others)], "all": trio.members}[kind]

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 from support.clusters.disk_faults import LONG_ELECTION_TIMEOUT, FaultyDisks
-from support.clusters.lab import Lab, new_deadline, note, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, new_deadline, note, notes
 
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ConsensusFailedError
 from kingbus_node.raft.leadership import Leadership
 
@@ -32,17 +33,17 @@ def test_leader_with_hung_disk_transfers_leadership(lab: Lab, disks: FaultyDisks
     released = disks.hang(leader)
     try:
         leader.cluster.leader_term().propose([note("while it hangs")])
-        poll_until(lambda: not leader.cluster.is_leader, "it hands over")
+        wait_until(lambda: not leader.cluster.is_leader, TIMEOUT, "it hands over", interval=0.005)
         new = lab.write("after")
         assert new is not leader
         match = re.search(r"fsync has been running for more than ([\d.]+) s", leader.cluster.suspended or "")
         assert match
         assert float(match[1]) >= 0.5, "or its election timeout, which grows with round trips"
         assert leader.cluster.commit_index < new.cluster.commit_index, "it shows only what is on its own disk"
-        poll_until(lambda: leader.cluster.has_quorum_contact, "it follows the new leader")
+        wait_until(lambda: leader.cluster.has_quorum_contact, TIMEOUT, "it follows the new leader", interval=0.005)
     finally:
         released.set()
-    poll_until(lambda: leader.cluster.suspended is None, "it may lead again")
+    wait_until(lambda: leader.cluster.suspended is None, TIMEOUT, "it may lead again", interval=0.005)
     lab.check_equal()
     assert notes(leader.log) == ["before", "while it hangs", "after"]
 
@@ -71,8 +72,8 @@ def test_node_with_failed_disk_stops_and_peers_continue(lab: Lab, disks: FaultyD
     leader.cluster.add_term_listener(terms.append)
     disks.fail(leader)
     leader.cluster.leader_term().propose([note("on its way")])
-    poll_until(lambda: leader.cluster.failure is not None, "the failure is told")
-    poll_until(lambda: terms[-1:] == [None], "and that it does not lead")
+    wait_until(lambda: leader.cluster.failure is not None, TIMEOUT, "the failure is told", interval=0.005)
+    wait_until(lambda: terms[-1:] == [None], TIMEOUT, "and that it does not lead", interval=0.005)
     assert not leader.cluster.has_quorum_contact
     with pytest.raises(ConsensusFailedError, match="the disk is broken"):
         leader.cluster.leader_term().propose([note("too late")])
@@ -89,13 +90,13 @@ def test_leader_with_full_disk_is_suspended_until_space_is_free(lab: Lab, monkey
     journal = leader.cluster._journal
     monkeypatch.setattr(type(journal), "unwritable_reason", property(lambda self: reason if self is journal else None))
     monkeypatch.setattr(type(journal), "writable", property(lambda self: self is not journal))
-    poll_until(lambda: not leader.cluster.is_leader, "it hands over")
+    wait_until(lambda: not leader.cluster.is_leader, TIMEOUT, "it hands over", interval=0.005)
     new = lab.write("after")
     assert new is not leader
     assert leader.cluster.suspended == reason
     assert leader.log.last_index < new.log.last_index, "it takes nothing more"
     monkeypatch.undo()
-    poll_until(lambda: leader.cluster.suspended is None, "there is room again")
+    wait_until(lambda: leader.cluster.suspended is None, TIMEOUT, "there is room again", interval=0.005)
     lab.check_equal()
 
 
@@ -105,7 +106,7 @@ def test_single_node_with_full_disk_waits_for_space(lab: Lab, monkeypatch: pytes
     journal = node.cluster._journal
     monkeypatch.setattr(type(journal), "unwritable_reason", property(lambda _: "full"))
     monkeypatch.setattr(type(journal), "writable", property(lambda _: False))
-    poll_until(lambda: not node.cluster.is_leader, "it stops leading")
+    wait_until(lambda: not node.cluster.is_leader, TIMEOUT, "it stops leading", interval=0.005)
     assert node.cluster.suspended == "full"
     assert node.cluster.failure is None
     monkeypatch.undo()
@@ -124,9 +125,11 @@ def test_corrupt_unreplicated_entry_does_not_stop_cluster(lab: Lab, monkeypatch:
     monkeypatch.setattr(Leadership, "quorum_lacks_space", lambda _: False)  # so that the leader sends it nothing
     leadership = leader.cluster._raft.leadership
     assert leadership is not None
-    poll_until(lambda: leadership.progress[follower.address].full, "the other one to take nothing")
+    wait_until(
+        lambda: leadership.progress[follower.address].full, TIMEOUT, "the other one to take nothing", interval=0.005
+    )
     index = leader.cluster.leader_term().propose([note("nobody else has it", 4000)])
-    poll_until(lambda: leader.log.durable_index >= index, "it is on the leader's disk")
+    wait_until(lambda: leader.log.durable_index >= index, TIMEOUT, "it is on the leader's disk", interval=0.005)
     file, (place, *_) = leader.log.locate_entries(index, index, 1)
     with file.path.open("r+b") as damaged:
         damaged.seek(place.offset + place.size - 1)
@@ -158,6 +161,8 @@ def test_corrupt_tail_suspension_ends_once_index_is_committed(lab: Lab) -> None:
     leader = lab.write("before")
     journal = leader.cluster._journal
     journal.corrupt_tail = leader.log.last_index + 1
-    poll_until(lambda: "is corrupt" in str(leader.cluster.suspended), "it says why it does not lead")
+    wait_until(
+        lambda: "is corrupt" in str(leader.cluster.suspended), TIMEOUT, "it says why it does not lead", interval=0.005
+    )
     lab.write("after")
-    poll_until(lambda: leader.cluster.suspended is None, "it may lead again")
+    wait_until(lambda: leader.cluster.suspended is None, TIMEOUT, "it may lead again", interval=0.005)

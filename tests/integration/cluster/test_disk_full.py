@@ -10,8 +10,9 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, note, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, note, notes
 
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ConsensusError
 
 ELECTION_TIMEOUT = 6.0
@@ -74,12 +75,14 @@ def test_leader_transfers_leadership_on_enospc_and_recovers(lab: Lab, room: Full
         new = lab.write("while it is full")
         assert new is not leader
         # The reason is reported intermittently, for one second after each failed write.
-        poll_until(lambda: "is full" in str(leader.cluster.suspended), "it says why it does not lead")
+        wait_until(
+            lambda: "is full" in str(leader.cluster.suspended), TIMEOUT, "it says why it does not lead", interval=0.005
+        )
         assert leader.cluster.failure is None
         assert room.refused > 0
     finally:
         room.free(leader)
-    poll_until(lambda: leader.cluster.suspended is None, "it may lead again")
+    wait_until(lambda: leader.cluster.suspended is None, TIMEOUT, "it may lead again", interval=0.005)
     lab.write("after")
     lab.check_equal()
     assert notes(leader.log) == ["before", "while it is full", "after"]
@@ -94,7 +97,7 @@ def test_follower_acknowledges_nothing_on_enospc_and_catches_up(lab: Lab, room: 
         texts = [f"entry {number}" for number in range(20)]
         for text in texts:
             lab.write(text)
-        poll_until(lambda: room.refused > 0, "it was refused")
+        wait_until(lambda: room.refused > 0, TIMEOUT, "it was refused", interval=0.005)
         assert follower.log.last_index < leader.log.last_index
         assert follower.cluster.failure is None
     finally:
@@ -112,7 +115,7 @@ def test_no_leader_while_all_disks_are_full(lab: Lab, room: FullDisks) -> None:
     try:
         with pytest.raises(ConsensusError):  # once it has stepped down
             leader.cluster.leader_term().propose([note("refused")])
-        poll_until(lambda: not any(node.cluster.is_leader for node in nodes), "nobody leads")
+        wait_until(lambda: not any(node.cluster.is_leader for node in nodes), TIMEOUT, "nobody leads", interval=0.005)
     finally:
         for node in nodes:
             room.free(node)
@@ -131,12 +134,12 @@ def test_fsync_is_retried_after_quota_error(lab: Lab, room: FullDisks, count: in
     room.fill(leader, syncs=True)
     try:
         index = leader.cluster.leader_term().propose([note("on its way")])
-        poll_until(lambda: room.refused > 2, "the sync is tried again and again")
+        wait_until(lambda: room.refused > 2, TIMEOUT, "the sync is tried again and again", interval=0.005)
         assert leader.log.durable_index < index
         assert leader.cluster.failure is None
     finally:
         room.free(leader)
-    poll_until(lambda: leader.log.durable_index >= index, "it is durable")
+    wait_until(lambda: leader.log.durable_index >= index, TIMEOUT, "it is durable", interval=0.005)
     lab.write("after")
     lab.check_equal()
     assert notes(leader.log) == ["before", "on its way", "after"]
@@ -182,11 +185,11 @@ def test_single_node_resumes_after_its_disk_fills_up(tmp_path: Path, room: FullD
                         fill(node)
                 return node.cluster.suspended is not None
 
-            poll_until(stopped, "it stops")
+            wait_until(stopped, TIMEOUT, "it stops", interval=0.005)
             assert node.cluster.failure is None
             (mount_point / "ballast").unlink(missing_ok=True)
             room.free(node)
-            poll_until(lambda: node.cluster.suspended is None, "there is room")
+            wait_until(lambda: node.cluster.suspended is None, TIMEOUT, "there is room", interval=0.005)
             lab.write("after")
             found = notes(node.log)
             assert found[:written] == [f"entry {number}" for number in range(written)]

@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, new_deadline, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, new_deadline, notes
 
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ChangeRefusedError
 
 
@@ -41,9 +42,13 @@ def test_node_added_to_another_cluster_is_suspended(lab: Lab) -> None:
     first.cluster.bootstrap(cluster_id="theirs", deadline=new_deadline())
     first.cluster.add_member(second.name, second.address, role="learner", deadline=new_deadline())
 
-    poll_until(lambda: second.cluster.cluster_id == "theirs", "it has come into the other cluster")
+    wait_until(
+        lambda: second.cluster.cluster_id == "theirs", TIMEOUT, "it has come into the other cluster", interval=0.005
+    )
 
-    poll_until(lambda: second.cluster.suspended is not None, "it knows that it has no say there")
+    wait_until(
+        lambda: second.cluster.suspended is not None, TIMEOUT, "it knows that it has no say there", interval=0.005
+    )
     assert second.cluster.ineligible_reason == second.cluster.suspended
     with pytest.raises(ChangeRefusedError, match="this data directory belongs to cluster theirs"):
         second.cluster.force_new_cluster(deadline=new_deadline())
@@ -63,8 +68,11 @@ def test_force_new_cluster_beside_original_needs_another_namespace(lab: Lab, hos
     shutil.copytree(others[1].directory, copy.directory)
     copy.start()
     members = {first.address, others[0].address}
-    poll_until(
-        lambda: members <= {m.address for m in copy.cluster.members() if m.reachable}, "it reaches the originals"
+    wait_until(
+        lambda: members <= {m.address for m in copy.cluster.members() if m.reachable},
+        TIMEOUT,
+        "it reaches the originals",
+        interval=0.005,
     )
 
     if not goes_on:

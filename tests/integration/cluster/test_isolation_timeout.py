@@ -9,9 +9,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node
 
 from kingbus_node.cluster.transport.links import Link
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.read_lease import ReadLease
 
 ISOLATION = 3.0
@@ -36,7 +37,9 @@ def read_lease_on(node: Node) -> Iterator[tuple[ReadLease, ContactRecorder]]:
     read_lease = ReadLease(node.cluster, recorder, ISOLATION)
     read_lease.start()
     try:
-        poll_until(lambda: read_lease.unready_reason() is None, "the node to be level with a quorum")
+        wait_until(
+            lambda: read_lease.unready_reason() is None, TIMEOUT, "the node to be level with a quorum", interval=0.005
+        )
         yield read_lease, recorder
     finally:
         read_lease.stop()
@@ -50,7 +53,12 @@ def test_long_round_trips_do_not_extend_isolation_timeout(
     monkeypatch.setattr(Link, "add_round_trip", lambda link, _: measured(link, ROUND_TRIP))
     with Lab(tmp_path) as lab:
         nodes = lab.start_cluster(size, election_timeout=1.0)
-        poll_until(lambda: all(n.cluster._raft.settings.election_timeout >= 2.9 for n in nodes), "timeouts to grow")
+        wait_until(
+            lambda: all(n.cluster._raft.settings.election_timeout >= 2.9 for n in nodes),
+            TIMEOUT,
+            "timeouts to grow",
+            interval=0.005,
+        )
         assert max(n.cluster._raft.settings.heartbeat_interval for n in nodes) < 0.2, "they come as often as before"
         lab.write("x")
         leader = lab.leader()
@@ -59,10 +67,12 @@ def test_long_round_trips_do_not_extend_isolation_timeout(
         with read_lease_on(follower) as (read_lease, recorder):
             lab.network.partition([n.address for n in isolated], [n.address for n in nodes if n not in isolated])
             partition_time = time.monotonic()
-            poll_until(
+            wait_until(
                 lambda: read_lease.unready_reason() is not None and not follower.cluster.has_quorum_contact,
+                TIMEOUT,
                 "the fence to close",
+                interval=0.005,
             )
             assert recorder.times[-1] <= partition_time, "it has counted from later than it was cut off"
             lab.network.heal()
-            poll_until(lambda: read_lease.unready_reason() is None, "the node to serve again")
+            wait_until(lambda: read_lease.unready_reason() is None, TIMEOUT, "the node to serve again", interval=0.005)

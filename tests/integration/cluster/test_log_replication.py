@@ -8,11 +8,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, contents, new_deadline, note, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, contents, new_deadline, note, notes
 from unit.store.samples import Source, executed
 
 from kingbus_node.cluster.journal import Draft
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
@@ -38,12 +39,19 @@ def test_three_nodes_hold_the_same_log(lab: Lab) -> None:
     for node in lab.running_nodes():
         assert notes(node.log) == texts
         assert node.cluster.term == leader.cluster.term
-        poll_until(
+        wait_until(
             lambda cluster=node.cluster: cluster.leader == leader.name and cluster.has_quorum_contact,
+            TIMEOUT,
             "it knows the leader by name",
-        )  # type: ignore[misc]
+            interval=0.005,
+        )
         # The leader may append a member's name meanwhile, and commits that entry by itself.
-        poll_until(lambda log=node.log: log.visible_index == log.last_index, "all that is there can be read")  # type: ignore[misc]
+        wait_until(
+            lambda log=node.log: log.visible_index == log.last_index,
+            TIMEOUT,
+            "all that is there can be read",
+            interval=0.005,
+        )
     follower = next(node for node in lab.running_nodes() if node is not leader)
     with pytest.raises(NotLeaderError) as refused:
         follower.cluster.leader_term().propose([note("not here")])
@@ -57,10 +65,13 @@ def test_one_node_commits_alone(lab: Lab) -> None:
     node.cluster.add_term_listener(seen.append)
     node.cluster.add_commit_listener(commits.append)
     lab.write("alone")
-    poll_until(
-        lambda: seen in ([node.cluster.leader_term()], [None, node.cluster.leader_term()]), "its reign is told, once"
+    wait_until(
+        lambda: seen in ([node.cluster.leader_term()], [None, node.cluster.leader_term()]),
+        TIMEOUT,
+        "its reign is told, once",
+        interval=0.005,
     )
-    poll_until(lambda: commits[-1:] == [node.log.commit_index], "the commit is told")
+    wait_until(lambda: commits[-1:] == [node.log.commit_index], TIMEOUT, "the commit is told", interval=0.005)
     node.stop()
     assert seen[-1] is None
     with pytest.raises(ConsensusClosedError):
@@ -94,7 +105,7 @@ def test_leader_without_quorum_commits_nothing_and_steps_down(lab: Lab) -> None:
     with pytest.raises(NotLeaderError):
         leader_term.wait_committed(lost, new_deadline())
     assert not leader.cluster.is_leader
-    poll_until(lambda: not leader.cluster.has_quorum_contact, "the loss of contact")
+    wait_until(lambda: not leader.cluster.has_quorum_contact, TIMEOUT, "the loss of contact", interval=0.005)
     new = lab.leader(others)
     index = new.cluster.leader_term().propose([note("the others")])
     assert new.cluster.leader_term().wait_committed(index, new_deadline())
@@ -106,7 +117,7 @@ def test_leader_without_quorum_commits_nothing_and_steps_down(lab: Lab) -> None:
     assert notes(leader.log) == ["together", "the others", "together again"]
     with pytest.raises(NotLeaderError):
         leader_term.wait_committed(lost, new_deadline())  # another entry is committed at that index
-    poll_until(lambda: leader.cluster.has_quorum_contact, "contact")
+    wait_until(lambda: leader.cluster.has_quorum_contact, TIMEOUT, "contact", interval=0.005)
 
 
 def test_rejoining_node_does_not_disrupt_leader(lab: Lab) -> None:
@@ -114,11 +125,11 @@ def test_rejoining_node_does_not_disrupt_leader(lab: Lab) -> None:
     leader = lab.write("before")
     outsider = next(node for node in nodes if node is not leader)
     lab.network.partition([outsider.address], [node.address for node in nodes if node is not outsider])
-    poll_until(lambda: not outsider.cluster.has_quorum_contact, "the outsider notices")
+    wait_until(lambda: not outsider.cluster.has_quorum_contact, TIMEOUT, "the outsider notices", interval=0.005)
     lab.write("without it")
     term = leader.cluster.term
     lab.network.heal()
-    poll_until(lambda: outsider.cluster.has_quorum_contact, "the outsider is back")
+    wait_until(lambda: outsider.cluster.has_quorum_contact, TIMEOUT, "the outsider is back", interval=0.005)
     lab.settle()
     assert leader.cluster.is_leader
     assert leader.cluster.term == outsider.cluster.term == term
@@ -141,7 +152,9 @@ def test_cut_peer_connections_lose_no_entries(lab: Lab) -> None:
     try:
         for number in range(30):
             goal = len(written) + 3
-            poll_until(lambda goal=goal: len(written) >= goal or not worker.is_alive(), "writes go on")  # type: ignore[misc]
+            wait_until(
+                lambda goal=goal: len(written) >= goal or not worker.is_alive(), TIMEOUT, "writes go on", interval=0.005
+            )
             assert worker.is_alive()
             lab.network.cut(nodes[number % 3].address)
     finally:
@@ -178,9 +191,9 @@ def test_proposal_from_old_term_is_refused_after_reelection(lab: Lab) -> None:
     other = next(node for node in nodes if node is not leader)
     lab.settle()
     leader.cluster.transfer(other.name, new_deadline())
-    poll_until(lambda: other.ready, "the other one to lead")
+    wait_until(lambda: other.ready, TIMEOUT, "the other one to lead", interval=0.005)
     other.cluster.transfer(leader.name, new_deadline())
-    poll_until(lambda: leader.cluster.is_leader, "the first to lead again")
+    wait_until(lambda: leader.cluster.is_leader, TIMEOUT, "the first to lead again", interval=0.005)
     with pytest.raises(NotLeaderError):
         leader_term.offer([Draft(note("late"))])
     lab.write("last")
@@ -191,14 +204,14 @@ def test_suspended_leader_transfers_leadership_until_resumed(lab: Lab) -> None:
     lab.start_cluster(3)
     old = lab.write("before")
     old.cluster.suspend("its disk is full")
-    poll_until(lambda: not old.cluster.is_leader, "it hands over")
+    wait_until(lambda: not old.cluster.is_leader, TIMEOUT, "it hands over", interval=0.005)
     assert old.cluster.suspended == "its disk is full"
     new = lab.write("after")
     assert new is not old
     with pytest.raises((ChangeRefusedError, NotLeaderError)):
         new.cluster.transfer(old.name, new_deadline())
     old.cluster.suspend(None)
-    poll_until(lambda: old.cluster.suspended is None, "it may lead again")
+    wait_until(lambda: old.cluster.suspended is None, TIMEOUT, "it may lead again", interval=0.005)
     leader = lab.write("ready")
     if leader is not old:
         assert leader.cluster.transfer(old.name, new_deadline()) == old.name
@@ -210,17 +223,26 @@ def test_leadership_follows_priority_and_avoids_witness(lab: Lab) -> None:
     for address in addresses:
         lab.add(address, addresses, priority=priorities[address], election_timeout=0.3).start()
     preferred = lab.nodes[addresses[0]]
-    poll_until(lambda: preferred.cluster.is_leader, "leadership drifts to the highest priority")
+    wait_until(
+        lambda: preferred.cluster.is_leader, TIMEOUT, "leadership drifts to the highest priority", interval=0.005
+    )
     lab.write("written down")
-    poll_until(
+    wait_until(
         lambda: (
             {m.name: (m.role, m.priority) for m in lab.nodes[addresses[1]].cluster.members()}
             == {"node-1": ("voter", 5), "node-2": ("voter", 0), "node-3": ("witness", -1)}
         ),
+        TIMEOUT,
         "everybody knows names and priorities",
+        interval=0.005,
     )
     preferred.stop()
-    poll_until(lambda: lab.nodes[addresses[1]].cluster.is_leader, "a witness leads only until somebody else can")
+    wait_until(
+        lambda: lab.nodes[addresses[1]].cluster.is_leader,
+        TIMEOUT,
+        "a witness leads only until somebody else can",
+        interval=0.005,
+    )
 
 
 def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
@@ -229,7 +251,7 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     joining = [lab.add(lab.network.add_proxy()).start() for _ in range(2)]
     for node in joining:
         first.cluster.add_member(node.name, node.address, deadline=new_deadline())
-    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
+    wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "both vote", interval=0.005)
     lab.write("together")
     lab.check_equal()
     assert [m.role for m in joining[1].cluster.members()] == ["voter"] * 3
@@ -244,7 +266,7 @@ def test_a_cluster_grows_from_one_to_three_and_shrinks_to_two(lab: Lab) -> None:
     term = remaining.cluster.term
     index = remaining.cluster.leader_term().propose([note("without the first")])
     assert remaining.cluster.leader_term().wait_committed(index, new_deadline())
-    poll_until(lambda: not first.cluster.has_quorum_contact, "the removed node notices")
+    wait_until(lambda: not first.cluster.has_quorum_contact, TIMEOUT, "the removed node notices", interval=0.005)
     assert remaining.cluster.term == term, "the removed node disturbs nobody"
     first.stop()
     lab.check_equal()
@@ -264,7 +286,7 @@ def test_node_with_wiped_data_directory_becomes_voter_again(lab: Lab) -> None:
         status = {m.address: m for m in lab.leader().cluster.members()}[victim.address]
         return bool(status.role == "voter" and status.admitted)
 
-    poll_until(back, "it votes again")
+    wait_until(back, TIMEOUT, "it votes again", interval=0.005)
     lab.write("after")
     lab.check_equal()
 
@@ -285,7 +307,12 @@ def test_node_added_after_purge_starts_at_oldest_file(lab: Lab) -> None:
     address = lab.network.add_proxy()
     node = lab.add(address).start()
     leader.cluster.add_member(node.name, address, deadline=new_deadline())
-    poll_until(lambda: [m.match for m in leader.cluster.members()] == [leader.log.last_index] * 2, "it has caught up")
+    wait_until(
+        lambda: [m.match for m in leader.cluster.members()] == [leader.log.last_index] * 2,
+        TIMEOUT,
+        "it has caught up",
+        interval=0.005,
+    )
     leader.cluster.leader_term().propose([source.file(), source.transaction()])
     lab.settle()
     assert str(node.log.state.executed) == executed(101) == str(leader.log.state.executed)
@@ -348,14 +375,18 @@ def test_closing_ends_all_threads(lab: Lab) -> None:
     def names() -> set[str]:
         return {t.name for t in threading.enumerate() if t.name.startswith(("raft", "log-sync"))}
 
-    poll_until(lambda: names() == set(), "a thread that has nothing left to do is gone a moment later")
+    wait_until(
+        lambda: names() == set(), TIMEOUT, "a thread that has nothing left to do is gone a moment later", interval=0.005
+    )
 
 
 def test_node_info_reaches_peers(lab: Lab) -> None:
     nodes = lab.start_cluster(2, info={"admin": "10.0.0.1:8080"})
     lab.write("start")
     first, second = nodes
-    poll_until(lambda: first.cluster.info_of(second.name) == {"admin": "10.0.0.1:8080"}, "it is told")
+    wait_until(
+        lambda: first.cluster.info_of(second.name) == {"admin": "10.0.0.1:8080"}, TIMEOUT, "it is told", interval=0.005
+    )
     assert first.cluster.address_of(second.name) == second.address
     assert first.cluster.info_of("nobody") == {}
 

@@ -9,11 +9,12 @@ from pathlib import Path
 from typing import BinaryIO
 
 import pytest
-from support.clusters.lab import Lab, Node, new_deadline, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline
 from unit.store.samples import Source
 
 from kingbus_node.cluster import log_transfer
 from kingbus_node.cluster.log_transfer import CopyProgress, SegmentServer
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.reader import LogReader
@@ -72,11 +73,13 @@ class SegmentedCluster:
         leader = self.leader
         # The leader may append a member's name or role at any time. A segment that was replicated as entries records
         # different sync points, but has the same length.
-        poll_until(
+        wait_until(
             lambda: segment_offers(node.log) == segment_offers(leader.log),
+            TIMEOUT,
             "segments of the same entries and the same lengths",
+            interval=0.005,
         )
-        poll_until(lambda: node.log.state == leader.log.state, "the same state")
+        wait_until(lambda: node.log.state == leader.log.state, TIMEOUT, "the same state", interval=0.005)
         views = [LogReader(one.directory) for one in (node, leader)]
         assert len({tuple(view.files()) for view in views}) == 1
         assert len({str(view.purged()) for view in views}) == 1
@@ -107,7 +110,12 @@ def test_a_wiped_node_copies_the_log(lab: Lab, caplog: pytest.LogCaptureFixture,
     cluster.assert_same_files(node)
     assert copies(caplog) == 1
     assert node.log.first_index == cluster.leader.log.first_index
-    poll_until(lambda: all(m.role == "voter" for m in cluster.leader.cluster.members()), "it votes again")
+    wait_until(
+        lambda: all(m.role == "voter" for m in cluster.leader.cluster.members()),
+        TIMEOUT,
+        "it votes again",
+        interval=0.005,
+    )
     node.stop()
     node.start()
     cluster.write_files(1)
@@ -122,7 +130,7 @@ def test_a_new_node_joins_after_purges(lab: Lab, caplog: pytest.LogCaptureFixtur
     node = lab.add(address, copy_behind=10, election_timeout=ELECTION_TIMEOUT).start()
     cluster.leader.cluster.add_member(node.name, address, deadline=new_deadline())
     cluster.write_files(1)
-    poll_until(lambda: node.log.last_index > 0, "it has a log")
+    wait_until(lambda: node.log.last_index > 0, TIMEOUT, "it has a log", interval=0.005)
     cluster.assert_same_files(node)
     assert copies(caplog) == 1
 
@@ -155,7 +163,7 @@ def test_interrupted_copy_resumes(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> 
         return bool(seen)
 
     node.start()
-    poll_until(under_way, "a part is copied")
+    wait_until(under_way, TIMEOUT, "a part is copied", interval=0.005)
     assert seen[0].done_bytes < seen[0].total_bytes
     assert seen[0].peer in (cluster.leader.name, cluster.leader.address)  # the address, until the name is known
     assert node.cluster.suspended or node.log.last_index == 0
@@ -206,7 +214,7 @@ def test_partial_copy_is_deleted_after_fallback_to_entries(lab: Lab, monkeypatch
     lab.settle()
     assert copied
     cluster.write_files(1)
-    poll_until(lambda: not (node.directory / "incoming").exists(), "what was copied is gone")
+    wait_until(lambda: not (node.directory / "incoming").exists(), TIMEOUT, "what was copied is gone", interval=0.005)
     cluster.write_files(1)
     lab.settle()
     assert str(LogReader(node.directory).state().executed) == str(cluster.leader.log.state.executed)
@@ -242,7 +250,7 @@ def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
     assert [damage.file for damage in verify(node.directory).damages] == [f"{offer.first_index:020}.log"]
     other = next(one for one in cluster.nodes if one is not node)
     corrupt(other, offer.first_index)  # a peer with a corrupt copy cannot help, and is notified
-    poll_until(lambda: all(m.reachable for m in node.cluster.members()), "it can ask both")
+    wait_until(lambda: all(m.reachable for m in node.cluster.members()), TIMEOUT, "it can ask both", interval=0.005)
     assert node.cluster.repair(offer.first_index) in {one.name for one in cluster.nodes if one is not node}
     assert verify(node.directory).damages == []
     cursor = reader.cursor(offer.first_index)
@@ -254,7 +262,12 @@ def test_corrupt_segment_is_repaired_from_peer(lab: Lab) -> None:
     for one in cluster.nodes:
         if one is not node:
             one.stop()
-    poll_until(lambda: not any(m.reachable for m in node.cluster.members() if m.address != node.address), "alone")
+    wait_until(
+        lambda: not any(m.reachable for m in node.cluster.members() if m.address != node.address),
+        TIMEOUT,
+        "alone",
+        interval=0.005,
+    )
     with pytest.raises(CopyError, match="no other member is connected"):
         node.cluster.repair(offer.first_index)
 
@@ -275,7 +288,7 @@ def test_leader_that_sends_corrupt_entries_is_notified_and_repaired(lab: Lab) ->
         corrupt(leader, first)
     behind.start()
     cluster.assert_same_files(behind)
-    poll_until(lambda: verify(leader.directory).damages == [], "the leader is mended, too")
+    wait_until(lambda: verify(leader.directory).damages == [], TIMEOUT, "the leader is mended, too", interval=0.005)
 
 
 def test_copy_from_corrupt_leader_succeeds_after_repair(lab: Lab, caplog: pytest.LogCaptureFixture) -> None:

@@ -20,7 +20,7 @@ from pathlib import Path
 
 import pytest
 from support.clusters.certificates import Authority
-from support.clusters.lab import Lab, Node, new_deadline, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, notes
 from unit.store.samples import Source
 
 from kingbus_node.cluster import rpc
@@ -30,6 +30,7 @@ from kingbus_node.cluster.transport import handshake, hello
 from kingbus_node.cluster.transport.frames import encode_frame
 from kingbus_node.cluster.transport.hello import Hello, Purpose, Refusal
 from kingbus_node.cluster.transport.tls import PeerTls
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.messages import TimeoutNow
 from kingbus_node.retention.controller import RetentionController
@@ -92,7 +93,9 @@ def test_garbage_bytes_close_only_that_connection(lab: Lab, caplog: pytest.LogCa
                 connection.sendall(text)
                 assert wait_closed(connection)
             # The warning is logged after the close, and only for the first few connections per minute.
-            poll_until(lambda reason=reason: logged_close(caplog, reason), f"{reason!r} in the log")  # type: ignore[misc]
+            wait_until(
+                lambda reason=reason: logged_close(caplog, reason), TIMEOUT, f"{reason!r} in the log", interval=0.005
+            )
         for _ in range(60):
             with connect_raw(node) as connection:
                 with contextlib.suppress(OSError):  # it may be closed already
@@ -159,7 +162,12 @@ def test_malformed_peer_request_crashes_no_thread(
         connection.sendall(question)
         connection.shutdown(socket.SHUT_WR)
         assert wait_closed(connection)
-    poll_until(lambda: not any(one.name.startswith("raft-greet") for one in threading.enumerate()), "the answer")
+    wait_until(
+        lambda: not any(one.name.startswith("raft-greet") for one in threading.enumerate()),
+        TIMEOUT,
+        "the answer",
+        interval=0.005,
+    )
     assert not crashed
 
 

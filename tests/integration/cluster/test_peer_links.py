@@ -9,12 +9,13 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-from support.clusters.lab import new_deadline, poll_until
+from support.clusters.lab import TIMEOUT, new_deadline
 
 from kingbus_node.cluster.transport import handshake, hello, transport
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import MAX_HANDSHAKES, MAX_STREAMS, NewLink, Transport
 from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.util.addresses import Address
 
@@ -110,7 +111,7 @@ def test_simultaneous_connects_result_in_one_link(begin: Callable[..., Peer]) ->
             thread.start()
         for thread in threads:
             thread.join()
-        poll_until(lambda a=a, b=b: linked(a, b), "one link")  # type: ignore[misc]
+        wait_until(lambda a=a, b=b: linked(a, b), TIMEOUT, "one link", interval=0.005)  # type: ignore[misc]
         assert a.links[-1].peer.sender == b.address
         a.close()
         b.close()
@@ -119,19 +120,19 @@ def test_simultaneous_connects_result_in_one_link(begin: Callable[..., Peer]) ->
 def test_link_comes_up_when_only_one_side_connects(begin: Callable[..., Peer]) -> None:
     a, b = begin(), begin()
     max(a, b, key=lambda end: end.address).transport.connect_to([a.address, b.address])
-    poll_until(lambda: linked(a, b), "a link")
+    wait_until(lambda: linked(a, b), TIMEOUT, "a link", interval=0.005)
 
 
 def test_restarted_peer_gets_a_new_link(begin: Callable[..., Peer]) -> None:
     port = ReservedPort()  # keeps the port across the restart
     a, b = begin(), begin(f"127.0.0.1:{port.number}")
     a.transport.connect_to([b.address])
-    poll_until(lambda: linked(a, b), "a link")
+    wait_until(lambda: linked(a, b), TIMEOUT, "a link", interval=0.005)
     b.close()
-    poll_until(lambda: a.current is None, "the end of it is seen")
+    wait_until(lambda: a.current is None, TIMEOUT, "the end of it is seen", interval=0.005)
     a.drop_dead()
     again = begin(b.address, 2)
-    poll_until(lambda: linked(a, again), "a link again")
+    wait_until(lambda: linked(a, again), TIMEOUT, "a link again", interval=0.005)
     assert a.links[-1].peer.incarnation == 2
 
 
@@ -155,12 +156,12 @@ def test_peer_name_is_resolved_for_every_connection(
 
     monkeypatch.setattr(socket, "getaddrinfo", resolve)
     caller.transport.connect_to([name])
-    poll_until(lambda: linked(caller, first), "a link to the first")
+    wait_until(lambda: linked(caller, first), TIMEOUT, "a link to the first", interval=0.005)
     where[0] = second
     first.close()
-    poll_until(lambda: caller.current is None, "the end of it is seen")
+    wait_until(lambda: caller.current is None, TIMEOUT, "the end of it is seen", interval=0.005)
     caller.drop_dead()
-    poll_until(lambda: linked(caller, second), "a link to the second")
+    wait_until(lambda: linked(caller, second), TIMEOUT, "a link to the second", interval=0.005)
     assert len(asked) >= 2
 
 
@@ -180,7 +181,9 @@ def test_malformed_host_name_crashes_no_thread(
     monkeypatch.setattr(threading, "excepthook", lambda what: crashed.append(str(what.exc_value)))
     address = "kingbus-0..nodes:7401"  # an existing log may already contain such an address
     begin().transport.connect_to([address])
-    poll_until(lambda: bool(crashed) or f"cannot connect to {address}" in caplog.text, "an attempt")
+    wait_until(
+        lambda: bool(crashed) or f"cannot connect to {address}" in caplog.text, TIMEOUT, "an attempt", interval=0.005
+    )
     assert not crashed
 
 
@@ -293,7 +296,7 @@ def test_close_during_handshake_leaks_no_connection(
 
     def check_late(ours: Hello, theirs: Hello) -> None:
         greeted.set()
-        poll_until(lambda: end.transport._closing, "the end")
+        wait_until(lambda: end.transport._closing, TIMEOUT, "the end", interval=0.005)
         check(ours, theirs)
 
     monkeypatch.setattr(handshake, "tune", note)

@@ -13,9 +13,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, new_deadline, note, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, note, notes
 from support.paths import TESTS
 
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.errors import ChangeRefusedError, OutdatedLogError, RaftError
 from kingbus_node.store.entry import Kind
@@ -38,7 +39,7 @@ def grow_cluster(lab: Lab, *, election_timeout: float = 3.0) -> list[Node]:
     lab.write("one")
     for node in others:
         first.cluster.add_member(node.name, node.address, deadline=new_deadline())
-    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
+    wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005)
     lab.write("two")
     lab.settle()
     return nodes
@@ -58,7 +59,12 @@ def test_wiped_bootstrap_node_rejoins_its_cluster(lab: Lab) -> None:
     first.start()
     with pytest.raises(ChangeRefusedError, match=r"will send it the log|is not empty|already"):
         first.cluster.bootstrap(deadline=new_deadline())
-    poll_until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
+    wait_until(
+        lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()),
+        TIMEOUT,
+        "it votes again",
+        interval=0.005,
+    )
     lab.write("three")
     lab.check_equal()
     assert len({node.cluster.cluster_id for node in lab.running_nodes()}) == 1
@@ -72,7 +78,12 @@ def test_voter_with_empty_data_directory_does_not_form_a_quorum(lab: Lab) -> Non
     second.stop()
     second.lose_disk()
     second.start()
-    poll_until(lambda: any(m.reachable for m in third.cluster.members() if m.address == second.address), "they meet")
+    wait_until(
+        lambda: any(m.reachable for m in third.cluster.members() if m.address == second.address),
+        TIMEOUT,
+        "they meet",
+        interval=0.005,
+    )
     # Long enough for some elections, if there were any.
     assert not third.cluster.wait_readable(third.cluster.last_index + 1, deadline=new_deadline() - 118)
     assert [node.cluster.leader for node in (second, third)] == [None, None]
@@ -94,7 +105,9 @@ def test_lost_majority_suggests_force_new_cluster(lab: Lab) -> None:
         node.lose_disk()
     for node in nodes:
         node.start()
-    poll_until(lambda: "init --force-new-cluster" in (last.cluster.waiting_for or ""), "it to say so")
+    wait_until(
+        lambda: "init --force-new-cluster" in (last.cluster.waiting_for or ""), TIMEOUT, "it to say so", interval=0.005
+    )
 
 
 def test_second_and_third_voter_are_promoted_together(lab: Lab) -> None:
@@ -113,7 +126,7 @@ def test_a_single_learner_waits_for_another_one(lab: Lab) -> None:
     first.cluster.add_member(
         "third", (third := lab.add(lab.network.add_proxy()).start()).address, deadline=new_deadline()
     )
-    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "both vote")
+    wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "both vote", interval=0.005)
     lab.check_equal()
     assert third.cluster.cluster_id == first.cluster.cluster_id
     assert 2 not in voters(first)
@@ -131,7 +144,7 @@ def test_leader_work_starts_with_the_expected_voters(lab: Lab) -> None:
     first.cluster.bootstrap(voters=3, deadline=new_deadline())
     for node in nodes[1:]:
         first.cluster.add_member(node.name, node.address, deadline=new_deadline())
-    poll_until(lambda: bool(voter_counts), "the work to begin")
+    wait_until(lambda: bool(voter_counts), TIMEOUT, "the work to begin", interval=0.005)
     assert voter_counts == [3]
     first.stop()
     first.start()
@@ -147,7 +160,12 @@ def restore(node: Node, copy: Path) -> None:
 
 def reset_outdated_log(node: Node) -> None:
     """Restart with an empty data directory, as the node process does when it learns that its log is outdated."""
-    poll_until(lambda: isinstance(node.cluster.failure, OutdatedLogError), "it hears that it was further")
+    wait_until(
+        lambda: isinstance(node.cluster.failure, OutdatedLogError),
+        TIMEOUT,
+        "it hears that it was further",
+        interval=0.005,
+    )
     node.stop()
     node.lose_disk()
     node.start()
@@ -166,7 +184,12 @@ def test_restored_follower_rejoins_as_a_new_node(lab: Lab, tmp_path: Path) -> No
     restore(victim, tmp_path / "copy")
     victim.start()
     reset_outdated_log(victim)
-    poll_until(lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()), "it votes again")
+    wait_until(
+        lambda: all(m.admitted and m.role == "voter" for m in lab.leader().cluster.members()),
+        TIMEOUT,
+        "it votes again",
+        interval=0.005,
+    )
     lab.check_equal()
 
 
@@ -182,7 +205,7 @@ def test_restored_single_voter_copy_discards_its_diverged_log(lab: Lab, tmp_path
     lab.leader()
     for node in others:
         first.cluster.add_member(node.name, node.address, deadline=new_deadline())
-    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
+    wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005)
     lab.write("two", "three")
     lab.settle()
     first.stop()
@@ -191,13 +214,16 @@ def test_restored_single_voter_copy_discards_its_diverged_log(lab: Lab, tmp_path
     lab.network.partition([first.address], [node.address for node in others])
     first.start()
     first.campaign()
-    poll_until(lambda: first.ready, "it leads, of nobody")
+    wait_until(lambda: first.ready, TIMEOUT, "it leads, of nobody", interval=0.005)
     for number in range(10):
         first.cluster.leader_term().propose([note(f"not the cluster's {number}")])
     lab.network.heal()
     reset_outdated_log(first)
-    poll_until(
-        lambda: all(m.admitted and m.role == "voter" for m in lab.leader(others).cluster.members()), "it votes again"
+    wait_until(
+        lambda: all(m.admitted and m.role == "voter" for m in lab.leader(others).cluster.members()),
+        TIMEOUT,
+        "it votes again",
+        interval=0.005,
     )
     lab.check_equal()
     assert notes(first.log) == ["one", "two", "three", "four"]
@@ -224,7 +250,12 @@ def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
         watcher = threading.Thread(target=watch)
         watcher.start()
         victim.start()
-        poll_until(lambda: all(m.admitted and m.role == "voter" for m in leader.cluster.members()), "it votes again")
+        wait_until(
+            lambda: all(m.admitted and m.role == "voter" for m in leader.cluster.members()),
+            TIMEOUT,
+            "it votes again",
+            interval=0.005,
+        )
         over.set()
         watcher.join()
         assert seen == []
@@ -242,7 +273,7 @@ def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
         node.stop()
     second.lose_disk()  # the third node seems permanently lost as well
     first.start()
-    poll_until(lambda: first.cluster.waiting_for is not None, "it knows that it is alone")
+    wait_until(lambda: first.cluster.waiting_for is not None, TIMEOUT, "it knows that it is alone", interval=0.005)
     assert first.cluster.leader is None
     assert first.cluster.force_new_cluster(new_deadline()).cluster_id == first.cluster.cluster_id != old
     lab.write("on with what is here")
@@ -258,7 +289,7 @@ def test_minority_continues_only_by_force_new_cluster(lab: Lab) -> None:
     third.lose_disk()
     third.start()
     first.cluster.add_member(third.name, third.address, deadline=new_deadline())
-    poll_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, "all vote")
+    wait_until(lambda: [m.role for m in first.cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005)
     lab.check_equal()
 
 
@@ -289,7 +320,12 @@ def test_remove_member_refuses_ambiguous_name(lab: Lab) -> None:
     one.stop()
     one.name = other.name
     one.start()
-    poll_until(lambda: [m.name for m in leader.cluster.members()].count(other.name) == 2, "the leader knows both")
+    wait_until(
+        lambda: [m.name for m in leader.cluster.members()].count(other.name) == 2,
+        TIMEOUT,
+        "the leader knows both",
+        interval=0.005,
+    )
     with pytest.raises(ChangeRefusedError, match=f"2 members are named {other.name}: use an address"):
         leader.cluster.remove_member(other.name, new_deadline())
     assert len(leader.cluster.members()) == 3

@@ -9,8 +9,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from support.clusters.lab import Lab, Node, new_deadline, note, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, note, notes
 
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import OutdatedLogError
 
 
@@ -26,7 +27,9 @@ def start_three(lab: Lab) -> list[Node]:
     nodes[0].cluster.bootstrap(deadline=new_deadline())
     for node in nodes[1:]:
         nodes[0].cluster.add_member(node.name, node.address, deadline=new_deadline())
-    poll_until(lambda: [m.role for m in nodes[0].cluster.members()] == ["voter"] * 3, "all vote")
+    wait_until(
+        lambda: [m.role for m in nodes[0].cluster.members()] == ["voter"] * 3, TIMEOUT, "all vote", interval=0.005
+    )
     lab.write("old")
     lab.settle()
     return nodes
@@ -75,14 +78,19 @@ def test_removed_members_restored_from_copies_form_no_quorum(lab: Lab, tmp_path:
     lab.write("ACKNOWLEDGED")
     first.stop()
     first.start()
-    poll_until(lambda: first.ready, "it leads again")
+    wait_until(lambda: first.ready, TIMEOUT, "it leads again", interval=0.005)
     # until each has reached the node that knows of the removal
     lab.network.partition([second.address], [third.address])
     for node, copy in zip((second, third), copies, strict=True):
         restore(node, copy)
         node.start()
         assert node.cluster.is_voter
-    poll_until(lambda: not (second.cluster.is_voter or third.cluster.is_voter), "both know that they were removed")
+    wait_until(
+        lambda: not (second.cluster.is_voter or third.cluster.is_voter),
+        TIMEOUT,
+        "both know that they were removed",
+        interval=0.005,
+    )
     lab.network.heal()
     lab.write("later")
     assert first.ready
@@ -103,14 +111,21 @@ def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Pat
     lab.network.partition([leader.address], [third.address])
     index = leader.cluster.leader_term().propose([note("ACKNOWLEDGED")])
     assert leader.cluster.leader_term().wait_committed(index, new_deadline())
-    poll_until(lambda: remembers(leader, restored, index), "the leader remembers that it is there")
+    wait_until(
+        lambda: remembers(leader, restored, index), TIMEOUT, "the leader remembers that it is there", interval=0.005
+    )
     restore(restored, copy)
     with socket.create_server(("127.0.0.1", 0)) as unresponsive:
         lab.network.set_target(leader.address, *unresponsive.getsockname())
         restored.start()
-        poll_until(lambda: not restored.cluster.is_voter, "it is told")
+        wait_until(lambda: not restored.cluster.is_voter, TIMEOUT, "it is told", interval=0.005)
         demoted_at = time.monotonic()
-        poll_until(lambda: third.cluster._raft.campaign_start > demoted_at + 2, "the third one stands for election")
+        wait_until(
+            lambda: third.cluster._raft.campaign_start > demoted_at + 2,
+            TIMEOUT,
+            "the third one stands for election",
+            interval=0.005,
+        )
         assert not third.cluster.is_leader
         lab.network.heal()
         lab.network.set_target(leader.address, "127.0.0.1", leader.cluster.listens_at.port)
@@ -119,7 +134,7 @@ def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Pat
         reset_if_outdated(restored)
         return all("ACKNOWLEDGED" in notes(node.log) for node in nodes)
 
-    poll_until(whole, "all to hold it")
+    wait_until(whole, TIMEOUT, "all to hold it", interval=0.005)
 
 
 def test_restored_only_voter_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
@@ -133,12 +148,20 @@ def test_restored_only_voter_keeps_its_log(lab: Lab, tmp_path: Path) -> None:
     first.cluster.add_member(second.name, second.address, deadline=new_deadline())
     lab.write("new")
     index = first.log.last_index
-    poll_until(
-        lambda: remembers(second, first, index) and second.cluster.commit_index >= index, "the second one has it"
+    wait_until(
+        lambda: remembers(second, first, index) and second.cluster.commit_index >= index,
+        TIMEOUT,
+        "the second one has it",
+        interval=0.005,
     )
     restore(first, copy)
     first.start()
-    poll_until(lambda: "kingbus init --force-new-cluster" in str(first.cluster.waiting_for), "it says what to do")
+    wait_until(
+        lambda: "kingbus init --force-new-cluster" in str(first.cluster.waiting_for),
+        TIMEOUT,
+        "it says what to do",
+        interval=0.005,
+    )
     assert first.cluster.failure is None
     assert notes(first.log) == ["old"]
     second.cluster.force_new_cluster(new_deadline())
@@ -159,7 +182,7 @@ def test_clone_of_single_node_does_not_lead(lab: Lab) -> None:
     first.cluster.bootstrap(deadline=new_deadline())
     lab.write("old")
     second = copied(lab, first).start()
-    poll_until(lambda: second.cluster.waiting_for is not None, "it waits")
+    wait_until(lambda: second.cluster.waiting_for is not None, TIMEOUT, "it waits", interval=0.005)
     assert "copy of another node's, empty it" in str(second.cluster.waiting_for)
     assert not second.cluster.is_voter
 

@@ -11,12 +11,13 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from support.clusters.lab import Lab, Node, new_deadline, note, poll_until
+from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, note
 from unit.store.samples import Source
 
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.config.schema import AdminSettings
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.retention import connected_replicas
 from kingbus_node.retention.connected_replicas import EVERYTHING, RequiredIndexes
 from kingbus_node.retention.controller import RetentionController
@@ -50,7 +51,12 @@ class RetentionCluster:
         self.controllers = {node.name: self._controller(node) for node in self.nodes}
         # The steps above need only a majority. Wait until the third node has caught up and all know the leader.
         lab.settle()
-        poll_until(lambda: all(node.cluster.leader == leader.name for node in self.nodes), "all follow the leader")
+        wait_until(
+            lambda: all(node.cluster.leader == leader.name for node in self.nodes),
+            TIMEOUT,
+            "all follow the leader",
+            interval=0.005,
+        )
 
     def _controller(self, node: Node) -> RetentionController:
         ask = RequiredIndexes(node.cluster, lambda: self.replicas[node.name])
@@ -118,9 +124,9 @@ def test_purge_works_on_deposed_leader_with_truncated_entries(lab: Lab) -> None:
     lab.network.partition([deposed.address], [node.address for node in others])
     deposed.cluster.leader_term().propose([note(f"nobody gets this {number}") for number in range(50)])
     leader = lab.leader(others)
-    poll_until(lambda: not deposed.cluster.is_leader, "the one who is cut off sees it")
+    wait_until(lambda: not deposed.cluster.is_leader, TIMEOUT, "the one who is cut off sees it", interval=0.005)
     lab.network.heal()
-    poll_until(lambda: deposed.cluster.leader == leader.name, "it follows")
+    wait_until(lambda: deposed.cluster.leader == leader.name, TIMEOUT, "it follows", interval=0.005)
     lab.settle()
     assert commands[deposed.name].purge_for_client("binlog.000003", None) == PurgeOutcome("binlog.000003", 2, 0)
 
@@ -137,8 +143,11 @@ def test_binlogs_needed_by_replicas_of_any_node_are_kept(lab: Lab) -> None:
     assert len(set(found)) == 1
     assert "binlog.000001" < found[0][0] <= "binlog.000004"
     follower.stop()  # its replicas disconnect too
-    poll_until(
-        lambda: sum(member.reachable for member in leader.cluster.members()) == 2, "the leader knows that it is gone"
+    wait_until(
+        lambda: sum(member.reachable for member in leader.cluster.members()) == 2,
+        TIMEOUT,
+        "the leader knows that it is gone",
+        interval=0.005,
     )
     assert cluster.controllers[leader.name].run_once().held == cluster.start_of(7)
 

@@ -5,15 +5,15 @@ from __future__ import annotations
 import random
 import shutil
 import struct
-import threading
 import time
 import zlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.log import Log
@@ -28,15 +28,6 @@ TIMEOUT = 120.0
 def new_deadline() -> float:
     """Return the deadline for a wait that starts now."""
     return time.monotonic() + TIMEOUT
-
-
-def poll_until(condition: Callable[[], bool], what: str) -> None:
-    """Poll until `condition` holds. Fails the test after a timeout."""
-    deadline = new_deadline()
-    pause = threading.Event()
-    while not condition():
-        assert time.monotonic() < deadline, f"not within {TIMEOUT:g} s: {what}"
-        pause.wait(0.005)
 
 
 def note(text: str, size: int = 0) -> Entry:
@@ -180,7 +171,7 @@ class Lab:
             found[:] = sorted(nodes, key=lambda n: -n.cluster.term)
             return bool(found)
 
-        poll_until(leads, "a leader")
+        wait_until(leads, TIMEOUT, "a leader", interval=0.005)
         return found[0]
 
     def write(self, *texts: str, size: int = 0) -> Node:
@@ -204,8 +195,11 @@ class Lab:
             ends = {(n.log.last_index, n.log.last_term, n.cluster.commit_index) for n in members}
             return len(ends) == 1 and all(last == commit for last, _, commit in ends)
 
-        poll_until(
-            same, f"the same in all logs: {[(n.name, n.log.last_index, n.cluster.commit_index) for n in members]}"
+        wait_until(
+            same,
+            TIMEOUT,
+            f"the same in all logs: {[(n.name, n.log.last_index, n.cluster.commit_index) for n in members]}",
+            interval=0.005,
         )
 
     def check_equal(self, *nodes: Node) -> None:

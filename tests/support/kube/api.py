@@ -89,7 +89,7 @@ async def install_crd(admin: Configuration) -> None:
 
 
 async def eventually(condition: Callable[[], Awaitable[bool]]) -> None:
-    """Wait up to a minute for a condition."""
+    """Wait up to a minute for a condition. `wait_until` would block the event loop that the operator runs on."""
     async with asyncio.timeout(_TIMEOUT):
         while not await condition():
             await asyncio.sleep(0.05)

@@ -12,7 +12,6 @@ import json
 import socket
 import ssl
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -26,6 +25,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kubernetes.aio.client import Configuration
 
 from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.waiting import wait_until
 from support.kube.binaries import APISERVER_OPTIONS, Binaries
 
 TIMEOUT = 180.0
@@ -133,21 +133,23 @@ def _terminate(process: subprocess.Popen[bytes]) -> None:
 def _wait_ready(admin: Configuration, server: subprocess.Popen[bytes], log: Path) -> None:
     context = ssl.create_default_context(cafile=admin.ssl_ca_cert)
     port = int(admin.host.rpartition(":")[2])
-    end = time.monotonic() + TIMEOUT
-    while True:
+
+    def log_tail() -> str:
+        return log.read_text()[-3000:]
+
+    def is_ready() -> bool:
+        assert server.poll() is None, f"kube-apiserver has exited: {log_tail()}"
         try:
             with (
                 socket.create_connection(("127.0.0.1", port), timeout=5) as plain,
                 context.wrap_socket(plain, server_hostname="127.0.0.1") as secure,
             ):
                 secure.sendall(b"GET /readyz HTTP/1.0\r\n\r\n")
-                if b" 200 " in secure.recv(64):
-                    return
+                return b" 200 " in secure.recv(64)
         except OSError:
-            pass
-        if server.poll() is not None or time.monotonic() > end:
-            raise AssertionError(f"kube-apiserver is not ready: {log.read_text()[-3000:]}")
-        time.sleep(0.1)
+            return False
+
+    wait_until(is_ready, TIMEOUT, "kube-apiserver to be ready", interval=0.1, found=log_tail)
 
 
 def _write_pki(directory: Path) -> None:

@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pytest
 from support.clusters.disk_faults import LONG_ELECTION_TIMEOUT, FaultyDisks
-from support.clusters.lab import Lab, note, notes, poll_until
+from support.clusters.lab import TIMEOUT, Lab, note, notes
 
 from kingbus_node.cluster.feed import Offer
+from kingbus_node.demo.waiting import wait_until
 
 
 class Texts:
@@ -48,7 +49,7 @@ class Texts:
         """Write, and return the index of the entry once it is in the log."""
         count = len(self.indexes)
         self.writer.send(text.encode())
-        poll_until(lambda: len(self.indexes) > count, "the loop reads the feed")
+        wait_until(lambda: len(self.indexes) > count, TIMEOUT, "the loop reads the feed", interval=0.005)
         return self.indexes[-1]
 
     def close(self) -> None:
@@ -76,8 +77,10 @@ def test_entries_in_quick_succession_reach_every_node(lab: Lab, feed: Texts) -> 
         for _ in range(200):
             feed.writer.send(b"x")
             threading.Event().wait(0.0005)  # paces the load; nothing depends on it
-        poll_until(lambda: "".join(notes(leader.log)[1:]) == "x" * 200, "everything is committed")
-        poll_until(lambda: feed.acknowledged == feed.indexes[-1], "and acknowledged")
+        wait_until(
+            lambda: "".join(notes(leader.log)[1:]) == "x" * 200, TIMEOUT, "everything is committed", interval=0.005
+        )
+        wait_until(lambda: feed.acknowledged == feed.indexes[-1], TIMEOUT, "and acknowledged", interval=0.005)
     assert feed.was_dropped.is_set()
     lab.check_equal()
 
@@ -94,23 +97,31 @@ def test_nothing_is_acknowledged_before_a_majority_has_synced(
     with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         try:
             index = feed.write("one")
-            poll_until(
-                lambda: all(node.log.last_index == index for node in lab.running_nodes()), "every node has written it"
+            wait_until(
+                lambda: all(node.log.last_index == index for node in lab.running_nodes()),
+                TIMEOUT,
+                "every node has written it",
+                interval=0.005,
             )
-            poll_until(
-                lambda: any(node.log.durable_index == index for node in lab.running_nodes()), "one has synced it"
+            wait_until(
+                lambda: any(node.log.durable_index == index for node in lab.running_nodes()),
+                TIMEOUT,
+                "one has synced it",
+                interval=0.005,
             )
             feed.writer.send(b"two")
             feed.writer.send(b"three")
             for _ in range(2):  # heartbeats continue although two loops are blocked in fsync
                 contact = leader.cluster.contact
-                poll_until(lambda contact=contact: leader.cluster.contact > contact, "a heartbeat")  # type: ignore[misc]
+                wait_until(
+                    lambda contact=contact: leader.cluster.contact > contact, TIMEOUT, "a heartbeat", interval=0.005
+                )
             assert feed.acknowledged < index
             assert feed.indexes == [index], "the feed is not read during a commit"
         finally:
             for release in releases:
                 release.set()
-        poll_until(lambda: feed.acknowledged > index, "both entries are acknowledged")
+        wait_until(lambda: feed.acknowledged > index, TIMEOUT, "both entries are acknowledged", interval=0.005)
     assert leader.cluster.term == term
     lab.check_equal()
     assert notes(leader.log) == ["before", "one", "twothree"]
@@ -120,9 +131,9 @@ def test_feed_is_dropped_when_leadership_is_lost(lab: Lab, feed: Texts) -> None:
     leader = lab.write("before")
     with leader.cluster.attach_feed(leader.cluster.leader_term(), feed):
         index = feed.write("mine")
-        poll_until(lambda: feed.acknowledged == index, "it is acknowledged")
+        wait_until(lambda: feed.acknowledged == index, TIMEOUT, "it is acknowledged", interval=0.005)
         leader.cluster.suspend("the test says so")
-        poll_until(feed.was_dropped.is_set, "the feed is dropped")
+        wait_until(feed.was_dropped.is_set, TIMEOUT, "the feed is dropped", interval=0.005)
         lab.write("another leader's")
         lab.check_equal()
         assert feed.acknowledged == index

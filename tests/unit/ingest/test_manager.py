@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import errno
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partialmethod
 from pathlib import Path
@@ -129,17 +129,13 @@ def setup(tmp_path: Path) -> Iterator[Setup]:
         setup.manager.stop()
 
 
-def eventually(condition: Callable[[], object], what: str) -> None:
-    wait_until(lambda: bool(condition()), 60, what, interval=0.002)
-
-
 def is_reading(setup: Setup) -> bool:
     return setup.manager.status().state is SourceState.CONNECTED
 
 
 def test_first_leader_stores_settings_and_cluster_uuid_once(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     metadata = setup.cluster.state.metadata
     assert metadata[KEY_SETTINGS] == seed(setup.config)
     assert "open sesame" not in str(metadata)
@@ -147,7 +143,7 @@ def test_first_leader_stores_settings_and_cluster_uuid_once(setup: Setup) -> Non
     setup.cluster.lose()
     setup.cluster.lead(2)
     setup.write(b"two")
-    eventually(setup.caught_up, "the second transaction")
+    wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
     assert setup.cluster.state.metadata[KEY_CLUSTER_UUID] == uuid
     assert setup.cluster.kinds().count(Kind.STATE) == states
 
@@ -159,17 +155,17 @@ def test_force_new_cluster_gets_new_server_uuid(setup: Setup) -> None:
         return setup.cluster.state.metadata.get(KEY_CLUSTER_UUID)
 
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "all to be read")
+    wait_until(setup.caught_up, 60, "all to be read", interval=0.002)
     former = uuid()
     setup.cluster.lose()
     setup.cluster.cluster_id = "a-cluster.1"
     setup.cluster.lead(2)
-    eventually(lambda: uuid() != former, "another server_uuid")
+    wait_until(lambda: uuid() != former, 60, "another server_uuid", interval=0.002)
     own = uuid()
     setup.cluster.lose()
     setup.cluster.lead(3)
     setup.write(b"two")
-    eventually(setup.caught_up, "the rest to be read")
+    wait_until(setup.caught_up, 60, "the rest to be read", interval=0.002)
     assert uuid() == own
 
 
@@ -184,21 +180,21 @@ def test_seeding_does_not_overwrite_concurrent_settings_change(setup: Setup, mon
 
     monkeypatch.setattr(leader, "seed", meanwhile)
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     assert setup.cluster.state.metadata[KEY_SETTINGS] == wanted
 
 
 def test_new_leader_cancels_unfinished_transaction(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     setup.cluster.lose()
-    eventually(lambda: not is_reading(setup), "the reader to end")
+    wait_until(lambda: not is_reading(setup), 60, "the reader to end", interval=0.002)
     position = setup.cluster.state.end_pos
     half = setup.cluster.entries[-1]
     setup.cluster.propose([fragment(half, position)])
     setup.cluster.lead(2)
     setup.write(b"two")
-    eventually(setup.caught_up, "the second transaction")
+    wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
     assert Kind.CANCEL in setup.cluster.kinds()
     assert setup.cluster.state.open_index is None
 
@@ -213,35 +209,37 @@ def test_deposed_leader_sends_no_ack_even_if_its_index_commits(setup: Setup) -> 
     setup.source.semi_sync = True
     setup.source.wanted = [setup.source.origin.files[0].events[-1].data]
     setup.cluster.lead(1)
-    eventually(lambda: setup.source.acks, "an acknowledgement")
+    wait_until(lambda: setup.source.acks, 60, "an acknowledgement", interval=0.002)
     acks = len(setup.source.acks)
     setup.cluster.held_back = True
     committed = setup.cluster.commit_index
     setup.source.origin.write(b"two")
     setup.source.wanted = [setup.source.origin.files[0].events[-1].data]
     setup.source.disconnect()
-    eventually(lambda: setup.cluster.last_index > committed, "the second transaction to be proposed")
+    wait_until(
+        lambda: setup.cluster.last_index > committed, 60, "the second transaction to be proposed", interval=0.002
+    )
     setup.cluster.lose()
     setup.cluster.release()
-    eventually(lambda: not is_reading(setup), "the reader to end")
+    wait_until(lambda: not is_reading(setup), 60, "the reader to end", interval=0.002)
     assert len(setup.source.acks) == acks
 
 
 def test_entries_lost_with_leadership_are_read_again(setup: Setup) -> None:
     """No entry is accepted after a lost one, and the next leader term resumes at the end of the log."""
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     setup.cluster.held_back = True
     last = setup.cluster.last_index
     setup.write(b"two")
-    eventually(lambda: setup.cluster.last_index > last, "the second transaction to be proposed")
+    wait_until(lambda: setup.cluster.last_index > last, 60, "the second transaction to be proposed", interval=0.002)
     setup.cluster.lose()
     setup.cluster.lose_uncommitted()
     rebuild(setup.cluster)
     setup.cluster.held_back = False
     setup.cluster.lead(3)
     setup.write(b"three")
-    eventually(setup.caught_up, "both transactions")
+    wait_until(setup.caught_up, 60, "both transactions", interval=0.002)
 
 
 def rebuild(cluster: MemoryCluster) -> None:
@@ -254,14 +252,14 @@ def rebuild(cluster: MemoryCluster) -> None:
 def test_failed_proposal_is_retried_during_leader_term(setup: Setup) -> None:
     setup.cluster.refusal = ConsensusError("the leader is handing over")
     setup.cluster.lead(1)
-    eventually(lambda: setup.cluster.refused >= 3, "some attempts")
+    wait_until(lambda: setup.cluster.refused >= 3, 60, "some attempts", interval=0.002)
     setup.cluster.refusal = None
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
 
 
 def test_stopped_source_is_not_read_until_started(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     metadata = setup.cluster.state.metadata
     setup.change_settings(with_stopped(setup.config, metadata, True))
     assert setup.manager.await_applied(setup.cluster.leader_term(), 60)
@@ -272,17 +270,17 @@ def test_stopped_source_is_not_read_until_started(setup: Setup) -> None:
     assert not setup.caught_up()
     metadata = setup.cluster.state.metadata
     setup.change_settings(with_stopped(setup.config, metadata, False))
-    eventually(setup.caught_up, "the second transaction")
+    wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
 
 
 def test_counters_accumulate_across_leader_terms(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     before = setup.manager.status()
     setup.cluster.lose()
     setup.write(b"two")  # before the next reader connects, so that this adds no reconnect
     setup.cluster.lead(2)
-    eventually(setup.caught_up, "the second transaction")
+    wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
     now = setup.manager.status()
     assert now.transactions == before.transactions + 1
     assert now.reconnects == 1
@@ -290,22 +288,22 @@ def test_counters_accumulate_across_leader_terms(setup: Setup) -> None:
 
 def test_pause_stops_reading_until_resume(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     assert setup.manager.pause(setup.cluster.leader_term(), 60)
     assert not is_reading(setup)
     setup.write(b"two")
     setup.manager.resume()
-    eventually(setup.caught_up, "the second transaction")
+    wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
 
 
 def test_timed_out_pause_resumes_reading(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     setup.cluster.in_time = False
     assert not setup.manager.pause(setup.cluster.leader_term(), 0.1)
     setup.cluster.in_time = True
     setup.write(b"two")
-    eventually(setup.caught_up, "the second transaction")
+    wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
 
 
 def switch_to(setup: Setup, endpoint: Address) -> Switch:
@@ -314,7 +312,7 @@ def switch_to(setup: Setup, endpoint: Address) -> Switch:
 
 def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     with FakeSource(setup.source.origin) as other:  # same server_uuid, different endpoint
         leader_term = setup.cluster.leader_term()
         assert setup.manager.pause(leader_term, 60)
@@ -327,20 +325,32 @@ def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> Non
         later = with_changes(setup.config, setup.cluster.state.metadata, {"server_id": 77})
         connections = setup.manager.status().reconnects
         setup.change_settings(later)
-        eventually(lambda: is_reading(setup) and setup.manager.status().reconnects > connections, "a new connection")
+        wait_until(
+            lambda: is_reading(setup) and setup.manager.status().reconnects > connections,
+            60,
+            "a new connection",
+            interval=0.002,
+        )
         setup.source.origin.write(b"two")
         other.disconnect()
-        eventually(lambda: b"two" in b"".join(setup.cluster.files().values()), "the second transaction")
+        wait_until(
+            lambda: b"two" in b"".join(setup.cluster.files().values()), 60, "the second transaction", interval=0.002
+        )
         assert setup.cluster.state.metadata[KEY_SETTINGS] == later, "an order after the switch stays"
         setup.cluster.lose()
         setup.cluster.lead(2)
-        eventually(lambda: is_reading(setup) and setup.manager.status().endpoint == other.endpoint, "the next leader")
+        wait_until(
+            lambda: is_reading(setup) and setup.manager.status().endpoint == other.endpoint,
+            60,
+            "the next leader",
+            interval=0.002,
+        )
 
 
 def test_switch_to_unreachable_source_changes_nothing(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader, "FIRST_EVENT_TIMEOUT", 0.5)
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     before = list(setup.cluster.entries)
     with FakeSource(setup.source.origin) as other:
         gone = other.endpoint
@@ -350,12 +360,12 @@ def test_switch_to_unreachable_source_changes_nothing(setup: Setup, monkeypatch:
     assert setup.cluster.entries == before
     setup.manager.resume()
     setup.write(b"two")
-    eventually(setup.caught_up, "the old source to be read on")
+    wait_until(setup.caught_up, 60, "the old source to be read on", interval=0.002)
 
 
 def test_switch_is_aborted_when_its_leader_term_ends(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     before = setup.cluster.state.metadata[KEY_SETTINGS]
     with FakeSource(setup.source.origin) as other:
         leader_term = setup.cluster.leader_term()
@@ -366,19 +376,19 @@ def test_switch_is_aborted_when_its_leader_term_ends(setup: Setup) -> None:
         with pytest.raises(NotLeaderError):
             setup.manager.switch_source(switch, leader_term, 60)
         setup.write(b"two")
-        eventually(setup.caught_up, "the old source to be read on")
+        wait_until(setup.caught_up, 60, "the old source to be read on", interval=0.002)
         assert setup.cluster.state.metadata[KEY_SETTINGS] == before
 
 
 def test_settings_take_effect_only_once_committed(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(lambda: setup.caught_up() and is_reading(setup), "the log to hold the source's file")
+    wait_until(lambda: setup.caught_up() and is_reading(setup), 60, "the log to hold the source's file", interval=0.002)
     setup.cluster.held_back = True
     setup.change_settings(with_stopped(setup.config, setup.cluster.state.metadata, True))
     assert not setup.manager._restart
     assert is_reading(setup)
     setup.cluster.release()
-    eventually(lambda: not is_reading(setup), "the reader to end")
+    wait_until(lambda: not is_reading(setup), 60, "the reader to end", interval=0.002)
 
 
 def readers() -> int:
@@ -396,16 +406,16 @@ def test_second_reader_starts_only_after_first_has_exited(setup: Setup, monkeypa
 
     monkeypatch.setattr(SourceReader, "stop", stop_quickly)
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     setup.cluster.writable.clear()
     setup.write(b"two")
-    eventually(lambda: setup.cluster.waiting, "the reader to propose")
+    wait_until(lambda: setup.cluster.waiting, 60, "the reader to propose", interval=0.002)
     setup.manager.reload_settings(setup.cluster.leader_term(), setup.cluster.commit_index)
-    eventually(lambda: len(stops) > 1 or readers() > 1, "another attempt to end it")
+    wait_until(lambda: len(stops) > 1 or readers() > 1, 60, "another attempt to end it", interval=0.002)
     assert readers() == 1
     setup.cluster.writable.set()
-    eventually(lambda: stops[0] is not setup.manager._reader, "the next reader")
-    eventually(setup.caught_up, "the second transaction")
+    wait_until(lambda: stops[0] is not setup.manager._reader, 60, "the next reader", interval=0.002)
+    wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
 
 
 def test_pause_fails_and_no_new_dump_starts_while_reader_is_stuck(
@@ -429,7 +439,7 @@ def test_pause_fails_and_no_new_dump_starts_while_reader_is_stuck(
     setup.manager.resume()
     assert sum(command[0] in (0x12, 0x1E) for command in setup.source.commands) == 1  # binlog dumps
     free.set()
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     assert setup.manager.pause(setup.cluster.leader_term(), 60)
     setup.manager.resume()
 
@@ -453,7 +463,7 @@ def test_failure_at_any_step_leaks_no_reader_thread(
     monkeypatch.setattr(where, name, fails_once)
     setup.cluster.lead(1)
     assert failed.wait(60)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     assert setup.manager.pause(setup.cluster.leader_term(), 60)
     assert readers() == 0
     setup.manager.resume()
@@ -477,7 +487,7 @@ def test_source_clock_is_queried_on_demand(setup: Setup) -> None:
     setup.source.variables["unix_timestamp()"] = "5000000000"
     setup.source.variables["lower(server_uuid)"] = str(setup.source.origin.server_uuid)
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     setup.source.variables["unix_timestamp()"] = "1000"
     assert (setup.manager.status().clock or 0) > 4e9
     clock = setup.manager.source_clock(60)
@@ -488,7 +498,7 @@ def test_source_clock_is_queried_on_demand(setup: Setup) -> None:
 
 def test_hung_or_invalid_probe_response_blocks_nothing(setup: Setup) -> None:
     setup.cluster.lead(1)
-    eventually(setup.caught_up, "the log to hold the source's file")
+    wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     for answer in ({}, {"lower(server_uuid)": "another"}, {"lower(server_uuid)": str(setup.source.origin.server_uuid)}):
         setup.source.variables |= {**answer, "show binary log status": "one column"}
         assert setup.manager.ask_source("level", 60) is None

@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 from support.binlogs.captured import events
@@ -14,6 +11,7 @@ from unit.serve.binlogs import Importer
 from unit.serve.clients import PASSWORD, USERS, Client
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
@@ -22,14 +20,6 @@ from kingbus_node.store.log import Log
 UUID = "11111111-2222-3333-4444-555555555555"
 REPLICA = "aaaaaaaa-2222-3333-4444-555555555555"
 TIMEOUT = 90.0
-
-
-def wait_for(condition: Callable[[], object], what: str) -> None:
-    """Wait for a condition of other processes."""
-    deadline = time.monotonic() + TIMEOUT
-    while not condition():
-        assert time.monotonic() < deadline, f"waited {TIMEOUT:g} s for {what}"
-        select.select([], [], [], 0.01)
 
 
 class Node:
@@ -51,7 +41,7 @@ class Node:
 
     def start(self) -> Node:
         self.supervisor.start()
-        wait_for(lambda: self.supervisor.workers_ready() == 2, "the workers")
+        wait_until(lambda: self.supervisor.workers_ready() == 2, TIMEOUT, "the workers", interval=0.01)
         return self
 
     def stop(self) -> None:

@@ -21,8 +21,9 @@ from pathlib import Path
 import pymysql
 import pytest
 from unit.serve.clients import PASSWORD, USERS, Client
-from unit.serve.nodes import REPLICA, TIMEOUT, Node, rows, wait_closed, wait_for, workers
+from unit.serve.nodes import REPLICA, TIMEOUT, Node, rows, wait_closed, workers
 
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.tls import TlsError
@@ -41,29 +42,29 @@ def node(tmp_path: Path) -> Iterator[Node]:
 
 def test_connections_on_all_workers_appear_in_the_process_list(node: Node) -> None:
     clients = [node.connect() for _ in range(4)]
-    wait_for(lambda: len(rows(clients[0], "SHOW PROCESSLIST")) == 4, "all logins to be known")
+    wait_until(lambda: len(rows(clients[0], "SHOW PROCESSLIST")) == 4, TIMEOUT, "all logins to be known", interval=0.01)
     assert [client.id - clients[0].id for client in clients] == [0, 1, 2, 3]
     assert clients[0].id >= 100_000_000  # random, so that a KILL meant for another node finds nothing
     assert {row[0] for row in rows(clients[3], "SHOW PROCESSLIST")} == {client.id for client in clients}
     for client in clients:
         client.close()
-    wait_for(lambda: node.supervisor.connection_count() == 0, "the connections to end")
+    wait_until(lambda: node.supervisor.connection_count() == 0, TIMEOUT, "the connections to end", interval=0.01)
 
 
 def test_dump_streams_new_events_and_reports_progress(node: Node) -> None:
     replica = node.dump()
-    wait_for(lambda: [one.file for one in node.replicas()] == ["binlog.000001"], "a report")
+    wait_until(lambda: [one.file for one in node.replicas()] == ["binlog.000001"], TIMEOUT, "a report", interval=0.01)
     (report,) = node.replicas()
     assert (report.uuid, report.server_id, report.user, report.host) == (REPLICA, 2, "repl", "127.0.0.1")
     assert (report.registered, report.report_host, report.report_port) == (True, "my-own", 12345)
     before = report.position
     node.grow()
     assert replica.receive()[0] == 0
-    wait_for(lambda: node.replicas()[0].position > before, "the report of its progress")
+    wait_until(lambda: node.replicas()[0].position > before, TIMEOUT, "the report of its progress", interval=0.01)
     with node.connect() as other:
         assert rows(other, "SHOW REPLICAS") == [(2, "my-own", 12345, 101, REPLICA)]
     replica.close()
-    wait_for(lambda: node.replicas() == [], "the dump to end")
+    wait_until(lambda: node.replicas() == [], TIMEOUT, "the dump to end", interval=0.01)
 
 
 def test_duplicate_replica_ends_its_older_dump_in_any_worker(node: Node) -> None:
@@ -74,8 +75,8 @@ def test_duplicate_replica_ends_its_older_dump_in_any_worker(node: Node) -> None
         assert code == 1236
         assert text.startswith("A replica with the same server_uuid/server_id as this replica has connected")
         older = newer
-    wait_for(lambda: node.supervisor.dump_errors() == {1236: 3}, "the refusals to be counted")
-    wait_for(lambda: len(node.replicas()) == 1, "the older ones to be gone")
+    wait_until(lambda: node.supervisor.dump_errors() == {1236: 3}, TIMEOUT, "the refusals to be counted", interval=0.01)
+    wait_until(lambda: len(node.replicas()) == 1, TIMEOUT, "the older ones to be gone", interval=0.01)
 
 
 def test_oversized_client_identifiers_do_not_crash_workers(node: Node) -> None:
@@ -83,13 +84,13 @@ def test_oversized_client_identifiers_do_not_crash_workers(node: Node) -> None:
     before = workers()
     long = "ü" * 100_000
     replica = node.dump(uuid=long)
-    wait_for(node.replicas, "the dump's report")
+    wait_until(node.replicas, TIMEOUT, "the dump's report", interval=0.01)
     assert node.replicas()[0].uuid == long[:255]
     clients = [node.connect() for _ in range(4)]
     for client in clients:
         client.command(0x11, b"repl\0\0" + long[:64].encode() + b"\0\x21\0caching_sha2_password\0")
     client = node.connect()
-    wait_for(lambda: len(rows(client, "SHOW PROCESSLIST")) == 6, "all to be known")
+    wait_until(lambda: len(rows(client, "SHOW PROCESSLIST")) == 6, TIMEOUT, "all to be known", interval=0.01)
     assert [row[:2] for row in rows(client, "SHOW REPLICAS")] == [(2, "my-own")]
     assert workers() == before
     for one in (*clients, replica, client):
@@ -105,7 +106,7 @@ def test_only_the_owner_and_an_administrator_may_kill_a_connection(node: Node) -
     for one in mine[1:]:
         mine[0].kill_connection(one.id)
         assert wait_closed(one)
-    wait_for(lambda: node.supervisor.connection_count() == 5, "only those to end")
+    wait_until(lambda: node.supervisor.connection_count() == 5, TIMEOUT, "only those to end", interval=0.01)
     for other in others:
         assert rows(other, "SELECT 1") == [(1,)]
 
@@ -117,7 +118,7 @@ def test_kill_reaches_a_connection_in_another_worker(node: Node) -> None:
     with pytest.raises(pymysql.MySQLError, match="Unknown thread id: 4711"):
         two.kill_connection(4711)
     replica = node.dump()
-    wait_for(node.replicas, "the dump's report")
+    wait_until(node.replicas, TIMEOUT, "the dump's report", interval=0.01)
     assert node.supervisor.kill(replica.id)
     assert wait_closed(replica)
     assert not node.supervisor.kill(4711)
@@ -181,7 +182,9 @@ def test_worker_restart_is_retried_after_emfile(node: Node, monkeypatch: pytest.
 
     monkeypatch.setattr(socket, "socketpair", scarce)
     os.kill(workers()[0], signal.SIGKILL)
-    wait_for(lambda: len(calls) == 3 and node.supervisor.workers_ready() == 2, "another worker")
+    wait_until(
+        lambda: len(calls) == 3 and node.supervisor.workers_ready() == 2, TIMEOUT, "another worker", interval=0.01
+    )
     assert node.supervisor.alive
 
 
@@ -199,7 +202,7 @@ def test_accept_backs_off_on_emfile(node: Node, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr(socket.socket, "accept", scarce)
     with ThreadPoolExecutor() as pool:
         client = pool.submit(node.connect)
-        wait_for(lambda: len(failed) >= 3, "three attempts")
+        wait_until(lambda: len(failed) >= 3, TIMEOUT, "three attempts", interval=0.01)
         enough.set()
         client.result(TIMEOUT).close()
     assert failed[2] - failed[0] > 1
@@ -210,9 +213,9 @@ def test_crashed_worker_loses_only_its_connections_and_restarts(node: Node) -> N
     before = workers()
     assert len(before) == 2
     os.kill(before[0], signal.SIGKILL)
-    wait_for(lambda: node.supervisor.connection_count() == 1, "its connection to be gone")
+    wait_until(lambda: node.supervisor.connection_count() == 1, TIMEOUT, "its connection to be gone", interval=0.01)
     assert sorted([is_alive(first), is_alive(second)]) == [False, True]
-    wait_for(lambda: node.supervisor.workers_ready() == 2, "another worker")
+    wait_until(lambda: node.supervisor.workers_ready() == 2, TIMEOUT, "another worker", interval=0.01)
     assert len(set(workers()) - set(before)) == 1
     node.connect().close()
 
@@ -229,7 +232,9 @@ def test_worker_out_of_descriptors_keeps_existing_connections(node: Node) -> Non
             address = ("127.0.0.1", node.supervisor.address[1])
             client = stack.enter_context(socket.create_connection(address, timeout=TIMEOUT))
             assert not client.recv(1)
-        wait_for(lambda: node.supervisor.connection_count() == 2, "the connections to be gone")
+        wait_until(
+            lambda: node.supervisor.connection_count() == 2, TIMEOUT, "the connections to be gone", interval=0.01
+        )
     for pid, limit in limits.items():
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limit)
     node.grow()
@@ -276,10 +281,10 @@ def test_hung_worker_is_replaced(node: Node, monkeypatch) -> None:
     """Otherwise its replicas, and any new connection assigned to it, would wait forever."""
     monkeypatch.setattr("kingbus_node.serve.supervisor._KILL_MISSES", 8)
     replicas = {f"{REPLICA[:-1]}{number}": node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)}
-    wait_for(lambda: len(node.replicas()) == 2, "the reports of both")
+    wait_until(lambda: len(node.replicas()) == 2, TIMEOUT, "the reports of both", interval=0.01)
     before = workers()
     os.kill(before[0], signal.SIGSTOP)
-    wait_for(lambda: len(node.replicas()) == 1, "its end")
+    wait_until(lambda: len(node.replicas()) == 1, TIMEOUT, "its end", interval=0.01)
     assert not Path(f"/proc/{before[0]}").exists()
     (left,) = (report.uuid for report in node.replicas())
     (gone,) = replicas.keys() - {left}
@@ -287,17 +292,17 @@ def test_hung_worker_is_replaced(node: Node, monkeypatch) -> None:
     replicas[gone] = node.dump(uuid=gone)
     node.grow()
     assert [replica.receive()[0] for replica in replicas.values()] == [0, 0]
-    wait_for(lambda: node.supervisor.workers_ready() == 2, "another worker")
+    wait_until(lambda: node.supervisor.workers_ready() == 2, TIMEOUT, "another worker", interval=0.01)
 
 
 def test_briefly_paused_worker_gets_no_new_connections_and_survives(node: Node) -> None:
     before = workers()
     (slot,) = (one for one in node.supervisor._workers if one.process and one.process.pid == before[0])
     os.kill(before[0], signal.SIGSTOP)
-    wait_for(lambda: slot.missed >= 3, "its silence to be noticed")
+    wait_until(lambda: slot.missed >= 3, TIMEOUT, "its silence to be noticed", interval=0.01)
     clients = [node.connect() for _ in range(2)]
     os.kill(before[0], signal.SIGCONT)
-    wait_for(lambda: slot.missed == 0, "a sign of life")
+    wait_until(lambda: slot.missed == 0, TIMEOUT, "a sign of life", interval=0.01)
     assert [is_alive(client) for client in clients] == [True, True]
     assert workers() == before
 
@@ -307,7 +312,12 @@ def test_clients_can_connect_after_all_workers_crash(node: Node) -> None:
     for pid in dying:
         os.kill(pid, signal.SIGKILL)
     # Wait until they are reaped. Replacements start so soon that polling could miss the time when none is ready.
-    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in dying), "their end to be noticed")
+    wait_until(
+        lambda: not any(Path(f"/proc/{pid}").exists() for pid in dying),
+        TIMEOUT,
+        "their end to be noticed",
+        interval=0.01,
+    )
     with node.connect() as client:
         assert rows(client, "SELECT 1") == [(1,)]
 
@@ -330,7 +340,7 @@ def test_connections_beyond_the_limit_are_refused(tmp_path: Path) -> None:
             node.connect()
         assert caught.value.args == (1040, "Too many connections")
         clients[0].close()
-        wait_for(lambda: connects(node), "room")
+        wait_until(lambda: connects(node), TIMEOUT, "room", interval=0.01)
     finally:
         node.stop()
 
@@ -344,7 +354,7 @@ def test_unauthenticated_connections_are_evicted_for_new_clients(tmp_path: Path)
         with contextlib.ExitStack() as silent:
             for _ in range(20):
                 silent.enter_context(socket.create_connection(node.supervisor.address, timeout=60))
-            wait_for(lambda: connects(node), "room, though none of them leaves")
+            wait_until(lambda: connects(node), TIMEOUT, "room, though none of them leaves", interval=0.01)
             assert rows(client, "SELECT 1") == [(1,)]
     finally:
         node.stop()
@@ -402,7 +412,9 @@ time.sleep(600)
         if core.stdout is not None:
             core.stdout.close()
     assert wait_closed(client)
-    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in children), "the workers to end")
+    wait_until(
+        lambda: not any(Path(f"/proc/{pid}").exists() for pid in children), TIMEOUT, "the workers to end", interval=0.01
+    )
     node.log.close()
 
 
@@ -453,8 +465,18 @@ def test_worker_settings_round_trip(tmp_path: Path) -> None:
 
 def test_current_index_of_a_dump_is_shared_with_the_core(node: Node) -> None:
     replica = node.dump()
-    wait_for(lambda: [one.current_index for one in node.replicas()] == [node.log.visible_index], "the dump's index")
+    wait_until(
+        lambda: [one.current_index for one in node.replicas()] == [node.log.visible_index],
+        TIMEOUT,
+        "the dump's index",
+        interval=0.01,
+    )
     node.grow()
     replica.receive()
-    wait_for(lambda: node.replicas()[0].current_index == node.log.visible_index, "the dump's new index")
+    wait_until(
+        lambda: node.replicas()[0].current_index == node.log.visible_index,
+        TIMEOUT,
+        "the dump's new index",
+        interval=0.01,
+    )
     replica.close()

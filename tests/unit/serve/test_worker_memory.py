@@ -9,8 +9,9 @@ from pathlib import Path
 import pymysql
 import pytest
 from unit.serve.clients import PASSWORD, USERS, Client
-from unit.serve.nodes import Node, rows, wait_for, workers
+from unit.serve.nodes import TIMEOUT, Node, rows, workers
 
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.wire import limits
 
@@ -72,7 +73,7 @@ def test_serve_process_stays_within_its_memory_limit(node: Node, greed: Callable
     for client in greedy:
         if client.open:
             client.close()
-    wait_for(lambda: not refusal(keeps_variables, node.connect("nobody")), "room for others")
+    wait_until(lambda: not refusal(keeps_variables, node.connect("nobody")), TIMEOUT, "room for others", interval=0.01)
 
 
 def refusal(greed: Callable[[Client], None], client: Client) -> int:

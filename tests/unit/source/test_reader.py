@@ -100,10 +100,6 @@ def mariadb(tmp_path: Path) -> Iterator[Setup]:
     yield from _setup(tmp_path, Flavor.MARIADB)
 
 
-def eventually(condition: Callable[[], object], what: str) -> None:
-    wait_until(lambda: bool(condition()), 60, what, interval=0.002)
-
-
 def is_connected(reader: SourceReader) -> Callable[[], bool]:
     return lambda: reader.status().state is SourceState.CONNECTED
 
@@ -126,8 +122,8 @@ def test_reader_connects_and_copies_source_binlogs(setup: Setup) -> None:
     reader = setup.reader()
     assert reader.status().state is SourceState.STOPPED
     reader.start()
-    eventually(caught_up(setup), "the log to hold the files")
-    eventually(lambda: reader.status().lag_seconds == 0, "all to be here")
+    wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
+    wait_until(lambda: reader.status().lag_seconds == 0, 60, "all to be here", interval=0.002)
     status = reader.status()
     assert (status.state, status.error, status.file, status.version) == ("connected", None, "binlog.000001", "9.7.4-2")
     assert status.position == setup.source.origin.files[0].end
@@ -150,11 +146,11 @@ def test_reader_connects_and_copies_source_binlogs(setup: Setup) -> None:
 
 def test_reader_copies_mariadb_source(mariadb: Setup) -> None:
     mariadb.started()
-    eventually(caught_up(mariadb), "the log to hold the files")
+    wait_until(caught_up(mariadb), 60, "the log to hold the files", interval=0.002)
 
 
 def test_mysql_handshake_matches_native_replica(setup: Setup) -> None:
-    eventually(is_connected(setup.started()), "a connection")
+    wait_until(is_connected(setup.started()), 60, "a connection", interval=0.002)
     statements = [text for text in setup.source.statements if "UTF8" not in text.upper()]
     assert statements[:3] == [
         "SELECT UNIX_TIMESTAMP()",
@@ -188,7 +184,7 @@ def test_misconfigured_source_is_refused_until_fixed(
     assert words in refusal(reader)
     assert not setup.log.entries
     setup.source.variables = {}
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert reader.status().error is None
 
 
@@ -198,7 +194,7 @@ def test_a_mariadb_with_binlog_storage_engine_is_refused_by_name(mariadb: Setup)
     assert "has binlog_storage_engine = innodb, which is not supported" in refusal(reader)
     assert not mariadb.log.entries
     mariadb.source.variables = {"binlog_storage_engine": None}
-    eventually(caught_up(mariadb), "the source's binlog")
+    wait_until(caught_up(mariadb), 60, "the source's binlog", interval=0.002)
 
 
 def test_status_state_and_error_change_atomically(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -213,10 +209,10 @@ def test_status_state_and_error_change_atomically(setup: Setup, monkeypatch: pyt
     setup.source.variables = {"gtid_mode": "OFF"}
     reader = setup.started()
     monkeypatch.setattr(SourceReader, "__setattr__", set_and_record, raising=False)
-    eventually(lambda: reader.status().state is SourceState.REFUSED, "a refusal")
+    wait_until(lambda: reader.status().state is SourceState.REFUSED, 60, "a refusal", interval=0.002)
     reason = reader.status().error
     setup.source.variables = {}
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert reason is not None
     assert seen <= {(SourceState.CONNECTING, None), (SourceState.REFUSED, reason), (SourceState.CONNECTED, None)}
     assert (SourceState.CONNECTED, None) in seen
@@ -225,7 +221,7 @@ def test_status_state_and_error_change_atomically(setup: Setup, monkeypatch: pyt
 def test_non_row_binlog_format_gives_warning(setup: Setup) -> None:
     setup.source.variables = {"binlog_format": "MIXED"}
     reader = setup.started()
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert "binlog_format = MIXED" in reader.status().warnings[0]
 
 
@@ -257,9 +253,9 @@ def test_wrong_password_is_refused_and_password_file_is_reloaded(
     assert "kingbus leader transfer" in refusal(reader)
     first = setup.source.logins[0]
     setup.password_file.write_text("better sesame\n")
-    eventually(lambda: setup.source.logins[-1] != first, "another answer to the same challenge")
+    wait_until(lambda: setup.source.logins[-1] != first, 60, "another answer to the same challenge", interval=0.002)
     setup.source.refusal = None
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert "sesame" not in caplog.text
     assert "sesame" not in repr(reader.status())
 
@@ -299,17 +295,17 @@ def test_a_password_is_never_sent_in_clear(setup: Setup) -> None:
 
 def test_reader_reconnects_after_disconnect(setup: Setup) -> None:
     reader = setup.started()
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     setup.source.origin.write(b"two")
     setup.source.disconnect()
-    eventually(caught_up(setup), "the log to hold the files")
-    eventually(lambda: reader.status().reconnects == 1, "one more connection")
+    wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
+    wait_until(lambda: reader.status().reconnects == 1, 60, "one more connection", interval=0.002)
 
 
 def test_missed_heartbeats_cause_reconnect(setup: Setup) -> None:
     setup.heartbeat = SHORT_HEARTBEAT
     reader = setup.started()
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     setup.source.heartbeat = None
     errors: set[str | None] = set()
 
@@ -317,34 +313,34 @@ def test_missed_heartbeats_cause_reconnect(setup: Setup) -> None:
         errors.add(reader.status().error)
         return any(error is not None and "heartbeat" in error for error in errors)
 
-    eventually(noticed, "silence to be noticed")
+    wait_until(noticed, 60, "silence to be noticed", interval=0.002)
     setup.source.heartbeat = 0.05
     setup.source.origin.write(b"two")
     setup.source.disconnect()  # a reader that has already reconnected got only the earlier events
-    eventually(caught_up(setup), "the log to hold the files")
+    wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
 
 
 def test_lag_is_not_zero_before_first_heartbeat(setup: Setup) -> None:
     """A source sends nothing while it searches its binlogs for the start position, and may be far ahead."""
     first = setup.started()
-    eventually(caught_up(setup), "the log to hold the files")
+    wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
     assert first.stop(60)
     setup.source.heartbeat = None
     reader = setup.started()
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert reader.status().lag_seconds != 0
     setup.source.heartbeat = 0.05
     setup.source.disconnect()
-    eventually(lambda: reader.status().lag_seconds == 0, "a heartbeat to tell that all is here")
+    wait_until(lambda: reader.status().lag_seconds == 0, 60, "a heartbeat to tell that all is here", interval=0.002)
 
 
 def test_heartbeats_keep_an_idle_connection(setup: Setup) -> None:
     setup.heartbeat = 1.0  # short enough to time out in this test, long enough to survive a stalled thread
     reader = setup.started()
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     began = time.monotonic()
     wait = (MISSED_HEARTBEATS + 1) * setup.heartbeat
-    eventually(lambda: time.monotonic() > began + wait, "more periods to pass than may be missed")
+    wait_until(lambda: time.monotonic() > began + wait, 60, "more periods to pass than may be missed", interval=0.002)
     assert reader.status().state is SourceState.CONNECTED
     assert reader.status().reconnects == 0
 
@@ -354,7 +350,7 @@ def test_next_endpoint_is_tried_when_first_is_unreachable(setup: Setup) -> None:
         unused.bind(("127.0.0.1", 0))  # not listening, and nothing else can take the port while it is bound
         gone = Address("127.0.0.1", unused.getsockname()[1])
         reader = setup.started(gone, setup.source.endpoint)
-        eventually(is_connected(reader), "a connection")
+        wait_until(is_connected(reader), 60, "a connection", interval=0.002)
         assert reader.status().endpoint == setup.source.endpoint
 
 
@@ -363,18 +359,18 @@ def test_unsupported_address_family_is_skipped(setup: Setup, monkeypatch: pytest
     port = setup.source.endpoint.port
     without_ipv6(monkeypatch, port)
     reader = setup.started(Address("source.example", port))
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert reader.status().error is None
 
 
 def test_endpoint_with_missing_gtids_is_skipped(setup: Setup) -> None:
     reader = setup.started()
-    eventually(caught_up(setup), "the log to hold the files")
+    wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
     assert reader.stop()
     stale = SourceModel(Flavor.MYSQL, server_id=7)
     with FakeSource(stale) as other:
         reader = setup.started(other.endpoint, setup.source.endpoint)
-        eventually(is_connected(reader), "a connection")
+        wait_until(is_connected(reader), 60, "a connection", interval=0.002)
         assert reader.status().endpoint == setup.source.endpoint
         assert other.logins
 
@@ -383,13 +379,13 @@ def test_endpoint_with_missing_gtids_is_skipped(setup: Setup) -> None:
 def test_restarted_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) -> None:
     for setup in _setup(tmp_path, flavor):
         reader = setup.started()
-        eventually(caught_up(setup), "the log to hold the files")
+        wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
         assert reader.stop()
         entries = len(setup.log.entries)
         setup.source.origin.rotate()
         setup.source.origin.write(b"two")
         reader.start()
-        eventually(caught_up(setup), "the log to hold the files")
+        wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
         assert len(setup.log.entries) > entries
 
 
@@ -397,21 +393,21 @@ def test_stop_does_not_wait_for_unresponsive_source(setup: Setup, monkeypatch: p
     monkeypatch.setattr(SourceConnection, "open", staticmethod(partial(SourceConnection.open, timeout=300.0)))
     setup.source.mute = True
     reader = setup.started()
-    eventually(lambda: len(setup.source._connections) > 0, "a connection")
+    wait_until(lambda: len(setup.source._connections) > 0, 60, "a connection", interval=0.002)
     assert reader.stop(60)
 
 
 def test_leadership_loss_stops_reader_without_error(setup: Setup) -> None:
     setup.log.refusal = NotLeaderError("node-2")
     reader = setup.started()
-    eventually(lambda: reader.status().state is SourceState.STOPPED, "the end of the thread")
+    wait_until(lambda: reader.status().state is SourceState.STOPPED, 60, "the end of the thread", interval=0.002)
     assert reader.status().error is None
 
 
 def test_a_failed_log_stops_the_reader(setup: Setup) -> None:
     setup.log.refusal = ConsensusFailedError("the disk is broken")
     reader = setup.started()
-    eventually(lambda: reader.status().state is SourceState.STOPPED, "the end of the thread")
+    wait_until(lambda: reader.status().state is SourceState.STOPPED, 60, "the end of the thread", interval=0.002)
     assert "the disk is broken" in (reader.status().error or "")
 
 
@@ -419,7 +415,7 @@ def test_purged_source_is_refused_with_missing_gtids(setup: Setup) -> None:
     setup.source.variables = {"gtid_purged": f"{setup.source.origin.server_uuid}:1"}
     reader = setup.started(start=f"{setup.source.origin.server_uuid}:2")
     assert refusal(reader)
-    eventually(lambda: reader.status().missing, "what is missing")
+    wait_until(lambda: reader.status().missing, 60, "what is missing", interval=0.002)
     assert reader.status().missing == f"{setup.source.origin.server_uuid}:1"
 
 
@@ -432,15 +428,15 @@ def test_semi_sync_ack_is_sent_only_after_commit(setup: Setup) -> None:
     source.wanted = [origin.files[0].events[-1].data]
     setup.log.held_back = True
     reader = setup.started()
-    eventually(caught_up(setup), "the log to hold the files")
-    eventually(is_connected(reader), "a connection")
+    wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert reader.status().semi_sync
     began = time.monotonic()
-    eventually(lambda: time.monotonic() > began + 0.3, "a while to pass")
+    wait_until(lambda: time.monotonic() > began + 0.3, 60, "a while to pass", interval=0.002)
     assert source.acks == []
     setup.log.release()
-    eventually(lambda: source.acks, "an acknowledgement")
-    eventually(lambda: reader.status().acks == 1, "it to be counted, which is done once it is sent")
+    wait_until(lambda: source.acks, 60, "an acknowledgement", interval=0.002)
+    wait_until(lambda: reader.status().acks == 1, 60, "it to be counted, which is done once it is sent", interval=0.002)
     assert source.acks == [semi_sync_ack("binlog.000001", origin.files[0].end)[4:]]
 
 
@@ -451,26 +447,26 @@ def test_one_semi_sync_ack_covers_whole_commit_batch(setup: Setup) -> None:
         origin.write(b"row")
     source.wanted = [event.data for event in origin.files[0].events if event.data[4] == 16]
     setup.started()
-    eventually(lambda: source.acks, "an acknowledgement")
+    wait_until(lambda: source.acks, 60, "an acknowledgement", interval=0.002)
     assert source.acks == [semi_sync_ack("binlog.000001", origin.files[0].end)[4:]]
 
 
 def test_resent_transaction_is_acknowledged_after_reconnect(setup: Setup) -> None:
     origin, source = setup.source.origin, setup.source
     reader = setup.started(semi_sync=False)
-    eventually(caught_up(setup), "the log to hold the files")
+    wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
     assert reader.stop()
     source.statements.clear()
     source.semi_sync = True
     source.wanted = [origin.files[0].events[-1].data]
     setup.started()
-    eventually(lambda: source.acks, "an acknowledgement")
+    wait_until(lambda: source.acks, 60, "an acknowledgement", interval=0.002)
     assert source.acks == [semi_sync_ack("binlog.000001", origin.files[0].end)[4:]]
 
 
 def test_disabled_semi_sync_is_reported_as_off_and_negotiated_with_mysql_only(setup: Setup) -> None:
     reader = setup.started(semi_sync=True)
-    eventually(is_connected(reader), "a connection")
+    wait_until(is_connected(reader), 60, "a connection", interval=0.002)
     assert not reader.status().semi_sync
     negotiated = any("rpl_semi_sync" in text and text.startswith("SET") for text in setup.source.statements)
     assert negotiated is (setup.source.origin.flavor is Flavor.MYSQL)
