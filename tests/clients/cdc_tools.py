@@ -11,6 +11,7 @@ import os
 import subprocess
 from collections import defaultdict
 
+from support.commands import run
 from support.servers.compatibility import name_of
 
 from clients.programs import java_tool
@@ -210,11 +211,7 @@ class SeededReplica:
 
     def _run(self, command, stdin=""):
         path = f"{self._replica.binaries.binlog.parent}{os.pathsep}{os.environ['PATH']}"
-        done = subprocess.run(
-            ["bash", "-ec", command], input=stdin, cwd=self._directory, env={**os.environ, "PATH": path},
-            capture_output=True, text=True, timeout=120, check=False,
-        )  # fmt: skip
-        assert done.returncode == 0, f"{command}\n{done.stderr}"
+        done = run("bash", "-ec", command, stdin=stdin, cwd=self._directory, env={**os.environ, "PATH": path})
         assert "ERROR" not in done.stderr  # the client goes on after an error in a file that it reads with `source`
 
     def rows(self):

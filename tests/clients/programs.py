@@ -10,12 +10,13 @@ import hashlib
 import json
 import re
 import shutil
-import subprocess
 import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from importlib.metadata import version
 from pathlib import Path
+
+from support.commands import run
 
 from kingbus_node.demo.servers.releases import cache_directory, locked
 
@@ -122,15 +123,8 @@ def _ensure_built(project: str, build: Callable[[Path], None]) -> Path:
 
 
 def _build_go(directory: Path) -> None:
-    _run(("go", "build", "-trimpath", "-o", "reader", "."), directory)
+    run("go", "build", "-trimpath", "-o", "reader", ".", cwd=directory, timeout=_BUILD_SECONDS)
 
 
 def _build_java(directory: Path) -> None:
-    _run(("mvn", "-q", "-B", "package"), directory)
-
-
-def _run(command: tuple[str, ...], directory: Path) -> None:
-    done = subprocess.run(
-        command, cwd=directory, capture_output=True, text=True, errors="replace", timeout=_BUILD_SECONDS, check=False
-    )
-    assert done.returncode == 0, f"{' '.join(command)} failed with {done.returncode}:\n{done.stdout}{done.stderr}"
+    run("mvn", "-q", "-B", "package", cwd=directory, timeout=_BUILD_SECONDS)

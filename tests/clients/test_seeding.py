@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import subprocess
-
 import pytest
+from support.commands import run
 from support.servers.compatibility import Works
 from support.servers.documents import blocks
 
@@ -19,12 +18,10 @@ CONTENTS = blocks("docs/clients.md", "## Seeding a replica")[0].partition("--set
 """The manual's options that choose what to dump."""
 
 
-def run(server: Server, program: str, *arguments: str, stdin: bytes = b"") -> bytes:
+def client(server: Server, program: str, *arguments: str, stdin: bytes = b"") -> bytes:
     path = str(server.binaries.binlog.parent / program)
     command = [path, "--no-defaults", "-h127.0.0.1", f"-P{server.port}", "-uroot", *arguments]
-    done = subprocess.run(command, input=stdin, capture_output=True, check=False, timeout=300)
-    assert done.returncode == 0, done.stderr.decode(errors="replace")
-    return done.stdout
+    return run(*command, stdin=stdin, text=False, timeout=300).stdout
 
 
 @pytest.mark.parametrize("by_gtid", [True, False], ids=["gtid", "file"])
@@ -38,10 +35,10 @@ def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains
     with chain.workload.in_background():
         if mysql:
             arguments = ["--source-data=1", "--set-gtid-purged=ON", "--ssl-mode=DISABLED"]
-            dump = run(chain.source, "mysqldump", *arguments, "--single-transaction", *CONTENTS)
+            dump = client(chain.source, "mysqldump", *arguments, "--single-transaction", *CONTENTS)
         else:
             arguments = ["--master-data=1", "--skip-ssl", *(["--gtid"] if by_gtid else [])]
-            dump = run(chain.source, "mariadb-dump", *arguments, "--single-transaction", *CONTENTS)
+            dump = client(chain.source, "mariadb-dump", *arguments, "--single-transaction", *CONTENTS)
         assert b"CHANGE " in dump
         replica = chain.pool.server(release)
         upstream = chain.upstream
@@ -54,7 +51,7 @@ def test_a_replica_is_seeded_from_the_source(release: str, by_gtid: bool, chains
             change = "CHANGE MASTER TO MASTER_HOST = '127.0.0.1', MASTER_USER = '{}', MASTER_PASSWORD = '{}',"
             rest = " MASTER_PORT = {}, MASTER_SSL_VERIFY_SERVER_CERT = 0, MASTER_CONNECT_RETRY = 1"
         replica.sql((change + rest).format(REPLICATION_USER, REPLICATION_PASSWORD, upstream.port))
-        run(replica, "mysql" if mysql else "mariadb", "--ssl-mode=DISABLED" if mysql else "--skip-ssl", stdin=dump)
+        client(replica, "mysql" if mysql else "mariadb", "--ssl-mode=DISABLED" if mysql else "--skip-ssl", stdin=dump)
         if mysql and by_gtid:
             replicate(replica, upstream)
         else:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import subprocess
 from pathlib import Path
 
+from support.commands import run
 from support.kube.binaries import ensure, kubernetes
 from support.kube.control_plane import control_plane, kubeconfig
 from support.paths import ROOT
@@ -33,21 +33,17 @@ def test_documented_upgrade_updates_crd_and_keeps_values(tmp_path: Path) -> None
         (tmp_path / "bin" / name).symlink_to(program)
     environment = {**os.environ, "PATH": f"{tmp_path}/bin:{os.environ['PATH']}", "KUBECONFIG": f"{tmp_path}/config"}
 
-    def run(command: str) -> str:
-        done = subprocess.run(
-            ["bash", "-euc", command], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
-        )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+    def bash(command: str) -> str:
+        return run("bash", "-euc", command, cwd=ROOT, env=environment, timeout=None).stdout
 
     with control_plane(ensure(), tmp_path) as plane:
         (tmp_path / "config").write_text(kubeconfig(plane.admin))
         chart = older_chart(tmp_path / "chart")
         where = "--namespace kingbus-system --create-namespace"
-        run(f"helm install kingbus {chart} {where} --set image.repository=r.example/kingbus")
+        bash(f"helm install kingbus {chart} {where} --set image.repository=r.example/kingbus")
         (upgrade,) = blocks("docs/kubernetes.md", "## Upgrade")
-        run(upgrade)
-        served = json.loads(run("kubectl get crd binlogclusters.kingbus.io -o json"))["spec"]["versions"][0]["schema"]
+        bash(upgrade)
+        served = json.loads(bash("kubectl get crd binlogclusters.kingbus.io -o json"))["spec"]["versions"][0]["schema"]
         assert "operatorClass" in served["openAPIV3Schema"]["properties"]["spec"]["properties"]
         image = "jsonpath={.spec.template.spec.containers[0].image}"
-        assert run(f"kubectl -n kingbus-system get deployment kingbus-operator -o '{image}'").startswith("r.example/")
+        assert bash(f"kubectl -n kingbus-system get deployment kingbus-operator -o '{image}'").startswith("r.example/")

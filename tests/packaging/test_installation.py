@@ -11,6 +11,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from support.commands import run
 from support.paths import ROOT
 from support.servers.documents import blocks
 
@@ -31,17 +32,12 @@ def test_installed_wheel_runs_node_with_systemd_unit_command(tmp_path: Path) -> 
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("KINGBUS_", "PYTHON", "MAKE"))}
     environment = {**kept, "PATH": f"{tmp_path}/bin:{kept['PATH']}", "PIP_NO_COMPILE": "1"}  # halves the install time
 
-    def run(command: list[str], directory: Path) -> str:
-        done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
-
     for name in ("bin", "etc"):
         (tmp_path / name).mkdir()
-    run(["make", "dist", f"DIST={tmp_path}/dist"], ROOT)
+    run("make", "dist", f"DIST={tmp_path}/dist", cwd=ROOT, env=environment, timeout=None)
     (install,) = blocks("docs/install.md", "## Install the package")
     assert blocks("README.md", "## Install") == [install]
-    run(["bash", "-euc", here(install)], tmp_path / "dist")
+    run("bash", "-euc", here(install), cwd=tmp_path / "dist", env=environment, timeout=None)
 
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment,method-assign]
@@ -51,7 +47,7 @@ def test_installed_wheel_runs_node_with_systemd_unit_command(tmp_path: Path) -> 
     assert (service["Type"], service["KillMode"], service["StateDirectory"]) == ("notify", "mixed", "kingbus")
     assert "ConfigurationDirectory" not in service  # which would let the node write there
     if shutil.which("systemd-analyze"):
-        run(["systemd-analyze", "verify", str(tmp_path / UNIT.name)], tmp_path)
+        run("systemd-analyze", "verify", str(tmp_path / UNIT.name), cwd=tmp_path, env=environment)
 
     serve, admin, closed = ReservedPort(), ReservedPort(), ReservedPort()
     (tmp_path / "etc/users.yaml").write_text("[]")
@@ -69,8 +65,15 @@ def test_installed_wheel_runs_node_with_systemd_unit_command(tmp_path: Path) -> 
             try:
                 assert manager.recv(100) == b"READY=1"
                 status = run(
-                    ["kingbus", "status", "-o", "json", "--admin", f"http://127.0.0.1:{admin.number}"], tmp_path
-                )
+                    "kingbus",
+                    "status",
+                    "-o",
+                    "json",
+                    "--admin",
+                    f"http://127.0.0.1:{admin.number}",
+                    cwd=tmp_path,
+                    env=environment,
+                ).stdout
                 assert '"installed"' in status
                 node.send_signal(signal.SIGTERM)
                 assert node.wait(int(service["TimeoutStopSec"])) == 0

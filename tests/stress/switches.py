@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import argparse
 import random
-import subprocess
-import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 
+from support.commands import kingbus
 from support.servers.chain import SOURCE
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
@@ -83,14 +82,13 @@ class Switches:
         killer = threading.Timer(self._rng.uniform(0.3, 1.5), leader.kill)
         if kills:
             killer.start()
-        command = [sys.executable, "-m", "kingbus_node.cli", "source", "switch", f"127.0.0.1:{new.port}"]
-        command += ["--admin", f"http://127.0.0.1:{follower.admin_port}"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
+        command = "source", "switch", f"127.0.0.1:{new.port}"
+        done = kingbus(follower, *command, check=False)
         if kills:
             killer.join()
             leader.launch()
             if "the leader was lost while" in done.stderr:  # by design, only the administrator repeats a command
-                done = subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
+                done = kingbus(follower, *command, check=False)
         assert done.returncode == 0, done.stderr
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import urllib.request
 from collections.abc import Callable
 from contextlib import closing
@@ -12,22 +10,16 @@ from contextlib import closing
 import pymysql
 import pytest
 from pymysql.cursors import DictCursor
+from support.commands import kingbus
 from support.servers.chain import Chain
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, text
 from kingbus_node.demo.waiting import wait_until
 
 
-def kingbus(node: NodeProcess, *arguments: str) -> str:
-    url = f"http://127.0.0.1:{node.admin_port}"
-    command = [sys.executable, "-m", "kingbus_node.cli", *arguments, "--admin", url]
-    return subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
-
-
 def replicas(chain: Chain) -> list[dict[str, object]]:
-    found = json.loads(kingbus(chain.node, "replicas", "list", "-o", "json"))
+    found = json.loads(kingbus(chain.node, "replicas", "list", "-o", "json").stdout)
     assert isinstance(found, list)
     return found
 
@@ -93,7 +85,7 @@ def test_status_and_binlog_list_match_source(chain: Chain) -> None:
     assert (source["state"], source["error"]) == ("connected", None)
     assert source["endpoint"] == f"127.0.0.1:{chain.source.port}"
     assert status["commit_index"] == status["last_index"]
-    files = json.loads(kingbus(chain.node, "binlogs", "list", "-o", "json"))
+    files = json.loads(kingbus(chain.node, "binlogs", "list", "-o", "json").stdout)
     theirs = [(text(row[0]), row[1]) for row in chain.source.sql("SHOW BINARY LOGS")]
     assert [(file["name"], file["size"]) for file in files] == theirs
     assert [file["closed"] for file in files] == [True] * (len(files) - 1) + [False]

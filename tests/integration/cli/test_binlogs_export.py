@@ -4,24 +4,16 @@ from __future__ import annotations
 
 import json
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from support.commands import kingbus
 from support.servers.chain import Chain
 from support.servers.compare_files import first_difference
 from support.servers.raw import environment
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
-
-
-def kingbus(chain: Chain, *arguments: str) -> bytes:
-    command = [sys.executable, "-m", "kingbus_node.cli", *arguments]
-    command += ["--admin", f"http://127.0.0.1:{chain.node.admin_port}"]
-    done = subprocess.run(command, capture_output=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stderr.decode()
-    return done.stdout
 
 
 def closed_files(chain: Chain) -> list[Path]:
@@ -32,7 +24,7 @@ def closed_files(chain: Chain) -> list[Path]:
 
 
 def events_of(chain: Chain, file: str, *more: str) -> list[dict[str, object]]:
-    lines = kingbus(chain, "binlogs", "events", file, "-o", "json", *more).decode().splitlines()
+    lines = kingbus(chain.node, "binlogs", "events", file, "-o", "json", *more).stdout.splitlines()
     return [json.loads(line) for line in lines]
 
 
@@ -45,7 +37,7 @@ def test_exported_files_match_source_byte_for_byte(chain: Chain, tmp_path: Path)
     workload.random_transactions(1, count=200)
     workload.flush_logs()
     chain.wait_node()
-    text_output = kingbus(chain, "binlogs", "export", "--all", "--to", str(tmp_path / "out")).decode()
+    text_output = kingbus(chain.node, "binlogs", "export", "--all", "--to", str(tmp_path / "out")).stdout
     files = closed_files(chain)
     assert len(files) >= 2
     for file in files:
@@ -82,7 +74,7 @@ def test_events_are_decoded_with_their_rows(chain: Chain) -> None:
     later = events_of(chain, file, "--from", str(found[-2]["position"]))
     assert [one["position"] for one in later] == [one["position"] for one in found[-2:]]
     assert len(events_of(chain, file, "--limit", "2")) == 2
-    table = kingbus(chain, "binlogs", "events", file).decode().splitlines()
+    table = kingbus(chain.node, "binlogs", "events", file).stdout.splitlines()
     assert table[0].split() == ["POSITION", "TIME", "(UTC)", "TYPE", "SERVER", "END", "INFO"]
     assert len(table) == len(found) + 1
     assert any("(decoded.t) [2 rows]" in line for line in table)
@@ -110,9 +102,7 @@ def test_unknown_file_or_replica_gives_one_line_error(shared: Chain, tmp_path: P
         (("binlogs", "export", "nothing.000001", "--to", str(tmp_path)), "there is no binlog file nothing.000001"),
         (("replicas", "kill", "nobody"), "no connected replica 'nobody'"),
     ):
-        command = [sys.executable, "-m", "kingbus_node.cli", *arguments]
-        command += ["--admin", f"http://127.0.0.1:{shared.node.admin_port}"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        done = kingbus(shared.node, *arguments, check=False)
         assert (done.returncode, done.stdout) == (1, "")
         assert text_output in done.stderr
         assert done.stderr.count("\n") == 1
@@ -121,6 +111,6 @@ def test_unknown_file_or_replica_gives_one_line_error(shared: Chain, tmp_path: P
 def test_verify_passes_under_write_load(shared: Chain) -> None:
     shared.wait_node()
     with shared.workload.in_background():
-        report = json.loads(kingbus(shared, "verify", "-o", "json"))
+        report = json.loads(kingbus(shared.node, "verify", "-o", "json").stdout)
     assert (report["damages"], report["gaps"]) == ([], "")
     assert report["transactions"] > 0

@@ -6,7 +6,6 @@ import json
 import re
 import shlex
 import subprocess
-import sys
 import time
 import urllib.error
 import urllib.request
@@ -15,6 +14,7 @@ from contextlib import closing
 from urllib.parse import urlencode
 
 import pytest
+from support.commands import kingbus
 from support.servers.chain import Chain
 from support.servers.raw import environment
 from support.servers.switching import start_candidate, switch_to
@@ -26,14 +26,6 @@ from kingbus_node.demo.waiting import wait_until
 
 Position = tuple[str, int]
 BEGINS = re.compile(r"GTID_NEXT\s*= ?'([^']+)'|GTID (\d+-\d+-\d+)")
-
-
-def kingbus(chain: Chain, *arguments: str) -> str:
-    command = [sys.executable, "-m", "kingbus_node.cli", "binlogs", *arguments]
-    command += ["--admin", f"http://127.0.0.1:{chain.node.admin_port}"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 def find(chain: Chain, **what: object) -> tuple[Position, str]:
@@ -81,13 +73,15 @@ def test_find_by_time_and_gtid_matches_source_positions(chain: Chain) -> None:
     first = next(iter(positions))
     assert find(chain, time=start_time - 10**6) == (positions[first], first), "nothing before it is purged"
 
-    rows = [line.split() for line in kingbus(chain, "list").splitlines()]
+    rows = [line.split() for line in kingbus(chain.node, "binlogs", "list").stdout.splitlines()]
     assert rows[0] == ["FILE", "SIZE", "CLOSED", "FROM", "TO", "GTIDS"]
     assert rows[2][3:5] == [utc(start_time + 50), utc(start_time + 150)]
     numbers = f"{written[4]}{'-' if source.flavor is Flavor.MYSQL else '..'}{re.split('[-:]', written[7])[-1]}"
     assert rows[2][5] == numbers
 
-    output = kingbus(chain, "find", "--time", utc(start_time + 101), "--until", utc(start_time + 200))
+    output = kingbus(
+        chain.node, "binlogs", "find", "--time", utc(start_time + 101), "--until", utc(start_time + 200)
+    ).stdout
     *_, line = output.splitlines()
     assert utc(start_time + 101) in output
     tool, *words = shlex.split(line)
@@ -102,7 +96,7 @@ def test_find_by_time_and_gtid_matches_source_positions(chain: Chain) -> None:
         written[8],
     ]  # the last has the outlier timestamp
     assert done.stdout.count("### INSERT INTO `w`.`rows_`") == 3
-    found = json.loads(kingbus(chain, "find", "--gtid", timed[4], "-o", "json"))
+    found = json.loads(kingbus(chain.node, "binlogs", "find", "--gtid", timed[4], "-o", "json").stdout)
     name, position = positions[timed[4]]
     assert found == {"file": name, "position": position, "gtid": timed[4], "time": start_time + 110}
 
@@ -159,6 +153,8 @@ def test_list_and_find_are_correct_after_source_switch(chain: Chain) -> None:
 
         positions = transactions(sql)
     assert {gtid: find(chain, gtid=gtid) for gtid in positions} == {gtid: (at, gtid) for gtid, at in positions.items()}
-    for file, _, _, _, _, _, gtids in (line.split() for line in kingbus(chain, "list").splitlines()[1:]):
+    for file, _, _, _, _, _, gtids in (
+        line.split() for line in kingbus(chain.node, "binlogs", "list").stdout.splitlines()[1:]
+    ):
         first, *_, last = [gtid for gtid, (name, _) in positions.items() if name == file]
         assert gtids == f"{first}{'-' if second.flavor is Flavor.MYSQL else '..'}{re.split('[-:]', last)[-1]}"

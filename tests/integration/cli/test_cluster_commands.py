@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 from contextlib import closing
 
 import pymysql
 import pytest
+from support.commands import kingbus
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
 
@@ -27,20 +26,8 @@ def shared(module_pool: Pool) -> ClusterChain:
     return ClusterChain.start(module_pool, Flavor.MYSQL, settings=SETTINGS)
 
 
-def run(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kingbus_node.cli", *arguments]
-    command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
-    return subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
-
-
-def kingbus(node: NodeProcess, *arguments: str) -> str:
-    done = run(node, *arguments)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
-
-
 def json_output(node: NodeProcess, *arguments: str) -> object:
-    value: object = json.loads(kingbus(node, *arguments, "-o", "json"))
+    value: object = json.loads(kingbus(node, *arguments, "-o", "json").stdout)
     return value
 
 
@@ -63,7 +50,7 @@ def transfer(chain: ClusterChain, via: NodeProcess, *to: str) -> str:
 
     Waits until every node knows the new leader, because until then a follower may forward to the old one.
     """
-    output = kingbus(via, "leader", "transfer", *to)
+    output = kingbus(via, "leader", "transfer", *to).stdout
 
     def known() -> set[object]:
         return {node.status(local=True)["leader"] for node in chain.cluster.nodes}
@@ -129,7 +116,7 @@ def test_leader_transfer_through_a_follower(shared: ClusterChain) -> None:
     one, other = shared.cluster.followers(leader)
     assert transfer(shared, one, other.name) == f"{other.name} is the leader\n"
     assert shared.cluster.wait_leader() is other
-    refused = run(one, "leader", "transfer", "nobody")
+    refused = kingbus(one, "leader", "transfer", "nobody", check=False)
     assert (refused.returncode, refused.stdout) == (1, "")
     assert "nobody" in refused.stderr
     shared.workload.small()
@@ -155,7 +142,7 @@ def test_any_node_lists_and_kills_replicas_of_all_nodes(shared: ClusterChain) ->
 
     def killed() -> bool:
         """Try to kill the replica. This fails if its node does not respond in time."""
-        done = run(other, "replicas", "kill", victim)
+        done = kingbus(other, "replicas", "kill", victim, check=False)
         assert done.returncode == 0 or f"no connected replica '{victim}'" in done.stderr, done.stderr
         return done.returncode == 0
 
@@ -301,7 +288,7 @@ def test_source_settings_survive_leader_change(shared: ClusterChain) -> None:
         interval=0.1,
         found=settings,
     )
-    refused = run(via, "source", "set", "--retry-max", "soon")
+    refused = kingbus(via, "source", "set", "--retry-max", "soon", check=False)
     assert refused.returncode == 1
     assert "source.retry.max: 'soon': expected a duration" in refused.stderr
     shared.workload.small()
@@ -316,14 +303,14 @@ def test_source_switch_needs_force_if_server_lacks_transactions(pool: Pool) -> N
     chain.settle()
     via = chain.follower
 
-    refused = run(via, "source", "switch", f"127.0.0.1:{unrelated.port}")
+    refused = kingbus(via, "source", "switch", f"127.0.0.1:{unrelated.port}", check=False)
     assert refused.returncode == 1
     uuid = text(chain.source.value("SELECT @@server_uuid"))
     assert ", which the log holds. " in refused.stderr
     assert uuid in refused.stderr
     assert part(via, "status", "source", "show")["endpoint"] == f"127.0.0.1:{chain.source.port}"
 
-    unreachable = run(via, "source", "switch", "127.0.0.1:1")
+    unreachable = kingbus(via, "source", "switch", "127.0.0.1:1", check=False)
     assert unreachable.returncode == 1
     assert "cannot query the server" in unreachable.stderr
     chain.workload.small()
@@ -385,7 +372,7 @@ def test_member_is_added_and_removed_under_load(pool: Pool) -> None:
             return {row["name"]: row["role"] for row in rows(via, "members", "list")}.get("node-4") == "follower"
 
         wait_until(votes, 90, "node-4 to vote", interval=0.1, found=lambda: rows(via, "members", "list"))
-        refused = run(via, "members", "add", f"127.0.0.1:{joining.raft_port}")
+        refused = kingbus(via, "members", "add", f"127.0.0.1:{joining.raft_port}", check=False)
         assert refused.returncode == 1
         assert "member" in refused.stderr
     chain.settle()

@@ -8,12 +8,11 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
 import urllib.request
 from pathlib import Path
 
 import pytest
+from support.commands import kingbus
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
 
@@ -78,9 +77,7 @@ def corruptions(node: NodeProcess) -> float:
 
 def verify_findings(node: NodeProcess) -> list[object]:
     """Return the corruptions that `kingbus verify` reports."""
-    command = [sys.executable, "-m", "kingbus_node.cli", "verify", "-o", "json"]
-    command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
-    done = subprocess.run(command, capture_output=True, timeout=120, check=False)
+    done = kingbus(node, "verify", "-o", "json", check=False)
     found: list[object] = json.loads(done.stdout)["damages"]
     return found
 

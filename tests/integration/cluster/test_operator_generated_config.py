@@ -25,6 +25,7 @@ import pymysql
 import pytest
 from pymysql.connections import Connection
 from pymysql.cursors import Cursor
+from support.commands import run
 from support.manifests import Object, containers, find, mapping, mappings, pod_spec
 from support.servers.account import credentials
 from support.servers.fixtures import Pool
@@ -104,14 +105,7 @@ class Deployed:
 
     def command(self, *command: str, pod: str) -> subprocess.CompletedProcess[str]:
         """Run a command as `kubectl exec` or a hook would."""
-        return subprocess.run(
-            [sys.executable, *command],
-            env=self.environment(pod),
-            capture_output=True,
-            text=True,
-            timeout=90,
-            check=False,
-        )
+        return run(sys.executable, *command, env=self.environment(pod), check=False)
 
     def call(self, work: Callable[[HttpNodes, Target], Awaitable[_T]], pod: str, token: str = TOKEN) -> _T:
         """Call the node with the operator's client, which verifies the certificate against the pod's name."""

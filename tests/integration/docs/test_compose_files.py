@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from support.commands import KINGBUS, run
 from support.paths import ROOT
 from support.servers.fixtures import Pool
 
@@ -75,8 +76,7 @@ class Running:
             "KINGBUS_ADMIN": f"http://127.0.0.1:{self.admin[node].number}",
             "KINGBUS_ADMIN_TOKEN_FILE": str(COMPOSE / "node" / "admin-token"),
         }
-        command = [sys.executable, "-m", "kingbus_node.cli", *arguments]
-        return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=60, check=False)
+        return run(*KINGBUS, *arguments, env=environment, check=False)
 
     def bootstrap(self) -> None:
         """Bootstrap the cluster with the commands in README.md."""

@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 import time
 import urllib.request
 
 import pytest
+from support.commands import kingbus
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL
 from support.tools.browser import browser
 
 from kingbus_node.demo.waiting import wait_until
-
-
-def status(node, *options):
-    command = [sys.executable, "-m", "kingbus_node.cli", "status", *options]
-    command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
-    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
 def wait_status(node, pattern):
@@ -28,7 +21,7 @@ def wait_status(node, pattern):
 
     def matches():
         nonlocal printed
-        printed = status(node).stdout
+        printed = kingbus(node, "status", check=False).stdout
         more = re.search(r"\(and (\d+) more problems?\)", printed)
         listed = len(re.findall(r"^Problem \d", printed, re.MULTILINE))
         assert listed in ((int(more[1]) + 1,) if more else (0, 1)), printed
@@ -76,7 +69,7 @@ def test_status_names_failover_and_dead_former_source_until_it_is_retired(begin,
     printed = wait_status(follower, f"(?s)Degraded: the former source {old} is down.*Protected +yes")
     assert re.search(rf"Last failover +\S+Z from {old} to {new} \(by command\): the source was unreachable", printed)
     assert "Last promotion" not in printed
-    assert status(follower, "--check").returncode == 1
+    assert kingbus(follower, "status", "--check", check=False).returncode == 1
     failover = follower.status()["last_failover"]
     assert started <= failover["time"] <= time.time()
     assert metric(follower, "source_last_failover_timestamp_seconds") == failover["time"]

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 
 import pymysql
 import pytest
 from pymysql.err import MySQLError as ClientError
+from support.commands import kingbus
 from support.servers.archives import wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
@@ -26,11 +25,6 @@ def query(node: NodeProcess, statement: str) -> list[list[str]]:
     with connection, connection.cursor() as cursor:
         cursor.execute(statement)
         return [[text(value) for value in row] for row in cursor.fetchall()]
-
-
-def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kingbus_node.cli", *arguments, "--admin", f"http://127.0.0.1:{node.admin_port}"]
-    return subprocess.run(command, stdin=subprocess.DEVNULL, check=True, capture_output=True, text=True, timeout=60)
 
 
 def logs(node: NodeProcess) -> list[str]:

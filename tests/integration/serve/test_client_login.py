@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import pytest
 import yaml
 from pymysqlreplication import BinLogStreamReader
 from pymysqlreplication.row_event import WriteRowsEvent
+from support.commands import run
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.workload import Workload
@@ -53,7 +53,7 @@ class Setting:
             f"-P{self.node.port}",
             *arguments,
         ]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+        done = run(*command, check=False)
         errors = "".join(line for line in done.stderr.splitlines(keepends=True) if "[Warning]" not in line)
         return done.stdout + errors + (f"(exit code {done.returncode})" if done.returncode else "")
 

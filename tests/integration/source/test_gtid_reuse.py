@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import re
 
+from support.commands import kingbus
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
-from support.servers.source_commands import run_source_command, wait_source_status
+from support.servers.source_commands import wait_source_status
 from support.servers.switching import restart_receiver, restore, snapshot
 
 from kingbus_node.binlog.constants import Flavor
@@ -30,7 +31,7 @@ def test_restored_source_must_skip_lost_gtids_before_switch(pool: Pool, flavor: 
     held = chain.node.executed_gtids()
     restore(source, before)
 
-    refused = run_source_command(chain.node, "switch", endpoint, "--force")
+    refused = kingbus(chain.node, "source", "switch", endpoint, "--force", check=False)
     assert refused.returncode == 1, refused.stdout
     assert "would reuse GTIDs that the log holds" in refused.stderr
     assert chain.node.executed_gtids() == held
@@ -39,7 +40,7 @@ def test_restored_source_must_skip_lost_gtids_before_switch(pool: Pool, flavor: 
     statement = re.search(r"SET GLOBAL [a-z_]+ = '[^']+'", refused.stderr)
     assert statement is not None, refused.stderr
     source.sql(statement[0])
-    done = run_source_command(chain.node, "switch", endpoint)
+    done = kingbus(chain.node, "source", "switch", endpoint, check=False)
     assert done.returncode == 0, done.stderr
     for what in ("one", "two", "three"):
         source.sql(f"INSERT INTO w.events (what) VALUES ('{what}')")
@@ -63,7 +64,7 @@ def test_gtids_reused_after_forced_switch_are_refused(pool: Pool) -> None:
     replicated(second, 1, "lost")
     chain.wait_node()
     restore(second, before)
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", "--force", check=False)
     assert done.returncode == 0, done.stderr
     replicated(second, 1, "new")
     now = wait_source_status(chain.node, state="refused")
@@ -101,7 +102,7 @@ def test_restored_source_that_reused_gtids_is_refused(pool: Pool, flavor: Flavor
     chain.node.resume()
     wait_source_status(chain.node, state="refused")
     for _ in range(2):  # file positions show that it differs, and a retry by GTIDs must not accept it
-        refused = run_source_command(chain.node, "switch", endpoint)
+        refused = kingbus(chain.node, "source", "switch", endpoint, check=False)
         assert refused.returncode == 1, refused.stdout
         assert "for a different transaction" in refused.stderr
     assert chain.node.executed_gtids() == held
@@ -120,12 +121,12 @@ def test_replay_is_not_suggested_once_source_has_reused_gtids(pool: Pool) -> Non
     chain.node.pause()
     restore(source, before)
     chain.node.resume()
-    refused = run_source_command(chain.node, "switch", endpoint)
+    refused = kingbus(chain.node, "source", "switch", endpoint, check=False)
     assert "replay the transactions from Kingbus" in refused.stderr, "nobody has written to it yet"
     last = text(source.sql("SELECT @@gtid_executed")[0][0]).rpartition("-")
     for _ in range(2):
         source.sql("INSERT INTO w.events (what) VALUES ('new')")
-    refused = run_source_command(chain.node, "switch", endpoint)
+    refused = kingbus(chain.node, "source", "switch", endpoint, check=False)
     assert refused.returncode == 1
     assert f"has reused {last[0].partition(':')[0]}:{int(last[2]) + 2} for a different" in refused.stderr
 

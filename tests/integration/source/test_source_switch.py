@@ -12,11 +12,12 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from support.commands import kingbus
 from support.servers.chain import SOURCE, Chain
 from support.servers.compatibility import Reads
 from support.servers.fixtures import Pool
 from support.servers.ingest import Ingest
-from support.servers.source_commands import run_source_command, source_status, wait_source_status
+from support.servers.source_commands import source_status, wait_source_status
 from support.servers.switching import caught_up_replica, promote, purge
 from support.servers.workload import Workload
 
@@ -64,7 +65,7 @@ def test_switch_to_promoted_replica_keeps_replicas_connected(chain: Chain, reads
     connections = wait_until(lambda: replica_connections(chain.node), 60, "the replica to be told of")
 
     promote(second)
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", check=False)
     assert done.returncode == 0, done.stderr
     moved = Chain(chain.pool, chain.workload.at(second), chain.node)
     with moved.workload.in_background():
@@ -97,7 +98,7 @@ def test_promoted_replica_is_not_listed_as_disconnected(chain: Chain) -> None:
 
     promote(replica)
     wait_until(lambda: "'connected': False" in known(), 60, "the node to see that it left", found=known)
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{replica.port}")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{replica.port}", check=False)
     assert done.returncode == 0, done.stderr
     assert known() == "[]"
 
@@ -109,12 +110,12 @@ def test_errant_transactions_of_former_source_are_reported(pool: Pool) -> None:
     node = pool.node(former)
     second = caught_up_replica(former, pool)
     Chain(pool, work, node).wait_node()
-    assert run_source_command(node, "stop").returncode == 0
+    assert kingbus(node, "source", "stop", check=False).returncode == 0
     second.sql("STOP REPLICA")
     work.small(1)
     lost = f"{text(former.value('SELECT @@server_uuid'))}:{last_of(executed_gtids(former))}"
     promote(second)
-    assert run_source_command(node, "switch", f"127.0.0.1:{second.port}").returncode == 0
+    assert kingbus(node, "source", "switch", f"127.0.0.1:{second.port}", check=False).returncode == 0
     wait_source_status(node, state="connected")
     replicate(former, Upstream(node.port))
 
@@ -146,10 +147,10 @@ def test_switch_over_anonymous_transactions_needs_force(pool: Pool) -> None:
     wait_until(lambda: "transactions without a GTID" in health(), 60, "the source to be refused", found=health)
     assert "source switch" not in health()
     to = f"127.0.0.1:{chain.source.port}"
-    refused = run_source_command(chain.node, "switch", to)
+    refused = kingbus(chain.node, "source", "switch", to, check=False)
     assert refused.returncode == 1
     assert "has transactions without a GTID, starting at binlog." in refused.stderr
-    forced = run_source_command(chain.node, "switch", to, "--force")
+    forced = kingbus(chain.node, "source", "switch", to, "--force", check=False)
     assert forced.returncode == 0, forced.stderr
     chain.wait_node()
 
@@ -162,7 +163,7 @@ def test_switch_skips_unresponsive_endpoints(chain: Chain) -> None:
     promote(second)
     with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
         ports = one.getsockname()[1], other.getsockname()[1], second.port
-        done = run_source_command(chain.node, "switch", *(f"127.0.0.1:{port}" for port in ports))
+        done = kingbus(chain.node, "source", "switch", *(f"127.0.0.1:{port}" for port in ports), check=False)
         assert done.returncode == 0, done.stderr
         assert (source_status(chain.node)["state"], source_status(chain.node)["endpoint"]) == (
             "connected",
@@ -185,7 +186,7 @@ def test_switch_to_server_that_lacks_transactions_needs_force(chain: Chain, read
     chain.workload.small(4)
     chain.wait_node()
     held = chain.node.executed_gtids()
-    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", check=False)
     assert refused.returncode == 1
     missing = f"{held.split(':')[0]}:{has + 1}-{has + 4}" if chain.source.flavor is Flavor.MYSQL else held
     assert f" lacks {missing}, which the log holds. " in refused.stderr
@@ -193,10 +194,10 @@ def test_switch_to_server_that_lacks_transactions_needs_force(chain: Chain, read
     chain.workload.small(1)
     chain.wait_node()
 
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", "--force", check=False)
     assert done.returncode == 0, done.stderr
     wait_source_status(chain.node, state="connected", endpoint=f"127.0.0.1:{second.port}")
-    shown = json.loads(run_source_command(chain.node, "show", "-o", "json").stdout)
+    shown = json.loads(kingbus(chain.node, "source", "show", "-o", "json", check=False).stdout)
     assert shown["settings"]["accept_missing"] == (
         f"{held.split(':')[0]}:{has + 1}-{has + 5}"
         if chain.source.flavor is Flavor.MYSQL
@@ -225,10 +226,10 @@ def test_switch_over_purged_binlogs_needs_accept_purged(chain: Chain) -> None:
     purge(second)
     wanted = missing(chain, first, first + 2)
     for force in ((), ("--force",)):
-        refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", *force)
+        refused = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", *force, check=False)
         assert refused.returncode == 1
         assert f"has purged binary logs that Kingbus needs (missing: {wanted})." in refused.stderr
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--accept-purged")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", "--accept-purged", check=False)
     assert done.returncode == 0, done.stderr
     assert executed_gtids(second) == chain.node.executed_gtids()
     wait_refused(replica, wanted)
@@ -256,7 +257,7 @@ def test_switch_detects_gap_after_mariadb_reset_master(pool: Pool) -> None:
     chain.workload.small(2)
     wait_caught_up(chain.source, second)
     promote(second)
-    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", check=False)
     assert refused.returncode == 1
     assert f"(missing: {missing(chain, first, first + 2)}). " in refused.stderr
 
@@ -286,11 +287,11 @@ def test_purged_errant_transactions_need_accept_purged(chain: Chain, reads: Read
     chain.converge(replica)
     wait_caught_up(chain.source, second)
     promote(second)
-    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", check=False)
     assert refused.returncode == 1
     assert f"(missing: {own if mysql else f'domain 7: up to {own}'}). " in refused.stderr
 
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--accept-purged")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", "--accept-purged", check=False)
     assert done.returncode == 0, done.stderr
     gtid = chain.node.status()["gtid"]
     assert isinstance(gtid, dict)
@@ -401,7 +402,7 @@ def test_compression_setting_changes_at_runtime(chain: Chain, reads: Reads) -> N
     """The operator changes it this way. The node reconnects without a restart, and loses nothing."""
 
     def compression() -> object:
-        shown = run_source_command(chain.node, "show", "-o", "json")
+        shown = kingbus(chain.node, "source", "show", "-o", "json", check=False)
         assert shown.returncode == 0, shown.stderr
         return json.loads(shown.stdout)["compression"]
 
@@ -478,7 +479,7 @@ def test_resume_and_switch_work_without_binlog_checksums(pool: Pool, flavor: Fla
     replicate(second, Upstream(chain.source.port))
     wait_caught_up(chain.source, second)
     promote(second)
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", check=False)
     assert done.returncode == 0, done.stderr
     moved = Chain(pool, chain.workload.at(second), chain.node)
     moved.workload.small()

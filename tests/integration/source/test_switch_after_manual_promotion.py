@@ -9,10 +9,10 @@ import re
 import subprocess
 
 import pytest
+from support.commands import kingbus
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 from support.servers.runbook import REPLAY_MISSING, Runbook
-from support.servers.source_commands import run_source_command
 from support.servers.switching import follow, promote, replica_keyword, start_candidate
 
 from kingbus_node.binlog.constants import Flavor
@@ -35,7 +35,7 @@ def write(source: Server, *what: str) -> None:
 
 
 def switch(chain: Chain, to: Server, *flags: str) -> subprocess.CompletedProcess[str]:
-    return run_source_command(chain.node, "switch", f"127.0.0.1:{to.port}", *flags)
+    return kingbus(chain.node, "source", "switch", f"127.0.0.1:{to.port}", *flags, check=False)
 
 
 def switch_ok(chain: Chain, to: Server, *flags: str) -> Chain:

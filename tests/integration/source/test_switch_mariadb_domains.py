@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
+from support.commands import kingbus
 from support.servers.backups import backup, from_backup
 from support.servers.chain import Chain
 from support.servers.domains import try_delete_domain, write_in_domain
 from support.servers.fixtures import Pool
-from support.servers.source_commands import run_source_command
 from support.servers.switching import caught_up_replica, promote
 
 from kingbus_node.binlog.constants import Flavor
@@ -28,11 +28,11 @@ def test_switch_to_server_without_a_domain_needs_force(chain: Chain) -> None:
     promote(second)
     write_in_domain(chain.source, 7, ["CREATE TABLE w.seven (id INT PRIMARY KEY)", "INSERT INTO w.seven VALUES (1)"])
     chain.wait_node()
-    refused = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}")
+    refused = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", check=False)
     assert refused.returncode == 1, refused.stdout
     assert f" lacks 7-{chain.source.server_id}-2, which the log holds. " in refused.stderr
     assert "With --force, the new source goes without them" in refused.stderr
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{second.port}", "--force")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{second.port}", "--force", check=False)
     assert done.returncode == 0, done.stderr
 
 
@@ -51,5 +51,5 @@ def test_new_source_need_not_know_a_deleted_domain(chain: Chain) -> None:
     assert "7-" not in text(host.value("SELECT @@gtid_slave_pos"))
     chain.node.stop()
     chain.node.start()  # it resumes from the source that has deleted the domain
-    done = run_source_command(chain.node, "switch", f"127.0.0.1:{host.port}")
+    done = kingbus(chain.node, "source", "switch", f"127.0.0.1:{host.port}", check=False)
     assert done.returncode == 0, done.stderr

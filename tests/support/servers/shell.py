@@ -13,6 +13,7 @@ from pathlib import Path
 
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
+from support.commands import run
 
 
 class Shell:
@@ -58,7 +59,7 @@ class Shell:
     def status(self, node: int = 1) -> dict[str, object]:
         """Return the status from one node, or {} if the command fails."""
         command = ["kingbus", "status", "-o", "json", "--admin", f"{self._scheme}://{self.network}{node}:8080"]
-        done = subprocess.run(command, env=self._environment, capture_output=True, text=True, check=False)
+        done = run(*command, env=self._environment, check=False)
         return dict(json.loads(done.stdout)) if done.returncode == 0 else {}
 
     def executed(self) -> str:

@@ -1,18 +1,9 @@
-"""Runs `kingbus source` against a node, and waits for the status of its source."""
+"""Reads and waits for the status of a node's source."""
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
-
-
-def run_source_command(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kingbus_node.cli", "source", *arguments]
-    command += ["--admin", f"http://127.0.0.1:{node.admin_port}"]
-    return subprocess.run(command, capture_output=True, text=True, timeout=240, check=False)
 
 
 def source_status(node: NodeProcess) -> dict[str, object]:

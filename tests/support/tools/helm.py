@@ -8,6 +8,7 @@ from pathlib import Path
 
 import yaml
 
+from support import commands
 from support.tools import from_conda
 
 VERSION = "3.15.1"
@@ -20,7 +21,7 @@ def ensure() -> Path:
 
 def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
     """Run helm. The caller checks the exit code."""
-    return subprocess.run([ensure(), *arguments], capture_output=True, text=True, timeout=120, check=False)
+    return commands.run(ensure(), *arguments, check=False)
 
 
 def template(chart: Path, *arguments: str) -> list[dict[str, object]]:
