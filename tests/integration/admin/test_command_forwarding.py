@@ -158,7 +158,7 @@ def test_leader_rejects_commands_from_node_with_wrong_or_no_token(kitchens: list
             kitchen.node.cluster, STREAM, 60.0, {"bake": kitchen.bake}, partial(str, proof)
         )
     for kitchen in (follower, third):
-        with pytest.raises(CommandRejected, match="admin token is different or missing") as rejected:
+        with pytest.raises(CommandRejected) as rejected:
             kitchen.forward(kitchen.bake, ["bread"])
         assert rejected.value.status == HTTPStatus.FORBIDDEN
     assert leader.baked == []

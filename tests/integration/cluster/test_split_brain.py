@@ -18,7 +18,7 @@ from support.paths import TESTS
 
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.configuration import Configuration
-from kingbus_node.raft.errors import ChangeRefusedError, OutdatedLogError, RaftError
+from kingbus_node.raft.errors import ChangeRefusedError, OutdatedLogError, QuorumLossError, RaftError
 from kingbus_node.store.entry import Kind
 
 OLD_DATA = TESTS / "support" / "clusters" / "data" / "release-0.1.0.tar.xz"
@@ -260,7 +260,7 @@ def test_leader_never_counts_wiped_node_as_voter(lab: Lab) -> None:
         watcher.join()
         assert seen == []
     victim.stop()
-    with pytest.raises(ChangeRefusedError, match="would lose the quorum"):
+    with pytest.raises(QuorumLossError):
         leader.cluster.remove_member(other.name, new_deadline())
 
 

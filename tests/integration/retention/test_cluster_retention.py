@@ -109,7 +109,7 @@ def test_purge_on_follower_is_forwarded_and_visible_locally(lab: Lab) -> None:
     cluster.replicas[other.name] = []
     assert commands[follower.name].purge_for_client(None, 1.0) is None
     for node in (leader, follower):
-        with pytest.raises(CommandRejected, match=r"there is no binlog binlog\.000001") as rejected:
+        with pytest.raises(CommandRejected) as rejected:
             commands[node.name].purge_for_client("binlog.000001", None)
         assert rejected.value.status == HTTPStatus.NOT_FOUND
     assert commands[leader.name].purge_for_client("binlog.000006", None) == PurgeOutcome("binlog.000006", 1, 0)

@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pymysql
 import pytest
+from pymysql.constants import ER
 from unit.serve.clients import PASSWORD, USERS, Client
 from unit.serve.nodes import REPLICA, TIMEOUT, Node, rows, wait_closed, workers
 
@@ -101,8 +102,9 @@ def test_only_the_owner_and_an_administrator_may_kill_a_connection(node: Node) -
     others = [node.connect() for _ in range(4)]  # in both workers
     mine = [node.connect("replica") for _ in range(4)]
     for number in [other.id for other in others]:
-        with pytest.raises(pymysql.MySQLError, match=f"You are not owner of thread {number}"):
+        with pytest.raises(pymysql.MySQLError) as refused:
             mine[0].kill_connection(number)
+        assert refused.value.args[0] == ER.KILL_DENIED_ERROR
     for one in mine[1:]:
         mine[0].kill_connection(one.id)
         assert wait_closed(one)
@@ -115,8 +117,9 @@ def test_kill_reaches_a_connection_in_another_worker(node: Node) -> None:
     one, two = node.connect(), node.connect()
     two.kill_connection(one.id)
     assert wait_closed(one)
-    with pytest.raises(pymysql.MySQLError, match="Unknown thread id: 4711"):
+    with pytest.raises(pymysql.MySQLError) as refused:
         two.kill_connection(4711)
+    assert refused.value.args[0] == ER.NO_SUCH_THREAD
     replica = node.dump()
     wait_until(node.replicas, TIMEOUT, "the dump's report", interval=0.01)
     assert node.supervisor.kill(replica.id)
