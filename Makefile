@@ -7,7 +7,7 @@ SOURCES := $(wildcard node operator tests bench scripts/release)
 # Parallel test processes: more than the cores, because tests also wait. 0 runs all tests in one process, for a debugger.
 WORKERS := 4
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal
-# Which threads `make test-stumbling` pauses at random: see tests/support/thread_jitter/sitecustomize.py.
+# Which threads `make test-races` pauses at random: see tests/support/thread_jitter/sitecustomize.py.
 WHO := others
 # The number of seeds that `make soak` runs.
 SEEDS := 100000
@@ -155,8 +155,9 @@ hostile: venv servers ## run malformed sources, clients and API servers against 
 fuzz: venv ## run the property tests with new examples, for longer
 	$(PY) -m pytest tests/unit --hypothesis-profile=fuzz --timeout=0 -m fuzz $(ARGS)
 
-.PHONY: test-stumbling
-test-stumbling: venv servers $(if $(ARGS),,programs) ## look for races by pausing threads at random (WHO=tests pauses those of the tests)
+.PHONY: test-races test-stumbling
+test-stumbling: test-races # its former name
+test-races: venv servers $(if $(ARGS),,programs) ## look for races by pausing threads at random (WHO=tests pauses those of the tests)
 	PYTHONPATH=tests/support/thread_jitter KINGBUS_STUMBLING=$(WHO) $(PYTEST) --timeout=900 $(ARGS)
 
 .PHONY: soak

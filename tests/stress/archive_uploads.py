@@ -3,7 +3,7 @@
 Each round kills the leader at one step of an upload, or pauses it until another leader uploads. At the end each object
 must have been created once, the archive must have no gap, and nodes must serve the source's bytes from it.
 
-``--away 60`` instead makes the object store unusable for 60 minutes. Commits must continue throughout.
+``--outage 60`` instead makes the object store unusable for 60 minutes. Commits must continue throughout.
 """
 
 from __future__ import annotations
@@ -173,13 +173,13 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=30)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
-    parser.add_argument("--away", type=float, metavar="MINUTES")
+    parser.add_argument("--outage", "--away", type=float, metavar="MINUTES")
     args, log = parser.parse_args(), progress_printer()
     with temporary_pool("archives") as pool:
         store = ObjectStore(pool.directory / "store")
         try:
-            if args.away:
-                run_outage(pool, store.start(), args.flavor, args.away, log)
+            if args.outage:
+                run_outage(pool, store.start(), args.flavor, args.outage, log)
             else:
                 log(f"{args.rounds} rounds, seed {args.seed}, {args.flavor}")
                 run_leader_faults(pool, store.start(), args.flavor, args.rounds, args.seed, log)

@@ -33,6 +33,11 @@ _PATTERNS = {
 """The fields' regular expressions in words, for error messages."""
 
 
+def _former_flag(current: str) -> bool:
+    """Return a deprecated boolean field that means the same as the field `current`."""
+    return Field(default=False, description=f"The former name of `{current}`.", json_schema_extra={"deprecated": True})
+
+
 class BootstrapRequest(_Body):
     """A request to bootstrap a cluster on this node. With a ``cluster_id`` it is safe to retry."""
 
@@ -45,11 +50,12 @@ class BootstrapRequest(_Body):
     voters: int = Field(
         default=1, ge=1, le=99, description="The number of voters to wait for before reading from the source; not 2."
     )
-    from_this_log: bool = Field(
+    force_new_cluster: bool = Field(
         default=False,
         description="Force a new cluster from this node's log after a majority is lost permanently. Entries that only "
         "other nodes had are lost.",
     )
+    from_this_log: bool = _former_flag("force_new_cluster")
     from_archive: bool = Field(default=False, description="Restore the log from the archive after all disks are lost.")
     archive: str | None = Field(
         default=None, pattern=r"^[A-Za-z0-9-]{1,64}$", description="The archive's name, if `archive.url` holds several."
@@ -110,7 +116,7 @@ class SourceChanges(_Body):
 
     def changes(self) -> dict[str, Json]:
         """Return the settings that the request contains."""
-        return self.model_dump(exclude_none=True, exclude={"force", "accept_purged", "begin_anew"})
+        return self.model_dump(exclude_none=True, exclude={"force", "accept_purged", "reset_log", "begin_anew"})
 
 
 class Switch(SourceChanges):
@@ -123,9 +129,10 @@ class Switch(SourceChanges):
         description="Switch even if the server has purged transactions that are not in the log. They then count as "
         "executed and purged.",
     )
-    begin_anew: bool = Field(
+    reset_log: bool = Field(
         default=False, description="Reset the log: discard all binlogs, and start as a new cluster would."
     )
+    begin_anew: bool = _former_flag("reset_log")
 
 
 class Promotion(_Body):

@@ -58,8 +58,9 @@ class CommandHandlers:
 
     async def init(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.BootstrapRequest)
-        if body.from_this_log and body.model_fields_set - {"from_this_log"}:
-            return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "from_this_log cannot be combined with other fields")
+        forced = "force_new_cluster" if body.force_new_cluster else "from_this_log" if body.from_this_log else None
+        if forced and body.model_fields_set - {"force_new_cluster", "from_this_log"}:
+            return problem(HTTPStatus.UNPROCESSABLE_ENTITY, f"{forced} cannot be combined with other fields")
         if body.archive is not None and not body.from_archive:
             return problem(HTTPStatus.UNPROCESSABLE_ENTITY, "archive requires from_archive")
 
@@ -68,7 +69,7 @@ class CommandHandlers:
                 return self._node.bootstrap_from_archive(body, _PROGRESS_SECONDS)
             if body.from_archive:
                 return self._node.bootstrap_from_archive(body)
-            if body.from_this_log:
+            if forced:
                 created = self._commands.bootstrap_from_log()
             else:
                 created = self._commands.bootstrap(body.cluster_id, body.disk, body.voters)
@@ -111,10 +112,11 @@ class CommandHandlers:
 
     async def switch_source(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.Switch)
+        reset_log = body.reset_log or body.begin_anew
         details = await self._run(
             request,
             lambda: self._commands.switch_source(
-                body.changes(), force=body.force, accept_purged=body.accept_purged, reset_log=body.begin_anew
+                body.changes(), force=body.force, accept_purged=body.accept_purged, reset_log=reset_log
             ),
         )
         return json_response(SourceDetails, details)

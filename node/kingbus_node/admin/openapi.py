@@ -34,6 +34,12 @@ class Route:
     query: Mapping[str, str] | None = None  # the description of each query parameter; all are optional
     media: str = JSON  # of the response
     by: HandledBy = "any"  # the node that handles it: the one that receives it, the leader, or all together
+    former_path: str | None = None  # still served, and the only path that earlier releases know
+    former_query: Mapping[str, str] | None = None  # the current name of each former query parameter
+
+    @property
+    def paths(self) -> tuple[str, ...]:
+        return (self.path,) if self.former_path is None else (self.path, self.former_path)
 
     @property
     def response_schema(self) -> Mapping[str, object] | None:
@@ -84,7 +90,9 @@ def document(routes: Sequence[Route], *, secured: bool) -> dict[str, object]:
         for schema in (route.response_schema, route.body_schema):
             definitions = (schema or {}).get("$defs", {})
             schemas |= definitions if isinstance(definitions, dict) else {}
-        paths.setdefault(route.path, {})[route.method.lower()] = _operation(route, secured=secured and route.secured)
+        for path in route.paths:
+            operation = _operation(route, path, secured=secured and route.secured)
+            paths.setdefault(path, {})[route.method.lower()] = operation
     return {
         "openapi": "3.1.0",
         "info": {"title": "Kingbus admin API", "version": __version__},
@@ -107,22 +115,27 @@ def _schema(given: type | Mapping[str, object] | None) -> Mapping[str, object] |
     return given if given is None or isinstance(given, Mapping) else _generate_schema(given)
 
 
-def _operation(route: Route, *, secured: bool) -> dict[str, object]:
+def _operation(route: Route, path: str, *, secured: bool) -> dict[str, object]:
     problem = {"application/problem+json": {"schema": {"$ref": REFERENCE.format(model="Problem")}}}
-    words = [route.method.lower(), *re.findall(r"[a-z0-9.]+", route.path)]
+    words = [route.method.lower(), *re.findall(r"[a-z0-9.]+", path)]
     operation: dict[str, object] = {
         "summary": route.summary,
         "operationId": "_".join(words).replace(".", "_"),
         "responses": {str(route.success): _response(route), "default": {"description": "Error", "content": problem}},
     }
+    if path != route.path:
+        operation |= {"summary": f"The former name of {route.path}", "deprecated": True}
     if _HANDLED_BY[route.by]:
         operation["description"] = _HANDLED_BY[route.by]
     parameters: list[dict[str, object]] = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}}
-        for name in re.findall(r"\{(\w+)\}", route.path)
+        for name in re.findall(r"\{(\w+)\}", path)
     ]
     for name, meaning in (route.query or {}).items():
         parameters.append({"name": name, "in": "query", "description": meaning, "schema": {"type": "string"}})
+    for name, current in (route.former_query or {}).items():
+        former = {"description": f"the former name of {current}", "deprecated": True}
+        parameters.append({"name": name, "in": "query", "schema": {"type": "string"}, **former})
     if parameters:
         operation["parameters"] = parameters
     if (body := route.body_schema) is not None:

@@ -129,13 +129,15 @@ class QueryHandlers:
         return result
 
     async def kill_replica(self, request: web.Request) -> web.Response:
-        replica, forget = request.match_info["id"], request.query.get("away") == "true"
+        replica, forget = request.match_info["id"], "true" in map(request.query.get, ("forget", "away"))
         what = "disconnected" if forget else "connected"
         found = await asyncio.to_thread(self._node.forget_replica if forget else self._node.kill_replica, replica)
         silent: list[str] = []
         if HOP not in request.headers:
             members = (await asyncio.to_thread(self._node.status)).members
-            responses, failed = await self._peers().ask_all(request, members, request.raw_path, request.method)
+            # Earlier releases know only `away`: they would ignore `forget`, and disconnect the replica instead.
+            path = request.rel_url.raw_path + "?away=true" * forget
+            responses, failed = await self._peers().ask_all(request, members, path, request.method)
             found = found or any(status == HTTPStatus.NO_CONTENT for status, _ in responses.values())
             expected = (HTTPStatus.NO_CONTENT, HTTPStatus.NOT_FOUND)
             silent = sorted([*failed, *(name for name, (status, _) in responses.items() if status not in expected)])

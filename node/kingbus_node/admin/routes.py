@@ -26,7 +26,7 @@ from kingbus_node.ingest.status import SourceDetails
 
 _LOCAL = {"local": "true: return only this node's view, without querying the other nodes"}
 _ALL = {"all": "true: include disconnected replicas, with their last known state"} | _LOCAL
-_FORGET = {"away": "true: forget a disconnected replica that will not return, instead of disconnecting one"}
+_FORGET = {"forget": "true: forget a disconnected replica that will not return, instead of disconnecting one"}
 
 
 def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHandler, secured: bool) -> list[Route]:
@@ -75,10 +75,11 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               queries.is_primary, primary),
         Route("POST", "/v1/source/promote", "Promote a candidate: switchover or failover", commands.promote,
               PromotionResult, bodies.Promotion, by="leader"),
-        Route("POST", "/v1/source/readmit", "Make a former source a replica of the cluster", commands.rejoin,
-              body=bodies.RejoinRequest, by="leader"),
+        Route("POST", "/v1/source/rejoin", "Make a former source a replica of the cluster", commands.rejoin,
+              body=bodies.RejoinRequest, by="leader", former_path="/v1/source/readmit"),
         Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, by="all"),
-        Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, by="all"),
+        Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, by="all",
+              former_query={"away": "forget"}),
         Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog]),
         Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, BinlogPosition,
               query=search),
@@ -86,8 +87,8 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               by="leader"),
         Route("POST", "/v1/verify", "Check this node's log for corruption: JSON lines of progress, then the report",
               verifier.verify, media=LINES),
-        Route("POST", "/v1/verify/mend", "Repair a corrupt segment with a copy from another node", commands.repair,
-              RepairResult, bodies.RepairRequest),
+        Route("POST", "/v1/verify/repair", "Repair a corrupt segment with a copy from another node", commands.repair,
+              RepairResult, bodies.RepairRequest, former_path="/v1/verify/mend"),
         Route("GET", "/v1/binlogs/{name}", "Download a binlog file as the source wrote it", queries.binlog, query=start,
               media=BINLOG),
     ]  # fmt: skip

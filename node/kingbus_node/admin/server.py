@@ -181,9 +181,10 @@ class AdminServer:
         )
         application.on_response_prepare.append(self._mark_stale)
         for route in self.routes():
-            application.router.add_route(route.method, route.path, route.handler)
-            if route.method == "GET" and route.media != BINLOG:
-                application.router.add_route("HEAD", route.path, route.handler)
+            for path in route.paths:
+                application.router.add_route(route.method, path, route.handler)
+                if route.method == "GET" and route.media != BINLOG:
+                    application.router.add_route("HEAD", path, route.handler)
         return application
 
     def routes(self) -> list[Route]:

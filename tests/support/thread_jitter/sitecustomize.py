@@ -1,4 +1,4 @@
-"""Pauses threads at random, to expose races: `make test-stumbling`.
+"""Pauses threads at random, to expose races: `make test-races`.
 
 If this directory is in PYTHONPATH, Python imports this module at startup: in the tests, and in every node, worker and
 operator that they start. KINGBUS_STUMBLING chooses the mode:

@@ -196,6 +196,13 @@ COMMANDS = [
         "POST", "/v1/source/switch", {"endpoints": ["db2:1"], "begin_anew": True},
         ("switch", {"endpoints": ["db2:1"]}, False, False, True), 200,
     ),
+    (
+        "POST", "/v1/source/switch", {"endpoints": ["db2:1"], "reset_log": True},
+        ("switch", {"endpoints": ["db2:1"]}, False, False, True), 200,
+    ),
+    ("POST", "/v1/init", {"force_new_cluster": True}, ("found again",), 200),
+    ("POST", "/v1/init", {"from_this_log": True}, ("found again",), 200),
+    ("POST", "/v1/source/rejoin", {"server": "db1:3306"}, ("readmit", "db1:3306"), 204),
     ("POST", "/v1/source/promote", {}, ("promote", None, False, False), 200),
     (
         "POST", "/v1/source/promote", {"to": "db3:3306", "accept_loss": True, "dry_run": True},
@@ -577,3 +584,14 @@ def test_concurrent_scrapes_share_one_rendering(monkeypatch: pytest.MonkeyPatch)
         go_on.set()
         assert {one.result(60).status for one in (first, *others)} == {200}
     assert len(made) < 10
+
+
+@pytest.mark.parametrize("path", ["/v1/verify/repair", "/v1/verify/mend"])
+def test_segment_is_repaired_at_current_and_former_path(path: str) -> None:
+    segment = "00000000000000000001.log"
+    node = FakeNode(repairable={segment})
+    with serving(node) as server:
+        assert ask(server, path, method="POST", body={"segment": segment}).status == 200
+        described = ask(server, "/openapi.json").json["paths"][path]["post"]
+    assert node.repaired == [segment]
+    assert described.get("deprecated", False) == path.endswith("mend")

@@ -35,6 +35,8 @@ reference is available as OpenAPI at `/openapi.json`.
 - **Errors** are RFC 9457 problem details (`application/problem+json`). `detail` is the message. Some errors have more
   fields: `missing` (GTIDs that a new source lacks), `leader`, `reasons` (why a node is not ready).
 - **Units** are bytes, seconds and Unix time. `null` means "unknown" or "not applicable", never zero.
+- **Former names** of paths, parameters and request fields still work, and OpenAPI lists them as deprecated. A node of
+  an earlier release may know only those. The command line sends them, so it works with any node.
 
 | request | purpose | handled by | token |
 |---|---|---|---|
@@ -76,6 +78,8 @@ def fields(schema: Mapping[str, object]) -> str:
     rows = ["| field | type | description |", "|---|---|---|"]
     for name, one in properties.items():
         assert isinstance(one, dict)
+        if one.get("deprecated"):
+            continue
         default = "" if one.get("default") in (None, "") else f"Default: `{json.dumps(one['default'])}`."
         description = " ".join(part for part in (str(one.get("description", "")), default) if part)
         rows.append(f"| `{name}` | {kind(one)} | {description} |")

@@ -121,11 +121,12 @@ def test_a_replica_is_killed_wherever_it_is() -> None:
         assert cluster.ask("node-2", "/v1/replicas/replica-9", method="DELETE").status == 404
 
 
-def test_disconnected_replica_is_forgotten_on_all_nodes() -> None:
+@pytest.mark.parametrize("parameter", ["forget", "away"])
+def test_disconnected_replica_is_forgotten_on_all_nodes(parameter: str) -> None:
     with trio() as cluster:
         for name in ("node-1", "node-3"):
             cluster.nodes[name].disconnected = [DISCONNECTED]
-        path = f"/v1/replicas/{DISCONNECTED.id}?away=true"
+        path = f"/v1/replicas/{DISCONNECTED.id}?{parameter}=true"
         assert cluster.ask("node-2", path, method="DELETE").status == 204
         assert json.loads(cluster.ask("node-2", "/v1/replicas?all=true").body)[3:] == []
         answer = cluster.ask("node-2", path, method="DELETE")
