@@ -155,8 +155,10 @@ hostile: venv servers ## run malformed sources, clients and API servers against 
 fuzz: venv ## run the property tests with new examples, for longer
 	$(PY) -m pytest tests/unit --hypothesis-profile=fuzz --timeout=0 -m fuzz $(ARGS)
 
-.PHONY: test-races test-stumbling
-test-stumbling: test-races # its former name
+# The former name of test-races.
+test-stumbling: test-races
+
+.PHONY: test-races
 test-races: venv servers $(if $(ARGS),,programs) ## look for races by pausing threads at random (WHO=tests pauses those of the tests)
 	PYTHONPATH=tests/support/thread_jitter KINGBUS_STUMBLING=$(WHO) $(PYTEST) --timeout=900 $(ARGS)
 

@@ -201,3 +201,16 @@ def test_https_peers_verify_certificates(trusted: bool, tmp_path: Path) -> None:
         member = Member("node-1", "10.0.0.1:7401", "leader", None, True, 0, f"https://{leader.address}")
         asked.now = replace(asked.now, members=[member])
         assert ask(follower, "/v1/status").json["silent"] == ([] if trusted else ["node-1"])
+
+
+def test_forget_reaches_other_nodes_under_the_name_that_earlier_releases_know(monkeypatch) -> None:
+    paths = []
+
+    async def ask_all(_self, _request, _members, path, _method):
+        paths.append(path)
+        return {}, []
+
+    monkeypatch.setattr("kingbus_node.admin.peers.Peers.ask_all", ask_all)
+    with trio() as cluster:
+        cluster.ask("node-2", "/v1/replicas/a%2Fb?forget=true", method="DELETE")
+    assert paths == ["/v1/replicas/a%2Fb?away=true"]
