@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 from unittest.mock import MagicMock
 
 import pytest
+from click.testing import CliRunner
 from support.servers.fixtures import _pool
 
 from compatibility.commands import SCENARIOS
@@ -14,6 +15,7 @@ from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
 from compatibility.versions import RELEASES, Version, VersionedNode
 from kingbus_node.admin.commands import AdminCommands
+from kingbus_node.cli.app import main
 from kingbus_node.cluster.forwarding import LeaderForwarder
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until
@@ -40,6 +42,10 @@ def test_other_version_completes_the_quorum_and_serves_same_bytes(mixed: MixedCl
     mixed.make_leader(leader)
     with paused([node for node in mixed.nodes if node not in (leader, follower)]):
         mixed.write()
+    for node, condition in ((follower, "nodes"), (leader, "source")):
+        admin = ["--admin", f"http://127.0.0.1:{node.admin_port}", "--token-file", str(node.directory / "token")]
+        waited = CliRunner().invoke(main, ["wait", condition, "--timeout", str(TIMEOUT), *admin])
+        assert waited.exit_code == 0, waited.output
     mixed.check_replication()
 
 

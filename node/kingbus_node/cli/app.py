@@ -32,6 +32,7 @@ _MODULES: Final = {
     "source": "source",
     "status": "status",
     "verify": "verify",
+    "wait": "wait",
 }
 """For each command that is not defined here, the module of this package that defines it."""
 

@@ -44,6 +44,7 @@ kingbus source stop
 kingbus source switch db2:3306
 kingbus status --watch
 kingbus verify --repair
+kingbus wait nodes --timeout 10m
 """
 
 

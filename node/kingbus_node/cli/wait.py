@@ -1,0 +1,77 @@
+"""``kingbus wait``: waits for one condition. Unlike ``status --check``, it ignores unrelated problems."""
+
+from __future__ import annotations
+
+import time
+from typing import Final
+
+import click
+
+from kingbus_node.cli.client import AdminClient, NoResponseError, with_client
+from kingbus_node.cli.output import field, items, text
+from kingbus_node.util.units import parse_duration
+
+_INTERVAL: Final = 0.5  # seconds between requests
+
+
+@click.command()
+@click.argument("condition", type=click.Choice(["nodes", "source"]))
+@click.option(
+    "--timeout", type=parse_duration, metavar="DURATION", default="5m", show_default=True, help="How long to wait."
+)
+@with_client
+def wait(client: AdminClient, condition: str, timeout: float) -> None:
+    """Wait until all nodes have caught up, or until the leader replicates from the source.
+
+    `nodes` needs every member to respond, and to have what was committed when the wait began. The next node can then
+    be restarted. `source` needs the leader to be connected to the source. Other problems, such as a candidate that is
+    down, delay neither. After the timeout it exits with 1, and says what is missing.
+    """
+    deadline, committed = time.monotonic() + timeout, None
+    while True:
+        try:
+            status = client.get("/v1/status")
+        except NoResponseError as error:
+            obstacle = error.message
+        else:
+            if not (obstacle := _leader_obstacle(status)):
+                # A fixed target, because under load the followers always trail the newest commit.
+                committed = _index(status, "commit_index") if committed is None else committed
+                obstacle = _node_obstacle(status, committed) if condition == "nodes" else _source_obstacle(status)
+        if not obstacle:
+            return
+        if time.monotonic() >= deadline:
+            raise click.ClickException(f"timed out: {obstacle}")
+        time.sleep(_INTERVAL)
+
+
+def _index(response: object, name: str) -> int:
+    value = field(response, name)
+    return value if isinstance(value, int) else 0
+
+
+def _leader_obstacle(status: object) -> str:
+    """Return why `status` lacks the leader's view of the members and the source, or ""."""
+    leader = field(status, "leader")
+    if leader is None or not field(status, "quorum"):
+        return "the cluster has no leader with a quorum"
+    return f"the leader {text(leader)} is not responding" if leader in items(field(status, "silent")) else ""
+
+
+def _node_obstacle(status: object, committed: int) -> str:
+    """Return which members are unreachable or lack entries up to the index `committed`, or ""."""
+    obstacles = []
+    for member in items(field(status, "members")):
+        name = field(member, "name")
+        # A node whose admin API listens on loopback has no URL, and is always among the silent ones.
+        silent = field(member, "admin") is not None and name in items(field(status, "silent"))
+        if silent or not field(member, "connected"):
+            obstacles.append(f"{text(name)} is unreachable")
+        elif field(member, "joining") or _index(member, "match_index") < committed:
+            obstacles.append(f"{text(name)} is catching up")
+    return ", ".join(obstacles)
+
+
+def _source_obstacle(status: object) -> str:
+    state, error = field(status, "source", "state"), field(status, "source", "error")
+    return "" if state == "connected" else f"not replicating from the source: {text(error or state)}"
