@@ -26,6 +26,7 @@ from support.servers.archives import TINY_STORAGE, archive_status, restoring, wa
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report, progress_printer, temporary_pool
+from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
 from support.servers.processes import children, command_line, cpu_seconds
 from support.servers.raw import Socket, dumping, file_command
@@ -36,7 +37,7 @@ from unit.store.samples import Source, write
 from kingbus_node.archive import uploader
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
-from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.managed import accounts

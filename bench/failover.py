@@ -19,9 +19,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench.figures import figure
+from support.servers.nodes import ClusterProcess, NodeProcess
 
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up

@@ -27,6 +27,7 @@ from pathlib import Path
 from support.paths import ROOT, TESTS
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess, Placement
 from support.servers.processes import children, cpu_seconds
 from support.servers.raw import gtid_command
 from support.servers.workload import Workload
@@ -34,7 +35,6 @@ from support.servers.workload import Workload
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.options import ClusterOptions
-from kingbus_node.demo.nodes.node_process import NodeProcess, Placement
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
 from kingbus_node.demo.waiting import wait_until

@@ -12,9 +12,9 @@ from collections.abc import Callable
 from bench.figures import figure
 from support.servers import passthrough, raw
 from support.servers.long_runs import temporary_pool
+from support.servers.nodes import NodeProcess
 from support.servers.processes import peak_memory, reset_peak_memory
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 
 GOAL = 0.7

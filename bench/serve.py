@@ -27,10 +27,10 @@ from pathlib import Path
 
 from bench.figures import figure
 from bench.ingest import _MARIADB_OPTIONS, _OPTIONS, WORKLOADS
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import executed_gtids

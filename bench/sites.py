@@ -22,12 +22,12 @@ from pathlib import Path
 
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess, Placement
 from support.servers.semi_sync import OPTIONS, variable, wait_without_replicas
 from support.sites.router import Link
 from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess, Placement
 from kingbus_node.demo.servers.instance import text
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until

@@ -14,9 +14,9 @@ import tempfile
 from pathlib import Path
 
 from bench.figures import figure
+from support.servers.nodes import NodeProcess
 from support.servers.processes import children, cpu_seconds
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ensure
 

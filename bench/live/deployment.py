@@ -17,9 +17,9 @@ from bench.live.cases import Setup
 from bench.live.sysbench import DATABASE, TABLE, Sysbench
 from bench.live.usage import process_group, pss_megabytes
 from support.clusters.certificates import Authority
+from support.servers.nodes import ClusterProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate

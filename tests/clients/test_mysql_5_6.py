@@ -8,8 +8,8 @@ import pytest
 from support.servers.compatibility import Reads, Works
 from support.servers.fixtures import Pool
 from support.servers.mysql56 import VERSION, Mysql56
+from support.servers.nodes import NodeProcess
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until

@@ -12,9 +12,9 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any
 
+from support.servers.nodes import NodeProcess
 from support.servers.raw import NotServedError, fetch_files
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Row, connect, text
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.waiting import wait_until

@@ -11,8 +11,10 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from support.servers.nodes import Placement
+
 from compatibility.versions import FIRST, Version, VersionedNode
-from kingbus_node.demo.nodes.node_process import Placement, SourceServer
+from kingbus_node.demo.nodes.node_process import SourceServer
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import failover_settings
 

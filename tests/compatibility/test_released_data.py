@@ -9,6 +9,7 @@ import pytest
 import yaml
 from support.servers.archives import kingbus, restoring
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.tools import cache_directory
 
 from compatibility.observe import (
@@ -26,7 +27,6 @@ from compatibility.recording import ARCHIVES, SOURCE_PORT, UTC, Manifest, archiv
 from compatibility.versions import RELEASES, Version, cluster_of
 from kingbus_node.archive.verify import walk
 from kingbus_node.config.loader import load_archive_config
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.servers.releases import locked

@@ -13,11 +13,11 @@ from pathlib import Path
 
 from support.paths import ROOT
 from support.servers.fixtures import Pool
+from support.servers.nodes import ClusterProcess, NodeProcess
 from support.servers.processes import children
 from support.tools import cache_directory
 
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import NodeProcess, Settings, SourceServer
+from kingbus_node.demo.nodes.node_process import Settings, SourceServer
 from kingbus_node.demo.servers.releases import locked
 from kingbus_node.demo.waiting import wait_until
 

@@ -21,10 +21,10 @@ from schemathesis.specs.openapi.checks import (
 )
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.processes import peak_memory, reset_peak_memory
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
 

@@ -13,13 +13,13 @@ import pytest
 from support.servers.chain import SOURCE, Chain
 from support.servers.compare_files import assert_files_equal
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.processes import peak_memory, reset_peak_memory
 from support.servers.semi_sync import OPTIONS
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Disconnected

@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 from support.clusters.certificates import Authority
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.cluster.options import TlsFiles
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import RaftError

@@ -14,12 +14,11 @@ import yaml
 from support.clusters.certificates import Authority
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
+from support.servers.nodes import TOKEN, ClusterProcess, NodeProcess
 from support.servers.processes import children
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport.certificates import CERTIFICATE, KEY, create_certificates
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import TOKEN, NodeProcess
 from kingbus_node.demo.servers.instance import Server, connect
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -21,11 +21,11 @@ from support.servers.archives import TINY_STORAGE, restoring, wait_archived
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.long_runs import progress_printer, temporary_pool
+from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
 from support.servers.switching import promote
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import TableSum, table_sums
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status

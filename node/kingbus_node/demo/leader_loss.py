@@ -24,7 +24,7 @@ import pymysql
 from rich.console import Console
 from rich.text import Text
 
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.servers.compare import differences, table_sums
@@ -97,7 +97,7 @@ class _Demo:
             binaries = ensure(release, self._progress)
         self._source = Server(binaries, directory / "source", server_id=1)
         self._replica = Server(binaries, directory / "replica", server_id=2)
-        self._cluster = ClusterProcess(self._source, directory)
+        self._cluster = three_nodes(self._source, directory)
         self._workload = Workload(self._source)
         self._seconds = seconds
         self._cleanup = cleanup
@@ -149,7 +149,7 @@ class _Demo:
 
     def _leader_address(self) -> tuple[str, int] | None:
         leader = self._cluster.leader()
-        return None if leader is None else (leader.place.host, leader.port)
+        return None if leader is None else (leader.host, leader.port)
 
     def _kill_leader(self) -> NodeProcess:
         """Kill the leader, and report how long the election took and when the replica received new data."""

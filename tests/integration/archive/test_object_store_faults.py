@@ -30,6 +30,7 @@ from support.servers.archives import (
 from support.servers.chain import SOURCE, Chain
 from support.servers.compare_files import assert_files_equal
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
 from support.servers.raw import dump, file_command
 from support.servers.s3_proxy import Fault, S3Proxy
@@ -39,7 +40,6 @@ from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.format import object_name
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, connect
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until

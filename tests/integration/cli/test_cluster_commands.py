@@ -10,9 +10,9 @@ import pytest
 from support.commands import kingbus
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until

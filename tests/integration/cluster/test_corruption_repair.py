@@ -15,9 +15,10 @@ import pytest
 from support.commands import kingbus
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -16,9 +16,10 @@ from pathlib import Path
 import pytest
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.node import SET_ASIDE

@@ -9,9 +9,9 @@ from __future__ import annotations
 import pytest
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until

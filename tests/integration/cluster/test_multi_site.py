@@ -11,9 +11,9 @@ import pytest
 from bench.sites import LINE, NAMES, ROUND_TRIPS, catch_up, commit_seconds, distant_sites, ensemble, members
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.sites.sites import Sites
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]

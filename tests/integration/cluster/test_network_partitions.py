@@ -14,10 +14,10 @@ from stress.chaos.faults import FAULTS, Effect, RoundContext
 from stress.chaos.rounds import run_round
 from stress.chaos.testbed import TIMEOUT, ChaosTestbed
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 pytestmark = [pytest.mark.namespaces, pytest.mark.timeout(600)]

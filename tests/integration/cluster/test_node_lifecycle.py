@@ -14,10 +14,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
+from support.servers.nodes import NodeProcess
 from support.servers.processes import children
 
 from kingbus_node.config.loader import load
-from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import NodeFailed, Settings
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.node import Node

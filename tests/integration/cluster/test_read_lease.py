@@ -12,9 +12,9 @@ import pymysql
 import pytest
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until

@@ -7,9 +7,9 @@ import shutil
 import pytest
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.node import SET_ASIDE
 from kingbus_node.store.install import IDENTITY_NAME

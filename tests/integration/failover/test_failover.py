@@ -28,11 +28,11 @@ from support.failover.testbed import (
 )
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
+from support.servers.nodes import TOKEN
 from support.servers.raw import dumping, file_command
 from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import TOKEN
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
 from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION, accounts

@@ -13,12 +13,12 @@ from support.servers.archives import TINY_STORAGE, kingbus, wait_archived
 from support.servers.chain import SOURCE, Chain
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli.app import main
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, status

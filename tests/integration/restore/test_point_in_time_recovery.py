@@ -20,12 +20,12 @@ from support.servers.archives import TINY_STORAGE, kingbus, restoring, wait_arch
 from support.servers.chain import SOURCE, Chain
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
 from support.servers.shell import Shell
 from support.servers.switching import promote, purge, start_candidate, switch_to
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server, connect

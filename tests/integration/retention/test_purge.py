@@ -11,9 +11,9 @@ from support.commands import kingbus
 from support.servers.archives import wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until

@@ -12,10 +12,10 @@ from pymysqlreplication.row_event import WriteRowsEvent
 from support.commands import run
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ServerBinaries, ensure

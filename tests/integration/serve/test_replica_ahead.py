@@ -9,13 +9,12 @@ from dataclasses import dataclass
 import pytest
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
+from support.servers.nodes import ClusterProcess, NodeProcess
 from support.servers.raw import Dump, dump, file_command, gtid_command
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import (
     FilePosition,

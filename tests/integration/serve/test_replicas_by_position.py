@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 from support.servers.chain import Chain
+from support.servers.nodes import NodeProcess
 from support.servers.raw import dump, fetch_files, file_command
 from support.servers.repeating import repeating
 from support.servers.switching import follow, restart_receiver, start_candidate, switch_to
 
 from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -6,10 +6,10 @@ import pytest
 from support.servers.chain import SOURCE, Chain
 from support.servers.compatibility import Reads
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import FilePosition, replicate, status
 from kingbus_node.demo.waiting import wait_until

@@ -7,8 +7,8 @@ import urllib.error
 
 import pytest
 from support.servers.chain import Chain
+from support.servers.nodes import NodeProcess
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until

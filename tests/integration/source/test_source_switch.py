@@ -17,12 +17,12 @@ from support.servers.chain import SOURCE, Chain
 from support.servers.compatibility import Reads
 from support.servers.fixtures import Pool
 from support.servers.ingest import Ingest
+from support.servers.nodes import NodeProcess
 from support.servers.source_commands import source_status, wait_source_status
 from support.servers.switching import caught_up_replica, promote, purge
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -6,11 +6,11 @@ import re
 
 import pytest
 from support.servers.chain import Chain
+from support.servers.nodes import NodeProcess
 from support.servers.raw import Dump, dump, file_command
 from support.servers.switching import promote, purge, replica_keyword, start_candidate
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -9,9 +9,9 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
+from support.servers.nodes import NodeProcess
 from support.servers.repeating import repeating
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
 
 _HOUR = 3600

@@ -16,10 +16,11 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import Flag, auto
 
+from support.servers.nodes import NodeProcess
 from support.servers.processes import children
 from support.servers.repeating import repeating
 
-from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeFailed
 from kingbus_node.demo.waiting import wait_until
 from stress.chaos import clocks, disks
 from stress.chaos.clients import rows_of

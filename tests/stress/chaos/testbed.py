@@ -18,6 +18,7 @@ from support.servers.chain import SOURCE
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report
+from support.servers.nodes import NodeProcess
 from support.servers.semi_sync import OPTIONS, wait_for_node, wait_without_replicas
 from support.servers.switching import restart_receiver
 from support.servers.workload import Workload
@@ -25,7 +26,7 @@ from support.sites.sites import Sites
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.forwarder import Forwarder
-from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import Options
 from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until

@@ -14,12 +14,12 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from support.failover.testbed import CommandRefused, FailoverEnv, http_status, send_command
+from support.servers.nodes import NodeProcess
 from support.servers.raw import dumping, file_command, read_packet
 
 Fault = Callable[[FailoverEnv, Server, random.Random], None]

@@ -12,14 +12,13 @@ from pathlib import Path
 import pymysql
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.nodes.forwarder import Forwarder
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
+from support.servers.nodes import ClusterProcess, NodeProcess
 from support.servers.proxy import CuttingProxy
 
 MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"

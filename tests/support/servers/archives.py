@@ -9,9 +9,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
+from support.servers.nodes import NodeProcess
 
 TINY_STORAGE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_free_bytes": 0}
 """Storage settings that keep almost nothing on the local disk."""

@@ -6,11 +6,12 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess, Settings
+from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Options, Server, text
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from support.servers.nodes import NodeProcess
 from support.servers.workload import Workload
 
 if TYPE_CHECKING:

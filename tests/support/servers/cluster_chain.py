@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import NodeProcess, Placement, Settings
+from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from support.servers.chain import SOURCE, Chain
 from support.servers.compare_files import assert_files_equal
+from support.servers.nodes import ClusterProcess, NodeProcess, Placement
 from support.servers.workload import Workload
 
 if TYPE_CHECKING:

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
-from kingbus_node.demo.nodes.node_process import NodeProcess, Placement, Settings, SourceServer, execute
+from kingbus_node.demo.nodes.node_process import Settings, SourceServer, execute
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.releases import ensure
 from support.servers import preloaded
 from support.servers.keys import install_keys
+from support.servers.nodes import ClusterProcess, NodeProcess, Placement
 from support.servers.proxy import CuttingProxy
 
 _OPEN_POOLS = pytest.StashKey[list["Pool"]]()

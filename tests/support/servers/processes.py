@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
+from support.servers.nodes import NodeProcess
 
 
 def peak_memory(node: NodeProcess) -> dict[int, int]:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.waiting import wait_until
+from support.servers.nodes import NodeProcess
 
 
 def source_status(node: NodeProcess) -> dict[str, object]:

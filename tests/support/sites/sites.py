@@ -20,8 +20,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Self
 
-from kingbus_node.demo.nodes.node_process import Placement
 from support.paths import TESTS
+from support.servers.nodes import Placement
 from support.sites.router import DEVICE, Link
 
 _NETWORKS = 512

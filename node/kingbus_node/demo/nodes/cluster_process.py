@@ -1,4 +1,4 @@
-"""A Kingbus cluster on this machine, with one process per node, for the demo and for tests."""
+"""A Kingbus cluster on this machine, with one process per node."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
-from kingbus_node.demo.nodes.node_process import LOOPBACK, NodeProcess, Placement, Settings, SourceServer
+from kingbus_node.demo.nodes.node_process import NodeProcess, Settings, SourceServer
 from kingbus_node.demo.waiting import wait_until
 
-__all__ = ["ClusterProcess", "NodeState"]
+__all__ = ["ClusterProcess", "NodeState", "three_nodes"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,24 +28,10 @@ class NodeState:
 
 
 class ClusterProcess:
-    """Nodes node-1, node-2, ... that replicate from ``source``. As a context manager, it starts and kills them."""
+    """The nodes of one cluster. As a context manager, it starts and kills them."""
 
-    def __init__(
-        self,
-        source: SourceServer,
-        directory: Path,
-        *,
-        size: int = 3,
-        settings: Settings | None = None,
-        places: Sequence[Placement] = (),
-    ) -> None:
-        """``settings`` apply to all nodes. ``places`` has one item per node; the default is loopback."""
-        self.nodes = [
-            NodeProcess(source, directory / (name := f"node-{number}"), name=name, settings=settings, place=place)
-            for number, place in enumerate(places or [LOOPBACK] * size, 1)
-        ]
-        for node in self.nodes:
-            node.standalone = size == 1 and not places
+    def __init__(self, nodes: Sequence[NodeProcess]) -> None:
+        self.nodes = list(nodes)
 
     def __repr__(self) -> str:
         return f"<cluster of {len(self.nodes)}: {', '.join(map(repr, self.nodes))}>"
@@ -59,21 +45,13 @@ class ClusterProcess:
         return [node for node in self.nodes if node.running]
 
     def start(self, timeout: float = 90.0, *, ready: bool = True) -> Self:
-        """Start all nodes and wait until they are ready, or with ``ready=False`` until there is a leader.
-
-        The first start bootstraps the cluster as an administrator would: on the first node, which then adds the others.
-        """
+        """Start all nodes and wait until they are ready, or with ``ready=False`` until there is a leader."""
         for node in self.nodes:
             node.launch()
         try:
-            first, *others = self.nodes
+            first = self.nodes[0]
             wait_until(first.is_alive, timeout, f"{first!r} to respond", found=first.log_tail)
-            if not first.standalone and not first.status(local=True)["cluster_id"]:
-                first.command("POST", "/v1/init", {"voters": len(self.nodes)})
-                self.wait_leader(timeout)
-                for node in others:
-                    wait_until(node.is_alive, timeout, f"{node!r} to respond", found=node.log_tail)
-                    first.command("POST", "/v1/members", {"address": node.raft_address})
+            self._bootstrap(timeout)
             if ready:
                 self.wait_ready(timeout)
             else:
@@ -82,6 +60,17 @@ class ClusterProcess:
             self.kill()
             raise
         return self
+
+    def _bootstrap(self, timeout: float) -> None:
+        """Create the cluster, unless it exists, as an administrator would: on the first node, which adds the others."""
+        first, *others = self.nodes
+        if first.status(local=True)["cluster_id"]:
+            return
+        first.command("POST", "/v1/init", {"voters": len(self.nodes)})
+        self.wait_leader(timeout)
+        for node in others:
+            wait_until(node.is_alive, timeout, f"{node!r} to respond", found=node.log_tail)
+            first.command("POST", "/v1/members", {"address": node.raft_address})
 
     def wait_ready(self, timeout: float = 90.0) -> None:
         """Wait until every running node serves committed data."""
@@ -112,9 +101,6 @@ class ClusterProcess:
             lambda: self.leader(polled), timeout, what, found=lambda: "\n".join(node.log_tail() for node in polled)
         )
 
-    def followers(self, leader: NodeProcess) -> list[NodeProcess]:
-        return [node for node in self.running if node is not leader]
-
     def check(self) -> None:
         """Raise ``NodeFailed`` if a node has exited unexpectedly."""
         for node in self.nodes:
@@ -137,6 +123,12 @@ class ClusterProcess:
 
     def __exit__(self, *_: object) -> None:
         self.kill()
+
+
+def three_nodes(source: SourceServer, directory: Path, settings: Settings | None = None) -> ClusterProcess:
+    """Return a cluster of node-1, node-2 and node-3 that will replicate from `source`. It is not started yet."""
+    names = [f"node-{number}" for number in (1, 2, 3)]
+    return ClusterProcess([NodeProcess(source, directory / name, name=name, settings=settings) for name in names])
 
 
 def state_of(node: NodeProcess) -> NodeState | None:

@@ -1,4 +1,4 @@
-"""A Kingbus node that runs as a child process with its own directory, for the demo and for tests."""
+"""A Kingbus node that runs as a child process with its own directory."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import sys
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol, Self
 
@@ -20,35 +19,12 @@ from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
 from kingbus_node.demo.waiting import wait_until
 
-__all__ = ["LOOPBACK", "TOKEN", "NodeFailed", "NodeProcess", "Placement", "Settings", "execute"]
+__all__ = ["NodeFailed", "NodeProcess", "Process", "Settings", "SourceServer", "execute"]
 
 Settings = Mapping[str, Mapping[str, object]]
 """Node configuration by section, merged over the defaults key by key."""
 
 _TAIL_BYTES = 4_000
-TOKEN = "only for nodes that are not on loopback"
-"""The admin token of nodes that need one."""
-
-
-@dataclass(frozen=True, slots=True)
-class Placement:
-    """Where a node runs: usually on loopback, or for some tests in its own network namespace.
-
-    :param address: the node's address for its peers
-    :param host: the node's address for the caller and for replicas
-    :param source: the source's address for the node
-    :param command: a prefix for the node's command line
-    :param priority: the node's ``raft.priority``
-    """
-
-    address: str = "127.0.0.1"
-    host: str = "127.0.0.1"
-    source: str = "127.0.0.1"
-    command: tuple[str, ...] = ()
-    priority: int = 0
-
-
-LOOPBACK = Placement()
 
 
 class SourceServer(Protocol):
@@ -91,8 +67,7 @@ class NodeFailed(Exception):
 class NodeProcess:
     """A node that replicates from ``source``. As a context manager, it starts and finally kills the node.
 
-    Its ports stay the same across restarts. Replicas log in as ``REPLICATION_USER``, as they would on the source. With
-    ``standalone``, the node opens no Raft port and bootstraps a cluster by itself.
+    Its ports stay the same across restarts. Replicas log in as ``REPLICATION_USER``, as they would on the source.
     """
 
     def __init__(
@@ -102,36 +77,32 @@ class NodeProcess:
         *,
         name: str = "node-1",
         settings: Settings | None = None,
-        place: Placement = LOOPBACK,
     ) -> None:
         self.name = name
         self.directory = directory
         self._reserved = ReservedPort(), ReservedPort(), ReservedPort()
         self.port, self.admin_port, self.raft_port = (port.number for port in self._reserved)
-        self.place = place
-        self.standalone = True
         self._source = source
         self._settings = settings or {}
-        self.execute = execute
-        """Starts the node's process; tests may replace it."""
         self._process: Process | None = None
 
     def __repr__(self) -> str:
         return f"<{self.name} port={self.port} admin={self.admin_port} {self.directory}>"
 
     @property
+    def host(self) -> str:
+        """The address at which the caller and replicas reach the node."""
+        return "127.0.0.1"
+
+    @property
     def raft_address(self) -> str:
         """The address at which peers reach the node."""
-        return f"{self.place.address}:{self.raft_port}"
+        return f"{self.host}:{self.raft_port}"
 
     @property
     def log(self) -> Path:
         """The file that collects the node's output across restarts."""
         return self.directory / "node.log"
-
-    @property
-    def data(self) -> Path:
-        return self.directory / "data"
 
     @property
     def pid(self) -> int:
@@ -156,31 +127,28 @@ class NodeProcess:
 
     def configuration(self) -> dict[str, dict[str, object]]:
         """Return the content of the node's configuration file."""
+        result = self._defaults()
+        for section, values in self._settings.items():
+            result[section] = result.get(section, {}) | dict(values)
+        return result
+
+    def _defaults(self) -> dict[str, dict[str, object]]:
         result: dict[str, dict[str, object]] = {
             "node": {"name": self.name, "data_dir": "data"},
-            "raft": {"priority": self.place.priority} | ({} if self.standalone else {"listen": self.raft_address}),
-            "serve": {"listen": f"{self.place.host}:{self.port}", "users_file": "users.yaml", "server_id": 900_101},
+            "raft": {"listen": self.raft_address},
+            "serve": {"listen": f"{self.host}:{self.port}", "users_file": "users.yaml", "server_id": 900_101},
             "source": {
-                "endpoints": [f"{self.place.source}:{self._source.port}"],
+                "endpoints": [f"127.0.0.1:{self._source.port}"],
                 "user": REPLICATION_USER,
                 "password_file": "password",
                 "server_id": 900_100,
                 "retry": {"initial": "50ms", "max": "500ms"},
             },
             "storage": {"min_free_bytes": 0},
-            "admin": {"listen": f"{self.place.host}:{self.admin_port}"},
+            "admin": {"listen": f"{self.host}:{self.admin_port}"},
         }
         if self._source.public_key is not None:
             result["source"]["public_key_file"] = str(self._source.public_key)
-        if self.place is not LOOPBACK:  # both the caller and the peers must reach its admin API
-            result["raft"]["insecure"] = True
-            result["admin"] = {
-                "listen": f"0.0.0.0:{self.admin_port}",
-                "advertise": f"http://{self.place.address}:{self.admin_port}",
-                "token_file": "token",
-            }
-        for section, values in self._settings.items():
-            result[section] = result.get(section, {}) | dict(values)
         return result
 
     def start(self, timeout: float = 90.0, *, ready: bool = True) -> Self:
@@ -200,17 +168,19 @@ class NodeProcess:
         self.directory.mkdir(parents=True, exist_ok=True)
         config = self.directory / "kingbus.yaml"
         config.write_text(yaml.safe_dump(self.configuration(), sort_keys=False))
-        for name, content in (
-            ("password", REPLICATION_PASSWORD),
-            ("token", TOKEN),
-            ("users.yaml", yaml.safe_dump([{"user": REPLICATION_USER, "password_file": "password"}])),
-        ):
-            path = self.directory / name
-            path.touch(mode=0o600)
-            path.write_text(content)
+        self._write_secret("password", REPLICATION_PASSWORD)
+        self._write_secret("users.yaml", yaml.safe_dump([{"user": REPLICATION_USER, "password_file": "password"}]))
         environment = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
-        command = [*self.place.command, sys.executable, "-m", "kingbus_node.cli", "node", "--config", str(config)]
-        self._process = self.execute(command, environment, self.log)
+        command = [sys.executable, "-m", "kingbus_node.cli", "node", "--config", str(config)]
+        self._process = self._spawn(command, environment)
+
+    def _write_secret(self, name: str, content: str) -> None:
+        path = self.directory / name
+        path.touch(mode=0o600)
+        path.write_text(content)
+
+    def _spawn(self, command: list[str], environment: Mapping[str, str]) -> Process:
+        return execute(command, environment, self.log)
 
     def is_alive(self) -> bool:
         """Return whether the admin API responds. Raises ``NodeFailed`` if the process has exited unexpectedly."""
@@ -219,15 +189,6 @@ class NodeProcess:
     def is_ready(self) -> bool:
         """Return whether the node serves committed data. Raises ``NodeFailed`` if it has exited unexpectedly."""
         return self._probe("/readyz") == 200
-
-    def unready_reasons(self) -> str:
-        """Return the node's reasons for not being ready, or '' if it is. Raises OSError if it does not respond."""
-        try:
-            with urllib.request.urlopen(self._build_request("/readyz"), timeout=30):
-                return ""
-        except urllib.error.HTTPError as error:
-            with error:
-                return "; ".join(json.load(error)["reasons"])
 
     def http_status(self, path: str) -> int | None:
         """Return the HTTP status of ``GET path``, or None if the node does not respond within 5 s."""
@@ -265,25 +226,14 @@ class NodeProcess:
         return status, json.loads(text) if text else None
 
     def _build_request(self, path: str, method: str = "GET", data: bytes | None = None) -> urllib.request.Request:
-        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {TOKEN}"}
-        url = f"http://{self.place.host}:{self.admin_port}{path}"
+        headers = {"Content-Type": "application/json"}
+        url = f"http://{self.host}:{self.admin_port}{path}"
         return urllib.request.Request(url, data=data, headers=headers, method=method)
 
     def executed_gtids(self) -> str:
         """Return the node's executed GTID set on one line. Raises OSError if the node does not respond."""
         gtid = self.status(local=True)["gtid"]
         return str(gtid["executed"] or "").replace("\n", "") if isinstance(gtid, dict) else ""
-
-    def pause(self) -> None:
-        """Send SIGSTOP to all of the node's processes, which looks like a hung machine to its peers."""
-        os.killpg(self.pid, signal.SIGSTOP)
-
-    def pause_core(self) -> None:
-        os.kill(self.pid, signal.SIGSTOP)
-
-    def resume(self) -> None:
-        """Send SIGCONT to all of the node's processes."""
-        os.killpg(self.pid, signal.SIGCONT)
 
     def stop(self, timeout: float = 60.0, signum: signal.Signals = signal.SIGTERM) -> None:
         """Stop the node with `signum`. Raises ``NodeFailed`` unless it exits with code 0 within `timeout`."""

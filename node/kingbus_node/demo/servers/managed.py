@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
+from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
@@ -93,7 +93,7 @@ class FailoverTopology:
         source, replica = self.servers
         source.sql(*accounts(binaries))
         settings = failover_settings(directory, self.servers, [server.port for server in self.servers], mode)
-        self.cluster = cleanup.enter_context(ClusterProcess(source, directory, settings={"source": settings}))
+        self.cluster = cleanup.enter_context(three_nodes(source, directory, {"source": settings}))
         replica_proxy = Forwarder(self._ready_node)
         cleanup.callback(replica_proxy.close)
         replicate(replica, Upstream(replica_proxy.port))
@@ -135,4 +135,4 @@ class FailoverTopology:
 
     def _ready_node(self) -> tuple[str, int] | None:
         ready = (node for node in self.cluster.running if node.http_status("/readyz") == 200)
-        return next(((node.place.host, node.port) for node in ready), None)
+        return next(((node.host, node.port) for node in ready), None)
