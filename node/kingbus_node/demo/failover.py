@@ -19,9 +19,9 @@ from rich.console import Console
 from rich.text import Text
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.leader_loss import SERVERS, run_scenario
+from kingbus_node.demo.leader_loss import run_scenario
 from kingbus_node.demo.servers.managed import APPLICATION, FailoverTopology
-from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.servers.releases import demo_release, ensure
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 
@@ -50,7 +50,7 @@ class _Demo:
         self._started = time.monotonic()
         self._console, self._seconds = console, seconds
         with console.status("getting the database server (the first download takes a few minutes)"):
-            binaries = ensure(SERVERS[flavor.value], self._report)
+            binaries = ensure(demo_release(flavor, self._report), self._report)
         with console.status("starting a source, a replica and 3 Kingbus nodes (a minute or two on a busy machine)"):
             self._topology = FailoverTopology(
                 binaries, directory, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup

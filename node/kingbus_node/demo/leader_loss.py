@@ -24,13 +24,14 @@ import pymysql
 from rich.console import Console
 from rich.text import Text
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.servers.compare import differences, table_sums
 from kingbus_node.demo.servers.instance import Server, ServerFailed
 from kingbus_node.demo.servers.packages import PackageError
-from kingbus_node.demo.servers.releases import ServerMissing, ensure
+from kingbus_node.demo.servers.releases import ServerMissing, demo_release, ensure
 from kingbus_node.demo.servers.replication import (
     ReplicationBroken,
     Upstream,
@@ -43,9 +44,8 @@ from kingbus_node.demo.view import Host, Snapshot, View
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.writer import Workload
 
-__all__ = ["SERVERS", "run", "run_scenario"]
+__all__ = ["run", "run_scenario"]
 
-SERVERS = {"mysql": "mysql-9.7", "mariadb": "mariadb-10.11"}
 _CHECK_SECONDS = 12.0
 _WATCH_SECONDS = 60.0
 _REFRESH_SECONDS = 0.25
@@ -63,7 +63,7 @@ def run(*, flavor: Literal["mysql", "mariadb"], check: bool, seconds: float | No
     console = Console(highlight=False)
     seconds = seconds or (_CHECK_SECONDS if check else _WATCH_SECONDS)
     found = run_scenario(
-        console, lambda directory, cleanup: _Demo(console, SERVERS[flavor], directory, seconds, cleanup).run()
+        console, lambda directory, cleanup: _Demo(console, Flavor(flavor), directory, seconds, cleanup).run()
     )
     if isinstance(found, int):
         return found
@@ -91,10 +91,10 @@ def run_scenario(console: Console, scenario: Callable[[Path, ExitStack], list[st
 
 
 class _Demo:
-    def __init__(self, console: Console, release: str, directory: Path, seconds: float, cleanup: ExitStack) -> None:
+    def __init__(self, console: Console, flavor: Flavor, directory: Path, seconds: float, cleanup: ExitStack) -> None:
         self._console = console
         with console.status("getting the database server (the first download takes a few minutes)"):
-            binaries = ensure(release, self._progress)
+            binaries = ensure(demo_release(flavor, self._progress), self._progress)
         self._source = Server(binaries, directory / "source", server_id=1)
         self._replica = Server(binaries, directory / "replica", server_id=2)
         self._cluster = three_nodes(self._source, directory)

@@ -6,15 +6,13 @@ import os
 import re
 import signal
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
+from support.commands import KINGBUS
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
-
-KINGBUS = [sys.executable, "-m", "kingbus_node.cli"]
 
 
 def start(flavor: Flavor, directory: Path, *arguments: str) -> subprocess.Popen[str]:

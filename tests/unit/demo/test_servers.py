@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers import conda, releases
 from kingbus_node.demo.servers.__main__ import main
 from kingbus_node.demo.servers.packages import PackageError
-from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, cache_directory, ensure
+from kingbus_node.demo.servers.releases import RELEASES, ServerMissing, cache_directory, demo_release, ensure
 
 
 @pytest.fixture
@@ -63,8 +64,23 @@ def test_missing_server_error_says_what_to_install(no_apt: Path, capsys: pytest.
 def test_missing_rattler_error_says_how_to_install_it(no_apt: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert list(no_apt.iterdir()) == []
     monkeypatch.setitem(sys.modules, "rattler", None)
-    with pytest.raises(ServerMissing, match=r"py-rattler is needed .*: `make venv` installs it"):
+    with pytest.raises(ServerMissing, match=r"py-rattler is needed .*: install the `demo` extra"):
         ensure("mysql-8.0")
+
+
+def test_demo_runs_mysql_8_4_unless_it_cannot_be_downloaded(no_apt: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert list(no_apt.iterdir()) == []
+    notes: list[str] = []
+    assert demo_release(Flavor.MYSQL, notes.append) == "mysql-8.4"
+    monkeypatch.setitem(sys.modules, "rattler", None)
+    assert demo_release(Flavor.MARIADB, notes.append) == "mariadb-10.11"
+    assert notes == []
+    assert demo_release(Flavor.MYSQL, notes.append) == "mysql-9.7"
+    assert len(notes) == 1
+
+    (cache_directory() / "mysql-8.4").mkdir(parents=True)
+    (cache_directory() / "mysql-8.4/complete").write_text(f"{releases._LAYOUT}\n8.4.2\n")
+    assert demo_release(Flavor.MYSQL, notes.append) == "mysql-8.4"
 
 
 def test_a_channel_that_lacks_a_package_leaves_nothing_behind(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,8 +1,9 @@
-"""Unpacks conda-forge packages, which need only the system's C library, using py-rattler (a test dependency)."""
+"""Unpacks conda-forge packages, which need only the system's C library, using py-rattler (the `demo` extra)."""
 
 from __future__ import annotations
 
 import asyncio
+import importlib.util
 import shutil
 from collections.abc import Sequence
 from datetime import UTC, datetime
@@ -10,11 +11,16 @@ from pathlib import Path
 
 from kingbus_node.demo.servers.packages import PackageError, Progress
 
-__all__ = ["CHANNEL", "unpack"]
+__all__ = ["CHANNEL", "can_unpack", "unpack"]
 
 CHANNEL = "conda-forge"
 _AS_OF = datetime(2024, 9, 1, tzinfo=UTC)
 """Newer packages are ignored, so that dependencies resolve the same way every time."""
+
+
+def can_unpack() -> bool:
+    """Return whether py-rattler is installed."""
+    return importlib.util.find_spec("rattler") is not None
 
 
 def unpack(packages: Sequence[str], root: Path, progress: Progress, as_of: datetime = _AS_OF) -> None:
@@ -26,7 +32,7 @@ def unpack(packages: Sequence[str], root: Path, progress: Progress, as_of: datet
         import rattler
         from rattler.exceptions import GatewayError, InstallerError, SolverError
     except ImportError as error:
-        raise PackageError(f"py-rattler is needed to unpack {CHANNEL} packages: `make venv` installs it") from error
+        raise PackageError(f"py-rattler is needed to unpack {CHANNEL} packages: install the `demo` extra") from error
 
     work = root.with_name(root.name + ".conda")
     client = rattler.Client([rattler.networking.RetryMiddleware()])

@@ -1,6 +1,6 @@
 """The MySQL and MariaDB releases that the demo and the tests can use, and where their programs are.
 
-`ensure("mysql-9.7")` returns a release's programs. It downloads Debian or conda-forge packages into the cache if
+`ensure("mysql-8.4")` returns a release's programs. It downloads Debian or conda-forge packages into the cache if
 needed, and falls back to PATH. `python -m kingbus_node.demo.servers [NAME...]` downloads them in advance.
 
 The cache is `$KINGBUS_CACHE/servers`, by default `~/.cache/kingbus/servers`. Each release has a directory with `root/`
@@ -24,7 +24,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers import conda
 from kingbus_node.demo.servers.packages import PackageError, Progress, unpack
 
-__all__ = ["RELEASES", "Flavor", "Release", "ServerBinaries", "cache_directory", "ensure", "locked"]
+__all__ = ["RELEASES", "Flavor", "Release", "ServerBinaries", "cache_directory", "demo_release", "ensure", "locked"]
 
 # Increase this when the layout of a cached release changes, so that old directories are rebuilt.
 _LAYOUT = "1"
@@ -120,6 +120,17 @@ def locked(path: Path) -> Iterator[None]:
     with path.open("w") as handle:
         fcntl.flock(handle, fcntl.LOCK_EX)
         yield
+
+
+def demo_release(flavor: Flavor, progress: Progress) -> str:
+    """Return the name of the release that the demo runs. `progress` is told if it is not the default one."""
+    if flavor is Flavor.MARIADB:
+        return "mariadb-10.11"
+    if conda.can_unpack() or _is_complete(cache_directory() / "mysql-8.4"):
+        return "mysql-8.4"
+    # py-rattler takes 80 MB, so the `node` extra leaves it out.
+    progress("using MySQL 9.7 from Debian; to download MySQL 8.4, install the `demo` extra")
+    return "mysql-9.7"
 
 
 def ensure(name: str, progress: Progress = lambda _text: None) -> ServerBinaries:
