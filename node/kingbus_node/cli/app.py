@@ -101,7 +101,7 @@ def node(path: Path) -> None:
     type=click.Choice(["mysql", "mariadb"]),
     default="mysql",
     show_default=True,
-    help="The server type of the source and the replica.",
+    help="The source and the replica: MySQL 8.4 or MariaDB 10.11.",
 )
 @click.option(
     "--seconds",

@@ -6,10 +6,10 @@ import pytest
 from support.servers.chain import Chain
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
+from support.servers.nodes import NodeProcess
 from support.servers.switching import promote, restart_receiver
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import FilePosition, wait_caught_up
