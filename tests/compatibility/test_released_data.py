@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from support.servers.archives import kingbus, restoring
+from support.servers.archives import restoring, verify_archive
 from support.servers.fixtures import Pool
 from support.servers.nodes import NodeProcess
 from support.tools import cache_directory
@@ -82,7 +82,7 @@ def test_released_archive_lists_verifies_and_restores(pool: Pool, release: str, 
     assert [problem for problem in objects if isinstance(problem, str)] == []
     assert len(objects) == expected.archive_objects[kind]
 
-    verified = kingbus(host, "archive", "verify")
+    verified = verify_archive(host)
     assert verified.returncode == 0, verified.stdout + verified.stderr
     assert "Can be restored: any backup" in verified.stdout
 

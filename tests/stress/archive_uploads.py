@@ -20,18 +20,18 @@ from collections import Counter
 from contextlib import closing, suppress
 
 from support.servers import semi_sync
-from support.servers.archives import TINY_STORAGE, kingbus, wait_archived, wait_purged_locally
+from support.servers.archives import TINY_STORAGE, verify_archive, wait_archived, wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.compare_files import assert_files_equal
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report, progress_printer, temporary_pool
+from support.servers.nodes import ClusterProcess
 from support.servers.object_store import ObjectStore
 from support.servers.processes import peak_memory
 from support.servers.s3_proxy import Fault, S3Proxy
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.nodes.cluster_process import ClusterProcess
 from kingbus_node.demo.waiting import wait_until
 
 _FAULTS = (Fault.REQUEST_LOST, Fault.RESPONSE_LOST, Fault.RESPONSE_CUT, Fault.DELAYED, Fault.CONFLICT, Fault.THROTTLED)
@@ -105,7 +105,7 @@ def _check_archive(pool: Pool, workload: Workload, cluster: ClusterProcess, gate
         wait_archived(node)
         wait_purged_locally(node)
         assert_files_equal(Chain(pool, workload, node))
-    found = kingbus(cluster.nodes[0], "archive", "verify")
+    found = verify_archive(cluster.nodes[0])
     assert found.returncode == 0, found.stdout + found.stderr
     assert set(_created(gate).values()) == {1}
 

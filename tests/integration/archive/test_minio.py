@@ -11,7 +11,13 @@ import shutil
 import pytest
 from click.testing import CliRunner
 from stress.restores import wait_applied
-from support.servers.archives import archive_status, kingbus, restoring, wait_archived, wait_purged_locally
+from support.servers.archives import (
+    archive_status,
+    restoring,
+    verify_archive,
+    wait_archived,
+    wait_purged_locally,
+)
 from support.servers.chain import Chain
 from support.servers.minio import Minio, make_certificates
 
@@ -223,7 +229,7 @@ def test_archive_free_disk_outage_purge_restore_and_recovery(pool, minio):
     assert "claiming the archive" in output
     chain.wait_node()
     wait_archived(node)
-    assert "no problems" in kingbus(node, "archive", "verify").stdout
+    assert "no problems" in verify_archive(node).stdout
     assert "second archive" not in node.log.read_text()
     start_empty(node)
     assert "Warning s3://binlogs/life already holds binlogs" in run(node, "init")

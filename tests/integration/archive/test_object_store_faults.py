@@ -22,8 +22,8 @@ from support.servers import semi_sync
 from support.servers.archives import (
     TINY_STORAGE,
     archive_status,
-    kingbus,
     restoring,
+    verify_archive,
     wait_archived,
     wait_purged_locally,
 )
@@ -120,7 +120,7 @@ def test_store_outage_blocks_only_readers_of_archived_binlogs(
     gate.heal()
     chain.converge(replica, late)
     wait_archived(chain.node)
-    assert kingbus(chain.node, "archive", "verify").returncode == 0
+    assert verify_archive(chain.node).returncode == 0
 
 
 @pytest.mark.parametrize("where", ["oldest", "amid"])
@@ -180,7 +180,7 @@ def test_cluster_copy_reports_conflict_and_overwrites_nothing(pool: Pool, store:
             chain.workload.small(1)
             wait_archived(copy)
         assert archive_status(copy)["trouble"] == ""
-    assert kingbus(chain.node, "archive", "verify").returncode == 0
+    assert verify_archive(chain.node).returncode == 0
 
 
 def test_200_concurrent_dumps_fetch_each_object_once(pool: Pool, store: ObjectStore, gate: S3Proxy) -> None:
@@ -336,5 +336,5 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
         replicate(backup, Upstream(port))
         wait_applied(backup, executed_gtids(chain.source))
     assert f"{archive['url']}/{cold[0]} is in cold storage" in log.read_text()
-    verified = kingbus(chain.node, "archive", "verify")
+    verified = verify_archive(chain.node)
     assert (verified.returncode, f"not checked: {len(cold)}." in verified.stdout) == (0, True), verified

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from support.servers.archives import TINY_STORAGE, kingbus
+from support.servers.archives import TINY_STORAGE, verify_archive
 from support.servers.chain import Chain
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
@@ -32,5 +32,5 @@ def test_locally_purged_binlogs_are_served_from_archive(pool: Pool, store: Objec
     chain.node.stop()
     chain.node.start()
     chain.converge(chain.replica())
-    found = kingbus(chain.node, "archive", "verify")
+    found = verify_archive(chain.node)
     assert (found.returncode, "no problems" in found.stdout) == (0, True), found.stdout + found.stderr

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
-from support.servers.archives import TINY_STORAGE, kingbus, wait_archived
+from support.servers.archives import TINY_STORAGE, verify_archive, wait_archived
 from support.servers.chain import SOURCE, Chain
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
@@ -102,7 +102,7 @@ def test_replicas_ahead_of_archive_resume_after_bootstrap(pool: Pool, store: Obj
     assert isinstance(files, list)
     assert [one["name"] for one in files] == source.binary_logs()
     wait_archived(first.node)
-    found = kingbus(first.node, "archive", "verify")
+    found = verify_archive(first.node)
     assert (found.returncode, "no problems" in found.stdout) == (0, True), found.stdout + found.stderr
 
 

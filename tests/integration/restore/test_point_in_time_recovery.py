@@ -16,7 +16,7 @@ import pytest
 import yaml
 from stress.restores import Restores, last_gtid, wait_applied, wait_gtids_archived
 from support.paths import ROOT
-from support.servers.archives import TINY_STORAGE, kingbus, restoring, wait_archived
+from support.servers.archives import TINY_STORAGE, restoring, verify_archive, wait_archived
 from support.servers.chain import SOURCE, Chain
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
@@ -329,7 +329,7 @@ def test_archive_gap_is_reported_and_blocks_only_older_backups(pool: Pool) -> No
     wait_gtids_archived(chain.source, chain.node)
     chain.node.kill()
     lost.unlink()
-    found = kingbus(chain.node, "archive", "verify")
+    found = verify_archive(chain.node)
     assert (found.returncode, found.stdout.count("Can be restored")) == (1, 2), found
     with restoring(chain.node, log) as port:
         replicate(older, Upstream(port))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -11,6 +10,7 @@ from pathlib import Path
 
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.waiting import wait_until
+from support.commands import KINGBUS, run
 from support.servers.nodes import NodeProcess
 
 TINY_STORAGE = {"segment_bytes": "64KiB", "retention": {"max_bytes": "200KB"}, "min_free_bytes": 0}
@@ -39,16 +39,16 @@ def wait_purged_locally(node: NodeProcess) -> None:
     wait_until(lambda: not first.exists(), 90, "the oldest binlogs to leave the disk")
 
 
-def kingbus(node: NodeProcess, *arguments: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "kingbus_node.cli", *arguments, "--config", str(node.directory / "kingbus.yaml")]
-    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+def verify_archive(node: NodeProcess) -> subprocess.CompletedProcess[str]:
+    """Run ``kingbus archive verify`` with the node's configuration. The caller checks the exit code."""
+    return run(*KINGBUS, "archive", "verify", "--config", node.directory / "kingbus.yaml", check=False)
 
 
 @contextmanager
 def restoring(node: NodeProcess, log: Path, *arguments: str) -> Iterator[int]:
     """Run ``kingbus restore`` inside the context, and yield the port that it serves on."""
     port = ReservedPort()
-    command = [sys.executable, "-m", "kingbus_node.cli", "restore", "--config", str(node.directory / "kingbus.yaml")]
+    command = [*KINGBUS, "restore", "--config", str(node.directory / "kingbus.yaml")]
     with log.open("wb") as output:
         process = subprocess.Popen(
             [*command, "--listen", f"127.0.0.1:{port.number}", *arguments], stdout=output, stderr=output
