@@ -415,8 +415,9 @@ class Batcher:
             data, self._chunk = data[count:], self._chunk[count:]
 
     def _diverged(self, what: str) -> Diverged:
+        where = f" (after position {self._pos})" if self._pos else ""
         return Diverged(
-            f"{self._file} on the source does not continue the log: {what} (after position {self._pos}). The source "
+            f"{self._file} on the source does not continue the log: {what}{where}. The source "
             "may have been reset or restored from a backup, or lost its newest transactions in a crash"
         )
 

@@ -89,14 +89,18 @@ def test_position_in_a_file_that_never_arrives_is_refused_after_a_switch(pool, f
 
 @flavors
 def test_reset_source_gives_no_position_while_reading_is_stopped(pool, flavor):
-    """The new binlog has the old one's name and GTIDs, and its end is before, then after the end of the log."""
+    """The new binlog has the old one's name and GTIDs, and its end is before, at, then after the end of the log."""
     source, node = start(pool, flavor)
     stop_reading(node)
     for statement in READS[flavor]:
         assert query(node, statement)
+    end = source.sql(POSITION[flavor])[0][:2]
     source.sql(RESET[flavor])
     assert_no_position(node, flavor)
-    write(source, 4, 5, 6, 7)
+    write(source, 4, 5, 6)
+    assert source.sql(POSITION[flavor])[0][:2] == end
+    assert_no_position(node, flavor)
+    write(source, 7)
     assert_no_position(node, flavor)
 
 

@@ -3,8 +3,9 @@
 Offsets are the same on both sides. File names differ after a change of source (`source.names.served_name`).
 
 1. The log must be reading the session's server, with no switch since the session began.
-2. That server's binlog must be the one that the log copies. A log that arrives at the position within a moment shows
-   that. Otherwise the log's last event is fetched from the server and compared.
+2. That server's binlog must be the one that the log copies. A log that advances to the position within a moment shows
+   that. Otherwise the log's last event is fetched from the server and compared: equal names, offsets and GTIDs prove
+   nothing, because a restored server repeats them.
 3. A position that the log has not reached is safe too: either this server's bytes arrive there, or nothing ever does,
    because the files of any later source get higher names.
 """
@@ -53,8 +54,7 @@ class Positions:
         _, before = self._await_log(lambda _: True)
         state, last = self._await_log(lambda file: reaches(_end(file), wanted))
         reached = reaches(_end(last), wanted)
-        arrived = reached and not reaches(_end(before), wanted)
-        if not arrived and not (_end(before) == wanted and self._has_all(state)):
+        if not reached or reaches(_end(before), wanted):
             self._compare(last)
         if reached:
             served = self._stored_name(last, wanted)
