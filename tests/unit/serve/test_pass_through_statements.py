@@ -141,3 +141,11 @@ def test_no_backslash_escapes_is_respected():
     statement = rb"SELECT 'a\', @@port p, '; kill 1'"
     result = plan(statement, Dialect(mariadb=False, version=80400), lambda _: "7", backslash_escapes=False)
     assert result.statement == rb"SELECT 'a\', (7) p, '; kill 1'"
+
+
+def test_write_of_any_length_is_relayed_unless_another_statement_follows():
+    write = "INSERT INTO t VALUES " + ",".join(["(CONNECTION_ID())"] * 20_000) + ";"
+    assert (planned(write).kind, planned(write).statement) == (Kind.SOURCE, write.encode())
+    with pytest.raises(MySQLError) as refused:
+        planned(f"{write} SELECT @@server_id")
+    assert refused.value.code == 1235

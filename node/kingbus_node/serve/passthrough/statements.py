@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
@@ -27,6 +28,7 @@ _NODE_WORDS: Final = ("KILL", "PURGE")
 _STORED_PROGRAMS: Final = ("PROCEDURE", "FUNCTION", "TRIGGER", "EVENT", "PACKAGE")
 _READING: Final = ("SELECT", "WITH", "VALUES", "SET", "DO", "CALL")
 """The statements that get the node's values. What is written to a table or stored as a definition gets the source's."""
+_WRITE: Final = re.compile(rb"(?i)\s*+(?:insert|replace|update|delete)\b")
 _SOURCE_IDS: Final = ("IS_USED_LOCK", "PS_THREAD_ID", "PSEUDO_THREAD_ID")
 """Functions and variables that return or take the source's connection ids."""
 _NESTED: Final = "a KILL or binlog statement"
@@ -95,7 +97,8 @@ def plan(
     `ask_syntax` returns the session's syntax, and is called only if the decision depends on it. Raises `MySQLError` if
     a statement that may need the node cannot be parsed, or is sent together with others.
     """
-    syntaxes = possible_syntaxes(statement, backslash_escapes=backslash_escapes)
+    is_one_write = _WRITE.match(statement) is not None and b";" not in statement.rstrip(b"; \t\r\n")
+    syntaxes = [] if is_one_write else possible_syntaxes(statement, backslash_escapes=backslash_escapes)
     if not syntaxes:
         return Plan(Kind.SOURCE, statement)
     syntax = syntaxes[0]
