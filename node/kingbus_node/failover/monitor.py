@@ -15,7 +15,7 @@ from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source.connection import Interrupter, QueryError
-from kingbus_node.source.errors import Refused, SourceError
+from kingbus_node.source.errors import Disconnected, Refused, SourceError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -81,17 +81,18 @@ class _Poller:
         server: ManagedServer | None = None
         problem: str | None = None
         filters: tuple[str, ...] | None = None
-        checked_at = 0.0
+        check_at = 0.0  # when the replication account is next checked
         while not self._closed:
             try:
                 if server is None:
                     server = connect_admin(
                         self._endpoint, self._settings, self._uuid, self._closing, self._interrupter.track
                     )
-                    checked_at, filters = 0.0, None
+                    check_at, filters = 0.0, None
                 started = time.monotonic()
-                if started - checked_at > _PRIVILEGE_CHECK_INTERVAL:
-                    problem, checked_at = _account_problem(server, self._endpoint, self._settings), started
+                if started >= check_at:
+                    problem, valid_for = _check_account(server, self._endpoint, self._settings)
+                    check_at = started + valid_for
                 status = server.poll()
                 if filters is None:
                     filters = self._filters(status)
@@ -139,11 +140,14 @@ class _Poller:
         self.last_poll = replace(poll, error=error, refused=refused)
 
 
-def _account_problem(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> str | None:
+def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSettings) -> tuple[str | None, float]:
+    """Return the replication account's problem on a server, if any, and the seconds until it is checked again."""
     try:
-        return server.check_replication_user(endpoint, settings)
+        return server.check_replication_user(endpoint, settings), _PRIVILEGE_CHECK_INTERVAL
+    except Disconnected as error:  # says nothing about the account, so the next poll tries again
+        return f"did not complete the last login of the replication account: {error}", 0.0
     except SourceError as error:  # although the admin account can log in
-        return f"refuses the replication account: {error}"
+        return f"refuses the replication account: {error}", _PRIVILEGE_CHECK_INTERVAL
 
 
 class ServerMonitor:
