@@ -577,7 +577,7 @@ def _dial(endpoint: Address, wakeup: Wakeup, timeout: float) -> socket.socket:
     try:
         addresses = socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise Disconnected(f"cannot resolve the source's name {endpoint.host!r}: {error}") from error
+        raise Disconnected(f"cannot resolve the server's name {endpoint.host!r}: {error}") from error
     problem = "no address"
     for family, kind, protocol, _, address in addresses:
         try:
@@ -596,7 +596,7 @@ def _dial(endpoint: Address, wakeup: Wakeup, timeout: float) -> socket.socket:
         except BaseException:
             sock.close()
             raise
-    raise Disconnected(f"cannot connect to the source at {endpoint}: {problem}")
+    raise Disconnected(f"cannot connect to the server at {endpoint}: {problem}")
 
 
 def _connect(sock: socket.socket, address: tuple[object, ...], wakeup: Wakeup, timeout: float) -> None:

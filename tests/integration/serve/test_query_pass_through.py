@@ -413,7 +413,7 @@ def test_dumps_go_on_and_queries_fail_clearly_while_the_source_is_down(pool):
         "SELECT @@gtid_binlog_pos",
     ):
         code, text = failure(query, chain.node, statement)
-        assert (code, f"cannot connect to the source at 127.0.0.1:{chain.source.port}" in text) == (1053, True), (
+        assert (code, f"cannot connect to the server at 127.0.0.1:{chain.source.port}" in text) == (1053, True), (
             statement
         )
     assert query(chain.node, "SELECT @@server_id") == [(900_101,)]
