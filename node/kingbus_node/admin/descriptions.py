@@ -233,6 +233,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "the leader has not polled it yet.",
         "error": "Why it cannot be polled; empty if it can.",
         "errant_gtids": "Its transactions that are not in the log; empty if there are none, or if it cannot be polled.",
+        "obstacle": "Why a candidate that is `up` cannot be promoted, or why one that is `detached` must be rebuilt; "
+        "otherwise empty.",
     },
     "Source": {
         "endpoint": "The source's HOST:PORT.",

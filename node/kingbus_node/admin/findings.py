@@ -33,7 +33,7 @@ def merge(findings: Iterable[Finding]) -> list[Finding]:
         reason = finding.reason
         for other in given:  # a consequence often ends with its cause, which has a finding of its own
             if other.reason and other.summary != finding.summary:
-                reason = reason.removesuffix(f": {other.reason}")
+                reason = reason.removesuffix(f": {other.reason}").replace(f": {other.reason}; ", "; ")
         if first_summary.setdefault(reason, finding.summary) != finding.summary:
             reason = ""
         key = (finding.summary, reason)

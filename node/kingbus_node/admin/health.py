@@ -98,7 +98,8 @@ def _findings(status: Status) -> Iterator[Finding]:
     if status.role == "leader":
         yield from _with_next_failover(status, list(_source_findings(status)))
         yield from _member_findings(status.members)
-        yield from _server_findings(status.servers)
+        is_protected = status.protected is not None and status.protected.state == "protected"
+        yield from _server_findings(status.servers, is_protected=is_protected)
         yield from _binlog_findings(status)
     if status.suspended:
         advice = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
@@ -141,12 +142,13 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     elif source.lag_seconds is not None and source.lag_seconds > _MAX_SOURCE_LAG:
         yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source")
     protected = status.protected
-    if protected is not None and protected.state == "unprotected" and NOT_POLLED_YET not in protected.reasons:
+    if protected is not None and NOT_POLLED_YET in protected.reasons:
+        yield Finding("it is not known yet whether the source is protected", NOT_POLLED_YET)
+    elif protected is not None and protected.state == "unprotected":
         # `assess` reports the first; the second is no problem; `_with_next_failover` reports the third.
         reported = (COMMITS_WAIT, WAS_PROTECTED, status.next_failover and status.next_failover.reason)
-        for reason in protected.reasons:
-            if reason not in reported:
-                yield Finding("the source is not protected", reason)
+        if reasons := [reason for reason in protected.reasons if reason not in reported]:
+            yield Finding("the source is not protected", "; ".join(reasons))
     if (skew := abs(source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:
         yield Finding(f"the clocks of {status.node} and of the source are {skew:.0f} s apart")
 
@@ -159,22 +161,28 @@ def _with_next_failover(status: Status, findings: list[Finding]) -> list[Finding
     return [replace(first, advice=". ".join(filter(None, (status.next_failover.text, first.advice)))), *others]
 
 
-def _server_findings(servers: Iterable[ServerHealth]) -> Iterator[Finding]:
+def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> Iterator[Finding]:
     """Yield a finding for each managed server that needs work, except the source, which has findings of its own."""
     for server in servers:
         if server.role == "source":
             continue
         name = f"the {server.role} {server.server}"
-        if server.state == "down":
+        if server.state == "unknown":
+            yield Finding(f"{name} has not been polled yet")
+        elif server.state == "down":
             yield Finding(f"{name} is down", server.error, f"Start it, or {_RETIRE_ADVICE}")
         elif server.state == "refused":
             yield Finding(f"{name} cannot be polled", server.error, f"Fix that, or {_RETIRE_ADVICE}")
         elif server.errant_gtids:
             advice = f"Rebuild it (docs/failover.md#the-former-source), or {_RETIRE_ADVICE}"
             yield Finding(f"{name} has errant transactions", server.errant_gtids, advice)
+        elif server.state == "detached" and server.obstacle:
+            yield Finding(f"{name} cannot become a replica", f"it {server.obstacle}")
         elif server.state == "detached":
             advice = f"Run `kingbus source rejoin {server.server}`, or {_RETIRE_ADVICE}"
             yield Finding(f"{name} is not a replica", advice=advice)
+        elif server.obstacle and is_protected:  # or else the finding about protection comes first
+            yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", f"Fix that, or {_RETIRE_ADVICE}")
 
 
 def _source_advice(status: Status) -> str:

@@ -103,6 +103,7 @@ def merge_status(
     replicas: list[object] = list(own) if isinstance(own, list) else []
     failed, versions = list(unreachable), {local["node"]: local["version"]}
     reports: dict[object, object] = {local["node"]: local["verdict"]}
+    is_deposed = False
     for name, (status, body) in responses.items():
         remote = body.get("replicas") if isinstance(body, dict) and status == HTTPStatus.OK else None
         if not isinstance(body, dict) or not isinstance(remote, list):
@@ -113,6 +114,8 @@ def merge_status(
         versions[name] = body.get("version")
         if name == leader and body.get("role") == "leader":
             merged |= {part: body[part] for part in _LEADER_FIELDS if part in body}
+        elif name == leader:
+            is_deposed = True
     if isinstance(members := merged["members"], list):
         merged["members"] = [member | {"version": versions.get(member["name"])} for member in members]
     replicas, extra = _deduplicate(replicas), list[Finding]()
@@ -120,6 +123,8 @@ def merge_status(
         reports[leader] = asdict(leader_health)
     elif leader in failed:
         extra.append(Finding(f"leader {leader} is not responding, so the source's state is unknown"))
+    elif is_deposed:
+        extra.append(Finding(f"{leader} is no longer the leader, so the source's state is unknown"))
     if refused := [_describe(r) for r in replicas if isinstance(r, dict) and _is_refused(r)]:
         summary = "a replica was refused" if len(refused) == 1 else f"{len(refused)} replicas were refused"
         extra.append(Finding(summary, ", ".join(refused), "For the error, run `kingbus replicas list --all`"))

@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.protection import KEY_SERVER_IDS
+from kingbus_node.failover.protection import KEY_SERVER_IDS, why_not_replica
 from kingbus_node.failover.state import Promotion
 from kingbus_node.failover.topology import Topology
 from kingbus_node.source.metadata import source_identity
@@ -30,6 +30,7 @@ class ServerHealth:
     state: ServerState
     error: str = ""
     errant_gtids: str = ""
+    obstacle: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,10 +47,13 @@ def server_health(topology: Topology) -> list[ServerHealth]:
     """Return the state of each managed server; an empty list while this node does not poll them."""
     polls = topology.polls
     source = topology.source()  # after the polls: a new source's own commits must not count as errant
-    return [_server_health(topology, endpoint, poll, source) for endpoint, poll in polls.items()]
+    obstacles = {candidate.server: candidate.reasons[0] for candidate in topology.candidates() if candidate.reasons}
+    return [_server_health(topology, at, poll, source, obstacles.get(str(at), "")) for at, poll in polls.items()]
 
 
-def _server_health(topology: Topology, endpoint: Address, poll: LastPoll, source: Address) -> ServerHealth:
+def _server_health(
+    topology: Topology, endpoint: Address, poll: LastPoll, source: Address, obstacle: str
+) -> ServerHealth:
     name, status, state = str(endpoint), poll.current, topology.state
     known = state.metadata.get(KEY_SERVER_IDS)
     is_former = isinstance(known, dict) and any(isinstance(item, list) and name in item for item in known.values())
@@ -62,10 +66,16 @@ def _server_health(topology: Topology, endpoint: Address, poll: LastPoll, source
         return ServerHealth(name, role, "down", f"{name} has not answered for {poll.age:.0f} s")
     if status is None:
         return ServerHealth(name, role, "unknown")
-    if endpoint == source or status.identity == source_identity(state):  # it may be the source under another name
+    if endpoint == source:
         return ServerHealth(name, role, "up")
-    errant = topology.errant_gtids(status) if status.flavor is state.flavor else ""
-    return ServerHealth(name, role, "detached" if status.upstream is None else "up", errant_gtids=errant)
+    if status.identity == source_identity(state):  # it may be the source under another name
+        return ServerHealth(name, role, "up", obstacle=obstacle)
+    is_comparable = status.flavor is state.flavor
+    errant = topology.errant_gtids(status) if is_comparable else ""
+    if status.upstream is not None:
+        return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle)
+    refusal = why_not_replica(status, state) if is_comparable else None
+    return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=refusal or "")
 
 
 def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal: str | None) -> NextFailover | None:
@@ -83,8 +93,9 @@ def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
     if failover.mode != "automatic":
         return None
-    if why := refusal or _obstacle(topology, voters):
-        why = why if is_silent else "the source answers its polls"  # so do not advise a promotion
+    why, advice = (refusal, "") if refusal else _obstacle(topology, voters)
+    if why:
+        why = f"{why}. {advice}" if advice and is_silent else why  # do not advise replacing a source that answers
         return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
     will = "Kingbus will fail over automatically"
     if reader.state is SourceState.CONNECTED:
@@ -96,16 +107,18 @@ def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal
     return NextFailover("waiting", f"{will} {when}, unless a node or the candidate reaches the source", round(left, 1))
 
 
-def _obstacle(topology: Topology, voters: int) -> str | None:
-    """Return why `TopologyReconciler.fail_over_if_down` will refuse, as far as that is known before it tries."""
+def _obstacle(topology: Topology, voters: int) -> tuple[str, str]:
+    """Return why `TopologyReconciler.fail_over_if_down` will refuse, as far as that is known before it tries, and what
+    to do instead. Either may be empty.
+    """
     if topology.state.flavor is Flavor.MARIADB:
-        return "that needs MySQL. Run `kingbus source promote`"
+        return "that needs MySQL", "Run `kingbus source promote`"
     if voters < 2:
-        return "a single node cannot tell a failed source from a failed network. Run `kingbus source promote`"
+        return "a single node cannot tell a failed source from a failed network", "Run `kingbus source promote`"
     if not topology.is_protected():
-        return "the source was not protected. To fail over anyway, run `kingbus source promote --accept-loss`"
+        return "the source was not protected", "To fail over anyway, run `kingbus source promote --accept-loss`"
     is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in topology.polls.values())
     has_candidate = any(candidate.able for candidate in topology.candidates()) or topology.awaits_repointing()
     if topology.polls and is_known and not has_candidate:
-        return "no candidate can be promoted"
-    return None
+        return "no candidate can be promoted", ""
+    return "", ""

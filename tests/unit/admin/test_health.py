@@ -9,8 +9,9 @@ import pytest
 from unit.admin.fakes import STATUS
 
 from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
+from kingbus_node.admin.peers import merge_status
 from kingbus_node.admin.views import CopyProgress, Member, Status
-from kingbus_node.failover.protection import COMMITS_WAIT
+from kingbus_node.failover.protection import COMMITS_WAIT, NOT_POLLED_YET, Protection
 from kingbus_node.ingest.status import Source
 from kingbus_node.raft.errors import NO_SPACE
 
@@ -32,6 +33,11 @@ CASES: list[tuple[Status, str, str]] = [
     (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=1.0)), "healthy", "all is well"),
     (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=4.0)), "degraded", COMMITS_WAIT),
     (replace(STATUS, members=STATUS.members), "healthy", "all is well"),
+    (
+        replace(HEALTHY, protected=Protection("unprotected", [NOT_POLLED_YET])),
+        "degraded",
+        f"it is not known yet whether the source is protected: {NOT_POLLED_YET}",
+    ),
     (replace(HEALTHY, certificate_ends=int(time.time()) + 15 * 86400), "healthy", "all is well"),
     (
         replace(HEALTHY, certificate_ends=int(time.time()) + 5 * 86400),
@@ -170,6 +176,23 @@ def test_health_text_names_the_problem_and_the_remedy(status: Status, state: str
     health = assess(status)
     assert (health.state, health.text) == (state, text)
     assert 0 < len(health.summary) <= 95
+
+
+def test_reasons_for_an_unprotected_source_are_one_finding_that_repeats_no_cause():
+    protected = Protection("unprotected", ["cannot poll db: timed out", "no candidate can be promoted"])
+    source = replace(REFUSED, state="connecting", error="timed out")
+    _, finding = assess(replace(HEALTHY, source=source, protected=protected)).findings
+    assert str(finding) == "the source is not protected: cannot poll db; no candidate can be promoted"
+
+
+def test_cluster_is_not_healthy_if_only_followers_have_assessed_it():
+    local, deposed = (
+        asdict(replace(FOLLOWER, node=node, verdict=assess(FOLLOWER), members=[], replicas=[]))
+        for node in ("node-2", "node-1")
+    )
+    health = merge_status(local, "node-1", {"node-1": (200, deposed)}, [])["verdict"]
+    assert health["state"] == "degraded"
+    assert health["text"] == "node-1 is no longer the leader, so the source's state is unknown"
 
 
 def test_health_of_older_nodes_is_merged_by_text():

@@ -15,8 +15,8 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import Failover
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health
-from kingbus_node.failover.protection import Candidate, Protection, candidate_problems
-from kingbus_node.failover.server.status import AccessMode, ServerStatus
+from kingbus_node.failover.protection import KEY_SERVER_IDS, Candidate, Protection, candidate_problems
+from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.failover.state import Promotion
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.state import KEY_PROMOTION
@@ -60,7 +60,7 @@ def test_countdown_is_what_remains_of_the_configured_time():
         ({"silent": 101}, "waiting", "Kingbus will fail over automatically now"),
         ({"error": None}, "waiting", "Kingbus will fail over automatically in"),
         ({"error": None, "silent": 0}, "waiting", "Kingbus will fail over automatically if the source answers no poll"),
-        ({"error": None, "silent": 0, "protected": False}, "blocked", f"{NO}the source answers its polls"),
+        ({"error": None, "silent": 0, "able": False}, "blocked", f"{NO}no candidate can be promoted"),
         ({"reader": SourceState.CONNECTED}, "waiting", "Kingbus will fail over automatically if the binlog connection"),
         ({"flavor": Flavor.MARIADB}, "blocked", f"{NO}that needs MySQL"),
         ({"voters": 1}, "blocked", f"{NO}a single node"),
@@ -80,6 +80,12 @@ def test_status_says_whether_kingbus_will_fail_over(situation, state, text):
     assert found.text.startswith(text)
 
 
+@pytest.mark.parametrize("error", ["refused", None])
+def test_promotion_is_advised_only_for_a_source_that_does_not_answer(error):
+    advice = ". To fail over anyway, run `kingbus source promote --accept-loss`" if error else ""
+    assert outlook(error=error, silent=0, protected=False).text == f"{NO}the source was not protected{advice}"
+
+
 @pytest.mark.parametrize(
     "situation", [{"mode": "manual"}, {"mode": "off"}, {"error": None, "silent": 0, "reader": SourceState.CONNECTED}]
 )
@@ -90,7 +96,7 @@ def test_no_failover_is_promised_in_manual_mode_or_for_a_working_source(situatio
 @pytest.mark.parametrize(
     ("poll", "age", "summaries"),
     [
-        (LastPoll(), 0, []),
+        (LastPoll(), 0, ["the candidate db2:3306 has not been polled yet"]),
         (LastPoll(), 11, ["the candidate db2:3306 is down"]),
         (LastPoll(MARIADB, None), 11, ["the candidate db2:3306 is down"]),
         (LastPoll(MARIADB, "connection refused"), 0, ["the candidate db2:3306 is down"]),
@@ -102,6 +108,22 @@ def test_no_failover_is_promised_in_manual_mode_or_for_a_working_source(situatio
 def test_candidate_that_needs_work_is_a_finding(poll, age, summaries):
     servers = server_health(topology({OTHER: replace(poll, at=time.monotonic() - age)}))
     assert [finding.summary for finding in assess(replace(STATUS, servers=servers)).findings] == summaries
+
+
+def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protects_the_source():
+    made = topology({OTHER: LastPoll(replace(MARIADB, upstream=Upstream("n1", 3307, "repl")), None, time.monotonic())})
+    made.candidates = lambda: [Candidate(str(OTHER), False, ["has stopped replication"])]
+    (finding,) = assess(replace(STATUS, servers=server_health(made), protected=Protection("protected"))).findings
+    assert str(finding).startswith("the candidate db2:3306 cannot be promoted: it has stopped replication. Fix that")
+
+
+def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
+    made = topology({OTHER: LastPoll(MARIADB, None, time.monotonic())}, flavor=Flavor.MARIADB)
+    made.errant_gtids = lambda _: ""
+    made.state.metadata[KEY_SERVER_IDS] = {"2": ["id:other", "db0:3306"]}
+    (finding,) = assess(replace(STATUS, servers=server_health(made))).findings
+    assert finding.summary == "the candidate db2:3306 cannot become a replica"
+    assert str(finding).endswith("Give it another server_id and rebuild it")
 
 
 def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():
