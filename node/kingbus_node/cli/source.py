@@ -197,7 +197,8 @@ def promote_source(
         if not print_sql:
             show(response, form, report_promotion)
         new, old = text(field(response, "to")), text(field(response, "former"))
-        click.echo(f"Nothing was changed: {new} has already replaced {old}. To promote again, name a server.", err=True)
+        advice = "To promote again, name a server." if server is None else "It is the source."
+        click.echo(f"Nothing was changed: {new} has already replaced {old}. {advice}", err=True)
         return
     if print_sql:
         for step in items(field(response, "steps")):

@@ -136,6 +136,8 @@ def test_a_retried_promotion_exits_0_and_says_that_nothing_changed(url, orders, 
     code, out, err = run(url, "source", "promote")
     assert (code, "db3:3306, previously db1:3306" in out) == (0, True)
     assert err == "Nothing was changed: db3:3306 has already replaced db1:3306. To promote again, name a server.\n"
+    code, _, err = run(url, "source", "promote", "db3:3306")
+    assert (code, err) == (0, "Nothing was changed: db3:3306 has already replaced db1:3306. It is the source.\n")
 
 
 def test_find_in_an_empty_time_range_names_the_next_transaction(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
