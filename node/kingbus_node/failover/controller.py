@@ -121,7 +121,7 @@ class FailoverController:
     def view(self) -> Primary:
         state, source = self._topology.state, self._topology.source()
         promotion = Promotion.current(state.metadata)
-        step = None if promotion is None else self._progress(promotion.number).current_step or "starting"
+        step = None if promotion is None else self._progress(promotion.number).activity or "starting"
         status = self._topology.status(source)
         is_named = is_primary(self._topology.config, state.metadata, str(source))
         is_down = self._topology.polls.get(source, LastPoll()).failed
@@ -197,7 +197,7 @@ class FailoverController:
                 raise OutcomeUnknownError(error.leader) from error
             raise CommandRejected(
                 HTTPStatus.GATEWAY_TIMEOUT,
-                f"the promotion is still running (current step: {progress.current_step}): see `kingbus source primary`",
+                f"the promotion is still running (current step: {progress.activity}): see `kingbus source primary`",
             )
         return _result(promotion.to, str(progress.old_source or promotion.former), progress)
 
@@ -281,8 +281,13 @@ class FailoverController:
                 HTTPStatus.CONFLICT, "cannot promote a server: source.failover.mode is off (see docs/failover.md)"
             )
         candidates = self._topology.candidates()
+        # A failover waits for a candidate that is being repointed, and any promotion for one that is behind.
+        is_down = self._topology.polls.get(self._topology.source(), LastPoll()).failed
+        passing = {Reason.BEHIND, Reason.REPOINTING} if is_down else {Reason.BEHIND}
         if to is None:
-            promotable = [c for c in candidates if c.able]
+            promotable = [c for c in candidates if c.able] or [
+                c for c in candidates if Reason.REPOINTING in c.reasons and passing.issuperset(c.reasons)
+            ]
             if not promotable:
                 summary = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates) or "there are no candidates"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"no candidate can be promoted: {summary}")
@@ -291,8 +296,7 @@ class FailoverController:
         if target == self._topology.source():
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} is already the source")
         chosen = next((c for c in candidates if c.server == str(target)), None)
-        # Lag is no obstacle here: the promotion waits for the candidate to catch up.
-        if chosen is not None and (reasons := [c for c in chosen.reasons if c is not Reason.BEHIND]):
+        if chosen is not None and (reasons := [c for c in chosen.reasons if c not in passing]):
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
         return target
 

@@ -12,9 +12,9 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.history import announce_failover
-from kingbus_node.failover.protection import stored_list, why_not_replica
+from kingbus_node.failover.protection import is_repointing, stored_list, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
-from kingbus_node.failover.repoint import Repointer
+from kingbus_node.failover.repoint import Repointer, mark_repointing
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
@@ -31,7 +31,7 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import Disconnected, SourceError
+from kingbus_node.source.errors import Disconnected, SourceError, StillStopping
 from kingbus_node.source.reader import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_PROTECTED, KEY_WRITABLE
@@ -42,6 +42,7 @@ logger = logging.getLogger(__name__)
 
 _POLL_INTERVAL: Final = 0.005
 _WRITES_POLL_INTERVAL: Final = 0.1
+_STOP_POLL_INTERVAL: Final = 0.1
 _CATCH_UP_TIMEOUT: Final = 10.0
 """Seconds that the candidate gets to catch up in a switchover, both before and after the source becomes read-only."""
 _SEMI_SYNC_TIMEOUT: Final = 30.0
@@ -58,12 +59,22 @@ class Progress:
     error: CommandRejected | None = None
     done: bool = False
     current_step: str = ""
+    waiting: str = ""  # what delays the current step, if that is known
+
+    def wait_for(self, target: Address, waiting: str) -> None:
+        if waiting and waiting != self.waiting:
+            logger.warning("promotion: waiting for %s: %s", target, waiting)
+        self.waiting = waiting
+
+    @property
+    def activity(self) -> str:
+        return f"{self.current_step}: {self.waiting}" if self.waiting else self.current_step
 
     @contextlib.contextmanager
     def step(self, stage: Stage, target: Address | str) -> Iterator[None]:
         """Time a step of the promotion of `target`, and list it once it has succeeded."""
         started, step = time.monotonic(), stage.step(self.old_source, target)
-        self.current_step = step.text
+        self.current_step, self.waiting = step.text, ""
         logger.info("promotion: %s", step.text)
         yield
         self.steps.append(replace(step, seconds=round(time.monotonic() - started, 3)))
@@ -105,14 +116,14 @@ class PromotionRunner:
                 status = server.poll()
                 if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
                     server.disable_semi_sync(self._topology.deadline())
-                    server.start_replication(self._topology.deadline())
+                    if not is_repointing(target, self._topology.state):  # otherwise its node may hang
+                        server.start_replication(self._topology.deadline())
             progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
             with self._switcher.paused(leader_term):
                 with progress.step(Stage.APPLY, target):
                     failed = source if progress.read_only_at is None else None
-                    self._await_applied(
-                        leader_term, request, server, _CATCH_UP_TIMEOUT if progress.is_switchover else None, failed
-                    )
+                    timeout = _CATCH_UP_TIMEOUT if progress.is_switchover else None
+                    self._await_applied(leader_term, request, server, progress, timeout, failed)
                 announced = announce_failover(
                     self._topology,
                     request,
@@ -120,7 +131,7 @@ class PromotionRunner:
                     was_reached=progress.read_only_at is not None,
                 )
                 self._topology.record(leader_term, announced)
-                self._switch_to(leader_term, target, server, progress)
+                self._switch_to(leader_term, request, server, progress, failed)
 
     def _try_switchover(
         self, leader_term: LeaderTerm, request: Promotion, source: Address, server: ManagedServer, progress: Progress
@@ -133,7 +144,7 @@ class PromotionRunner:
             try:
                 with self._topology.connect_for_changes(source) as old:
                     with progress.step(Stage.CATCH_UP, request.to):
-                        self._await_applied(leader_term, request, server, _CATCH_UP_TIMEOUT)
+                        self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
                     return self._stop_writes(leader_term, request, source, old, progress)
             except Disconnected as error:
                 logger.info("promotion: %s is unreachable: %s", source, error)
@@ -146,6 +157,7 @@ class PromotionRunner:
         leader_term: LeaderTerm,
         request: Promotion,
         server: ManagedServer,
+        progress: Progress,
         timeout: float | None,
         failed: Address | None = None,
     ) -> None:
@@ -158,21 +170,55 @@ class PromotionRunner:
         if log_gtids is None:
             raise CommandRejected(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
         while not server.await_applied(log_gtids, 1):
-            leader_term.check()
-            if Promotion.current(self._topology.state.metadata) != request:
-                raise CommandRejected(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
+            self._check_current(leader_term, request)
             status = server.poll()
+            progress.wait_for(target, status.stopping)
             is_stranded = repointer.check(leader_term, target, status, urgent=True)
             if not is_stranded and (status.upstream is None or status.upstream.problem):
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
                 lacks = f" lacks {missing}, and" if (missing := status.unapplied_gtids(log_gtids)) else ":"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{request.to}{lacks} {why}")
-            recovered = None if failed is None else self._topology.status(failed)
-            if recovered is not None and not recovered.lost_gtids(log_gtids):
+            if self._has_recovered(failed):
                 timeout = _CATCH_UP_TIMEOUT
             if timeout is not None and time.monotonic() - started > timeout:
+                if status.stopping:
+                    raise _not_ready(target, status.stopping)
                 text = f"{request.to} is too far behind for a switchover: it lacks {status.unapplied_gtids(log_gtids)}"
                 raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
+
+    def _check_current(self, leader_term: LeaderTerm, request: Promotion) -> None:
+        leader_term.check()
+        if Promotion.current(self._topology.state.metadata) != request:
+            raise CommandRejected(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
+
+    def _has_recovered(self, failed: Address | None) -> bool:
+        """Return whether the old source `failed` is back, with all of the log's transactions."""
+        status, log_gtids = None if failed is None else self._topology.status(failed), self._topology.state.executed
+        return status is not None and log_gtids is not None and not status.lost_gtids(log_gtids)
+
+    def _stop_replication(
+        self,
+        leader_term: LeaderTerm,
+        request: Promotion,
+        server: ManagedServer,
+        progress: Progress,
+        failed: Address | None,
+    ) -> None:
+        """Stop replication on the candidate. Wait for a slow stop only while the old source cannot take writes."""
+        target = Address.parse(request.to)
+        while True:
+            try:
+                server.stop_replication(self._topology.deadline())
+                break
+            except StillStopping as error:
+                mark_repointing(self._topology, leader_term, target, repointing=True)  # in case the promotion ends here
+                if progress.is_switchover or self._has_recovered(failed):
+                    raise _not_ready(target, str(error)) from error
+                progress.wait_for(target, str(error))
+            self._check_current(leader_term, request)
+            time.sleep(_STOP_POLL_INTERVAL)
+        if is_repointing(target, self._topology.state):
+            mark_repointing(self._topology, leader_term, target, repointing=False)
 
     def _stop_writes(
         self, leader_term: LeaderTerm, request: Promotion, source: Address, old: ManagedServer, progress: Progress
@@ -214,8 +260,15 @@ class PromotionRunner:
         old.fence(self._topology.deadline())
         return False
 
-    def _switch_to(self, leader_term: LeaderTerm, target: Address, server: ManagedServer, progress: Progress) -> None:
-        status = server.poll()
+    def _switch_to(
+        self,
+        leader_term: LeaderTerm,
+        request: Promotion,
+        server: ManagedServer,
+        progress: Progress,
+        failed: Address | None,
+    ) -> None:
+        target, status = Address.parse(request.to), server.poll()
         errant, lost = self._topology.errant_gtids(status), why_not_replica(status, self._topology.state)
         reasons = [
             *status.blockers,
@@ -224,13 +277,14 @@ class PromotionRunner:
         ]
         if reasons:
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
-        if status.upstream is not None and self._topology.is_this_cluster(status.upstream):
+        is_own_address = not is_repointing(target, self._topology.state)  # rather than one on trial
+        if status.upstream is not None and self._topology.is_this_cluster(status.upstream) and is_own_address:
             self._topology.record_upstreams(leader_term, {target: status.upstream})
         protected = self._topology.protected_with(target)  # safe, because it has taken no writes yet
         next_sources: list[Json] = [*dict.fromkeys([*stored_list(self._topology.state, KEY_NEXT_SOURCES), str(target)])]
         self._topology.record(leader_term, {KEY_PROTECTED: protected, KEY_NEXT_SOURCES: next_sources})
         with progress.step(Stage.PREPARE, target):
-            server.stop_replication(self._topology.deadline())
+            self._stop_replication(leader_term, request, server, progress, failed)
             server.enable_semi_sync(self._topology.deadline())
         try:
             with progress.step(Stage.SWITCH, target):
@@ -308,6 +362,10 @@ class PromotionRunner:
                     rejoin_server(self._topology, leader_term, old, server)
         except (SourceError, CommandRejected) as error:
             progress.warnings.append(f"`kingbus source rejoin {old}` remains to be done: {error}")
+
+
+def _not_ready(target: Address, waiting: str) -> CommandRejected:
+    return CommandRejected(HTTPStatus.CONFLICT, f"{target} is not ready for a switchover: {waiting}. Then try again")
 
 
 def blocked_message(source: Address, sessions: str) -> str:

@@ -42,12 +42,15 @@ KEY_BOOTS: Final = "unproven_boots"
 """
 KEY_SKIPPED: Final = "lack"
 """MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions."""
+KEY_REPOINTING: Final = "repointing"
+"""Replicas that Kingbus is repointing. If one is found stopped, that was not the administrator."""
 
 
 class Reason(StrEnum):
     """The members of `Candidate.reasons` that code tells apart from the others."""
 
     BEHIND = "is behind the cluster by more than 10 s"
+    REPOINTING = "is being repointed to a working node"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +104,7 @@ def candidate_problems(
         yield lost
         return
     if status.upstream is not None or (state.executed is not None and status.unapplied_gtids(state.executed)):
-        yield from _replication_problems(status, state, server_id)
+        yield from _replication_problems(endpoint, status, state, server_id)
     if status.access_mode is AccessMode.READ_WRITE:
         yield WRITABLE
     log_gtids = state.executed
@@ -167,15 +170,23 @@ def stored_list(state: LogState, name: str) -> list[str]:
     return [str(item) for item in value] if isinstance(value, list) else []
 
 
-def _replication_problems(status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
+def _replication_problems(endpoint: Address, status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
     upstream = status.upstream
     if upstream is None:
         yield "does not replicate from this cluster: make it a replica with `kingbus source rejoin`"
         return
     if not is_this_cluster(upstream, state, server_id):
         yield f"replicates from {upstream.host}:{upstream.port}, which is not this cluster"
-    if upstream.problem:
+    if is_repointing(endpoint, state) and (upstream.problem or status.stopping):
+        yield from filter(None, (upstream.lasting_problem, Reason.REPOINTING))
+    elif status.stopping and upstream.problem:
+        yield from filter(None, (upstream.lasting_problem, f"is not ready: {status.stopping}"))
+    elif upstream.problem:
         yield upstream.problem
+
+
+def is_repointing(endpoint: Address, state: LogState) -> bool:
+    return str(endpoint) in stored_list(state, KEY_REPOINTING)
 
 
 def is_this_cluster(upstream: Upstream, state: LogState, server_id: int) -> bool:

@@ -19,7 +19,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.promotion import Progress, PromotionRunner
-from kingbus_node.failover.protection import KEY_SKIPPED, stored_list, why_starts_unfenced
+from kingbus_node.failover.protection import KEY_SKIPPED, is_repointing, stored_list, why_starts_unfenced
 from kingbus_node.failover.repoint import Repointer
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, event_metadata
@@ -147,7 +147,7 @@ class TopologyReconciler:
             if self._is_left_over(endpoint, status):
                 logger.info("restoring %s as a replica after an unfinished promotion", endpoint)
                 server.disable_semi_sync(self._topology.deadline())
-                if str(endpoint) in self._topology.protected_servers():
+                if self._needs_restart(endpoint):
                     server.start_replication(self._topology.deadline())
             if self._topology.needs_fencing(endpoint, status):
                 if status.access_mode is not AccessMode.FENCED or endpoint in self._fencing:
@@ -183,7 +183,11 @@ class TopologyReconciler:
         """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""
         if status.upstream is None:
             return False
-        return status.semi_sync or (not status.upstream.running and str(endpoint) in self._topology.protected_servers())
+        return status.semi_sync or (not status.upstream.running and self._needs_restart(endpoint))
+
+    def _needs_restart(self, endpoint: Address) -> bool:
+        """Return whether a promotion may have stopped this replica, and has not left it to the `Repointer`."""
+        return str(endpoint) in self._topology.protected_servers() and not is_repointing(endpoint, self._topology.state)
 
     def record_polls(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata what later polls may not show, such as a server's startup settings."""

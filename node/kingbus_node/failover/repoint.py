@@ -13,12 +13,12 @@ from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.failover.protection import stored_list
+from kingbus_node.failover.protection import KEY_REPOINTING, is_repointing, stored_list
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.status import Receiver, ServerStatus, Upstream
-from kingbus_node.failover.topology import KEY_REPOINTING, Topology
+from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import own_upstream
-from kingbus_node.source.errors import SourceError
+from kingbus_node.source.errors import SourceError, StillStopping
 from kingbus_node.store.entry import Json
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -44,16 +44,20 @@ class Repointer:
 
     def check(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus, *, urgent: bool) -> bool:
         """Repoint the server if it has been stranded for long enough, and return whether it is or was stranded.
-        `urgent`: writes are waiting for a candidate. Raises CommandRejected if it reaches no node.
+        `urgent`: writes are waiting for a candidate. Raises CommandRejected if it reaches no node. A server that is
+        slow to stop is not waited for: call this again.
         """
         if not self._topology.is_stranded(endpoint, status):
             self._stranded_since.pop(endpoint, None)
             self._topology.repoint_failures.pop(endpoint, None)
-            is_marked = str(endpoint) in stored_list(self._topology.state, KEY_REPOINTING)
+            is_marked = is_repointing(endpoint, self._topology.state)
             if is_marked and not self._topology.repoint_lock.locked():  # it was interrupted, and is no longer needed
-                _mark(self._topology, leader_term, endpoint, repointing=False)
+                mark_repointing(self._topology, leader_term, endpoint, repointing=False)
             return False
         since = self._stranded_since.setdefault(endpoint, time.monotonic())
+        if status.stopping:
+            self._report_stopping(endpoint, status.stopping)
+            return True
         if time.monotonic() - since < (_URGENT_PATIENCE if urgent else _PATIENCE):
             return True
         if self._topology.repoint_lock.acquire(blocking=False):  # otherwise `rejoin` is at work
@@ -62,42 +66,56 @@ class Repointer:
                     if self._topology.is_stranded(endpoint, server.poll()):
                         repoint(self._topology, leader_term, endpoint, server, urgent=urgent)
                 self._topology.repoint_failures.pop(endpoint, None)
+                del self._stranded_since[endpoint]
+            except StillStopping as error:
+                self._report_stopping(endpoint, str(error))
             except (SourceError, CommandRejected) as error:
+                del self._stranded_since[endpoint]
                 text = f"cannot repoint {endpoint}: {error}" if isinstance(error, SourceError) else str(error)
                 self._topology.repoint_failures[endpoint] = text
                 raise CommandRejected(HTTPStatus.CONFLICT, text) from error
             finally:
-                del self._stranded_since[endpoint]
                 self._topology.repoint_lock.release()
         return True
+
+    def _report_stopping(self, endpoint: Address, waiting: str) -> None:
+        self._topology.repoint_failures[endpoint] = f"waiting to repoint {endpoint}: {waiting}"
 
 
 def repoint(
     topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer, *, urgent: bool
 ) -> None:
     """Connect a replica to the first address that works. If none does, restore its own and raise CommandRejected.
-    The caller holds `Topology.repoint_lock`.
+    After StillStopping, it can be called again. The caller holds `Topology.repoint_lock`.
     """
     upstream = server.upstream()
     if upstream is None:
         raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is no longer a replica")
-    if str(endpoint) not in stored_list(topology.state, KEY_REPOINTING):  # otherwise it may be at a trial address
+    if not is_repointing(endpoint, topology.state):  # otherwise it may be at a trial address
         topology.record_upstreams(leader_term, {endpoint: upstream})
-        _mark(topology, leader_term, endpoint, repointing=True)
+        mark_repointing(topology, leader_term, endpoint, repointing=True)
     home = (own_upstream(topology.state.metadata, endpoint) or upstream).address
     failures = []
-    for address in _addresses(topology, endpoint, home, urgent=urgent):
+    addresses = _addresses(topology, endpoint, home, urgent=urgent)
+    # An address that hangs interrupts this loop, so it goes last: otherwise the others would never get their turn.
+    for address in sorted(addresses, key=lambda address: topology.hung_at.get(address, 0.0)):
         leader_term.check()
-        server.repoint(address, topology.deadline)
+        try:
+            server.repoint(address, topology.deadline)
+        except StillStopping:
+            if (upstream := server.upstream()) is not None and upstream.receiver is not Receiver.CONNECTED:
+                topology.hung_at[upstream.address] = time.monotonic()
+            raise
         failure = await_connected(topology, server)
         if failure is None:
             logger.warning("%s had lost its connection to %s, and now replicates from %s", endpoint, home, address)
-            _mark(topology, leader_term, endpoint, repointing=False)
+            mark_repointing(topology, leader_term, endpoint, repointing=False)
+            topology.hung_at.pop(address, None)
             return
         failures.append(f"{address}: {failure}")
     if (upstream := server.upstream()) is not None and (upstream.address != home or not upstream.running):
         server.repoint(home, topology.deadline)
-    _mark(topology, leader_term, endpoint, repointing=False)
+    mark_repointing(topology, leader_term, endpoint, repointing=False)
     tried = "; ".join(failures) or f"{home} is down, and no other node has an address for it"
     advice = "check that it can connect to the nodes' serve.advertise, or to its load balancer"
     raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} cannot reach the cluster ({tried}): {advice}")
@@ -133,6 +151,7 @@ def _addresses(topology: Topology, endpoint: Address, home: Address, *, urgent: 
     return [home, *others] if urgent else [home]
 
 
-def _mark(topology: Topology, leader_term: LeaderTerm, endpoint: Address, *, repointing: bool) -> None:
+def mark_repointing(topology: Topology, leader_term: LeaderTerm, endpoint: Address, *, repointing: bool) -> None:
+    """Record whether a replica's stop is Kingbus's own, so that any leader restarts it at a working node."""
     marked: list[Json] = [name for name in stored_list(topology.state, KEY_REPOINTING) if name != str(endpoint)]
     topology.record(leader_term, {KEY_REPOINTING: [*marked, str(endpoint)] if repointing else marked or None})

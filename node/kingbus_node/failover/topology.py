@@ -23,6 +23,7 @@ from kingbus_node.failover.protection import (
     Candidate,
     candidate_problems,
     ignores_persisted_settings,
+    is_repointing,
     is_same_boot,
     is_this_cluster,
     stored_list,
@@ -50,8 +51,6 @@ _MAX_LAG: Final = 10.0
 _REPOINT_WAIT: Final = 20.0
 _REPOINT_POLL_INTERVAL: Final = 0.1
 METADATA_TIMEOUT: Final = 10.0
-KEY_REPOINTING: Final = "repointing"
-"""Replicas that Kingbus is repointing. If one is found stopped, that was not the administrator."""
 
 
 class Topology:
@@ -67,6 +66,7 @@ class Topology:
         self._record_lock = threading.Lock()
         self.repoint_lock = threading.Lock()  # held while a replica is pointed at the cluster
         self.repoint_failures: dict[Address, str] = {}  # why a replica that is still stranded could not be repointed
+        self.hung_at: dict[Address, float] = {}  # when each address last kept a replica from stopping
         self._changed_at: dict[Address, float] = {}  # when each server was last changed
 
     @property
@@ -228,7 +228,7 @@ class Topology:
         upstream = status.upstream
         if upstream is None or upstream.channels > 1 or not self.is_managed or endpoint == self.source():
             return False
-        if str(endpoint) in stored_list(self.state, KEY_REPOINTING):
+        if is_repointing(endpoint, self.state):
             return is_this_cluster(upstream, self.state, self.config.serve.server_id)  # or not known yet
         # A replica takes a minute (replica_net_timeout) to notice a node that hangs or has lost power.
         is_unaware = upstream.receiver is Receiver.CONNECTED and self.nodes().get(upstream.address) is False

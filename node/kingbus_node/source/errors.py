@@ -26,6 +26,10 @@ class Refused(SourceError):
         self.missing = missing
 
 
+class StillStopping(Refused):
+    """A replica that is still carrying out Kingbus's STOP REPLICA. Wait for it: further statements would queue up."""
+
+
 class Diverged(Refused):
     """A source whose binlog does not continue the log, despite matching names or GTIDs. Append nothing from it."""
 

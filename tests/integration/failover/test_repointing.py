@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 
@@ -117,6 +118,74 @@ def test_promotion_repoints_a_candidate_whose_node_hangs(stage):
     assert taken["to"] == stage.name(candidate)
     assert rows(candidate) == expected
     assert [step["text"] for step in planned["steps"]] == [step["text"] for step in taken["steps"]]
+
+
+def hang_receiver(stage, candidate, net_timeout):
+    """Make a candidate wait for the greeting of a node that hangs, and return that node."""
+    candidate.sql(f"SET GLOBAL slave_net_timeout = {net_timeout}")
+    node = pin(stage, candidate)
+    stage.wait_protected()
+    candidate.sql("STOP SLAVE")
+    node.pause()
+    candidate.sql("START SLAVE")
+    return node
+
+
+def blocked_stops(server):
+    return server.value("SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE INFO LIKE 'STOP %'")
+
+
+@pytest.mark.parametrize("is_behind", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_failover_waits_for_a_receiver_that_cannot_be_interrupted(begin, is_behind):
+    stage = begin("mariadb-11.8")
+    source, candidate = stage.servers
+    leader = stage.cluster.wait_leader()
+    wait_caught_up(source, candidate)
+    node = hang_receiver(stage, candidate, 25)
+    views, stops = [], set()
+
+    def is_done():
+        views.append(str(leader.request("GET", "/v1/source/primary")[1]))
+        stops.add(blocked_stops(candidate))
+        return promotion.done()
+
+    try:
+        if is_behind:
+            write(source)
+        expected = rows(source)
+        source.kill()
+        wait_until(lambda: leader.request("GET", "/v1/source/primary")[1]["open"] is None, 60, "a failed poll")
+        with ThreadPoolExecutor(1) as executor:
+            promotion = executor.submit(leader.request, "POST", "/v1/source/promote", {})
+            wait_until(is_done, 120, "the promotion", interval=0.2)
+    finally:
+        node.resume()
+    status, response = promotion.result()
+    assert (status, response.get("to")) == (200, stage.name(candidate)), response
+    assert (rows(candidate), candidate.value("SELECT @@read_only")) == (expected, 0)
+    assert max(stops) == 1
+    assert any(f"127.0.0.1:{node.port} to time out (slave_net_timeout is 25 s)" in view for view in views)
+    assert not any("has stopped replicating" in view for view in views)
+
+
+@pytest.mark.long
+def test_switchover_does_not_wait_for_a_receiver_that_cannot_be_interrupted(begin):
+    stage = begin("mariadb-11.8")
+    source, candidate = stage.servers
+    leader = stage.cluster.wait_leader()
+    wait_caught_up(source, candidate)
+    node = hang_receiver(stage, candidate, 600)
+    try:
+        status, response = leader.request("POST", "/v1/source/promote", {"to": stage.name(candidate)})
+        assert status == 409, response
+        wait_until(lambda: not source.value("SELECT @@read_only"), 60, "the source to be writable")
+        write(source)
+        wait_until(lambda: "waiting to repoint" in str(leader.request("GET", "/v1/source/primary")), 60, "the reason")
+        assert blocked_stops(candidate) == 1
+    finally:
+        node.resume()
+    stage.wait_protected()
+    wait_caught_up(source, candidate)
 
 
 def test_rejoin_moves_a_replica_off_a_dead_node_and_keeps_its_file_position(stage):

@@ -11,11 +11,12 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
+from kingbus_node.failover.protection import KEY_REPOINTING
 from kingbus_node.failover.repoint import _addresses
 from kingbus_node.failover.server.channel import parse_upstream
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.failover.state import KEY_UPSTREAM
-from kingbus_node.failover.topology import KEY_REPOINTING, Topology
+from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.store.state import KEY_CLUSTER_UUID
 from kingbus_node.util.addresses import Address

@@ -20,7 +20,7 @@ from kingbus_node.failover.server.channel import Row, channel_rows, parse_upstre
 from kingbus_node.failover.server.status import FILTERED, AccessMode, Options, ServerStatus, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connection import QueryError, SourceConnection, read_user
-from kingbus_node.source.errors import DeadlineMissedError, Disconnected, Refused
+from kingbus_node.source.errors import DeadlineMissedError, Disconnected, Refused, StillStopping
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -48,6 +48,8 @@ _SYSTEM_USERS: Final = frozenset({"system user", "event_scheduler"})
 _DUMP: Final = "Binlog Dump"
 _ACK_WAIT_STATE: Final = "semi-sync ACK"
 """Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
+_PROBE: Final = "FOR CHANNEL 'kingbus_"
+"""Part of the statements with which Kingbus tests a MySQL server. They do not concern its replication."""
 _KILL_ROUNDS: Final = 20
 _STATUS_VARIABLES: Final = (
     "Threads_connected",
@@ -72,6 +74,7 @@ class Session:
     user: str
     command: str
     state: str
+    statement: str
 
 
 class Statements(Protocol):
@@ -110,7 +113,8 @@ class ManagedServer(ABC):
     """An admin connection to a managed server. Not thread-safe. Call `close` once.
 
     Methods raise Disconnected, Refused or QueryError. Those that take `deadline`, a `time.monotonic` deadline or None
-    for no deadline, also raise DeadlineMissedError.
+    for no deadline, also raise DeadlineMissedError. Those that stop or start replication also raise StillStopping,
+    after which the connection remains usable.
     """
 
     flavor: ClassVar[Flavor]
@@ -126,7 +130,9 @@ class ManagedServer(ABC):
         cluster: ClusterIdentity | None = None,
         *,
         old_plugin: bool = False,
+        reconnect: Callable[[], tuple[Statements, ClusterIdentity]] | None = None,
     ) -> None:
+        self._reconnect = reconnect
         self.version = version
         self._old_plugin = old_plugin
         self._statements = statements
@@ -226,6 +232,7 @@ class ManagedServer(ABC):
             disabled_events=disabled,
             read_only=is_read_only(variables),
             backup="" if upstream is None else self._backup_blocker(),
+            stopping="" if upstream is None else self._stopping(),
             old_plugin=self._has_old_plugin(),
             unproven_boot=self._unproven_boot(status),
         )
@@ -326,8 +333,21 @@ class ManagedServer(ABC):
     def _sessions(self) -> list[Session]:
         rows = self._statements.table("SHOW PROCESSLIST")
         return [
-            Session(int(row["Id"] or 0), row["User"] or "", row["Command"] or "", row["State"] or "") for row in rows
+            Session(int(row["Id"] or 0), *(row[name] or "" for name in ("User", "Command", "State", "Info")))
+            for row in rows
         ]
+
+    def _stopping(self) -> str:
+        """Describe what a STOP REPLICA from any of this cluster's leaders is waiting for; '' if none is running."""
+        if not any(
+            s.user in self._cluster.accounts and s.statement.startswith("STOP ") and _PROBE not in s.statement
+            for s in self._sessions()
+        ):
+            return ""
+        return f"its replication is still stopping, and waits for {self._stop_waits_for()}"
+
+    def _stop_waits_for(self) -> str:
+        return "its current transaction or connection attempt to end"
 
     def upstream(self) -> Upstream | None:
         """Return the state of replication, or None if the server is no replica. This is cheaper than `poll`."""
@@ -434,6 +454,22 @@ class ManagedServer(ABC):
     def reaches(self, endpoint: Address) -> bool:  # noqa: ARG002
         """Return whether this server can reach another one. Always False on MariaDB, which has no way to test that."""
         return False
+
+    def _control_replication(self, deadline: float | None, statement: str) -> None:
+        """Run a statement that stops or starts replication, unless it would queue up behind an earlier stop."""
+        if waiting := self._stopping():
+            raise StillStopping(waiting)
+        try:
+            self.execute(deadline, statement)
+        except Disconnected as error:
+            if self._reconnect is None:
+                raise
+            # The server goes on with a statement whose client has timed out.
+            self.close()
+            self._statements, self._cluster = self._reconnect()
+            if waiting := self._stopping():
+                raise StillStopping(waiting) from error
+            self.execute(deadline, statement)
 
     @abstractmethod
     def stop_replication(self, deadline: float | None = None) -> None: ...

@@ -72,6 +72,7 @@ def parse_upstream(rows: Sequence[Row], options: Options, *, has_list: bool) -> 
     """Describe the first channel. `has_list`: the server is known to have a list of sources to fail over to."""
     first = rows[0]
     running = "No" not in (first["Slave_IO_Running"], first["Slave_SQL_Running"])
+    problems = tuple(_problems(rows))
     cycles = has_list and bool(options.get("CONNECTION_AUTO_FAILOVER"))
     return Upstream(
         host=first["Master_Host"],
@@ -81,7 +82,8 @@ def parse_upstream(rows: Sequence[Row], options: Options, *, has_list: bool) -> 
         server_id=int(first.get("Master_Server_Id") or 0),
         tls=first.get("Master_SSL_Allowed") == "Yes",
         running=running,
-        problem="; ".join(_problems(rows)),
+        problem="; ".join(text for text, _ in problems),
+        lasting_problem="; ".join(text for text, lasts in problems if lasts),
         error=first.get("Last_SQL_Error") or first.get("Last_IO_Error", ""),
         receiver=_receiver(first, gives_up=retries_briefly(options) and not cycles),
         channels=len(rows),
@@ -101,16 +103,17 @@ def _receiver(row: Row, *, gives_up: bool) -> Receiver:
     return Receiver.REFUSED if error in _LOGIN_ERRORS else Receiver.SEARCHING
 
 
-def _problems(rows: Sequence[Row]) -> Iterable[str]:
+def _problems(rows: Sequence[Row]) -> Iterable[tuple[str, bool]]:
+    """Yield each problem, and whether it would outlast a restart of replication at another node."""
     if len(rows) > 1:
-        yield f"replicates from {len(rows)} sources"
+        yield f"replicates from {len(rows)} sources", True
     for row in rows:
         for thread in ("IO", "SQL"):
             if error := row.get(f"Last_{thread}_Error"):
-                yield error
+                yield error, thread == "SQL"
         if row["Slave_IO_Running"] == "No" or row["Slave_SQL_Running"] == "No":
-            yield "has stopped replicating"
+            yield "has stopped replicating", False
         if int(row.get("SQL_Delay") or 0):
-            yield f"is a delayed replica (SQL_Delay is {row['SQL_Delay']} s)"
+            yield f"is a delayed replica (SQL_Delay is {row['SQL_Delay']} s)", True
         if filters := [name for name in _FILTERS if row.get(f"Replicate_{name}")]:
-            yield f"has replication filters (replicate_{', '.join(filters).lower()})"
+            yield f"has replication filters (replicate_{', '.join(filters).lower()})", True

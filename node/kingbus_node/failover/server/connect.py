@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
@@ -34,8 +35,17 @@ def connect_admin(
     on_connect: OnConnect | None = None,
 ) -> ManagedServer:
     """Log in with the admin account from `settings`. `uuid` is the cluster's UUID as a replica."""
+    log_in = partial(_log_in, endpoint, settings, uuid, wakeup or Wakeup(), on_connect)
+    connection, cluster = log_in()
+    flavor, version = flavor_of(connection.server_version)
+    return SERVER_CLASSES[flavor](connection, version, cluster, reconnect=log_in)
+
+
+def _log_in(
+    endpoint: Address, settings: SourceSettings, uuid: str, wakeup: Wakeup, on_connect: OnConnect | None
+) -> tuple[SourceConnection, ClusterIdentity]:
     administrator = admin_settings(settings)
-    connection = SourceConnection.open(endpoint, administrator, wakeup or Wakeup(), on_connect, RESPONSE_TIMEOUT)
+    connection = SourceConnection.open(endpoint, administrator, wakeup, on_connect, RESPONSE_TIMEOUT)
     try:
         connection.set_timeout(RESPONSE_TIMEOUT)
         connection.enable_multi_statements()
@@ -49,8 +59,7 @@ def connect_admin(
         connection.query(f"SET SESSION autocommit = 1, sql_mode = '', lock_wait_timeout = {LOCK_WAIT_TIMEOUT}")
         connection_id = int(connection.query("SELECT CONNECTION_ID()")[0][0] or 0)
         accounts = frozenset((read_user(settings), read_user(administrator)))
-        cluster = ClusterIdentity(connection_id, accounts, uuid, settings.server_id)
-        return SERVER_CLASSES[flavor](connection, version, cluster)
+        return connection, ClusterIdentity(connection_id, accounts, uuid, settings.server_id)
     except BaseException:
         connection.close()
         raise

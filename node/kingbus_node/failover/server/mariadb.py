@@ -111,15 +111,25 @@ class MariadbServer(ManagedServer):
     def disable_semi_sync(self, deadline: float | None = None) -> None:
         self._set(deadline, {"rpl_semi_sync_master_enabled": "0"})
 
+    def _stop_waits_for(self) -> str:
+        # On 11.8, neither STOP SLAVE nor KILL interrupts a receiver that waits for a greeting.
+        for row in self._channels():
+            if row["Slave_SQL_Running"] == "No" and row["Slave_IO_Running"] != "No":
+                seconds = self._query_value("SELECT @@GLOBAL.slave_net_timeout")
+                node = f"{row['Master_Host']}:{row['Master_Port']}"
+                return f"its connection attempt to {node} to time out (slave_net_timeout is {seconds} s)"
+        return super()._stop_waits_for()
+
     def stop_replication(self, deadline: float | None = None) -> None:
-        self.execute(deadline, "STOP ALL SLAVES")
+        self._control_replication(deadline, "STOP ALL SLAVES")
 
     def start_replication(self, deadline: float | None = None) -> None:
-        self.execute(deadline, "START ALL SLAVES")
+        self._control_replication(deadline, "START ALL SLAVES")
 
     def reset_replication(self, deadline: float | None = None) -> None:
         names = [quote(row["Connection_name"] or "") for row in self._statements.table(self._show_channels)] or ["''"]
-        self.execute(deadline, "STOP ALL SLAVES", *(f"RESET SLAVE {name} ALL" for name in names))
+        self.stop_replication(deadline)
+        self.execute(deadline, *(f"RESET SLAVE {name} ALL" for name in names))
 
     def replicate(self, upstream: Upstream, password: str, deadline: Callable[[], float | None]) -> None:
         account: Options = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
@@ -128,7 +138,7 @@ class MariadbServer(ManagedServer):
             "MASTER_USE_GTID = slave_pos",
             assignments("MASTER", upstream.options, {*TLS_FILES, *_NUMBER_OPTIONS}),
         )
-        self.execute(deadline(), "STOP SLAVE")  # first: a running applier would move the position
+        self._control_replication(deadline(), "STOP SLAVE")  # first: a running applier would move the position
         self.execute(
             deadline(),
             f"SET GLOBAL gtid_slave_pos = {self._last_position()}",
@@ -150,7 +160,7 @@ class MariadbServer(ManagedServer):
 
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
         name = quote(self._first_channel()["Connection_name"])
-        self.execute(deadline(), f"STOP SLAVE {name}")
+        self._control_replication(deadline(), f"STOP SLAVE {name}")
         channel = self._first_channel()
         options: dict[str, str | float] = {"HOST": node.host, "PORT": node.port}
         if channel["Using_Gtid"] == "No" and channel["Relay_Master_Log_File"]:  # a new address would reset the position

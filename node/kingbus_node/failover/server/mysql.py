@@ -181,13 +181,14 @@ class MysqlServer(ManagedServer):
         self._set_semi_sync(deadline, {"rpl_semi_sync_source_enabled": "0"})
 
     def stop_replication(self, deadline: float | None = None) -> None:
-        self.execute(deadline, "STOP REPLICA")
+        self._control_replication(deadline, "STOP REPLICA")
 
     def start_replication(self, deadline: float | None = None) -> None:
-        self.execute(deadline, "START REPLICA")
+        self._control_replication(deadline, "START REPLICA")
 
     def reset_replication(self, deadline: float | None = None) -> None:
-        self.execute(deadline, "STOP REPLICA", "RESET REPLICA ALL")
+        self.stop_replication(deadline)
+        self.execute(deadline, "RESET REPLICA ALL")
 
     def replicate(self, upstream: Upstream, password: str, deadline: Callable[[], float | None]) -> None:
         account: Options = {"HOST": upstream.host, "PORT": upstream.port, "USER": upstream.user, "PASSWORD": password}
@@ -197,18 +198,19 @@ class MysqlServer(ManagedServer):
             assignments("SOURCE", upstream.options, {*_TEXT_OPTIONS, *_NUMBER_OPTIONS}),
         )
         change = ", ".join(filter(None, parts))
-        self.execute(deadline(), "STOP REPLICA", f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
+        self.stop_replication(deadline())
+        self.execute(deadline(), f"CHANGE REPLICATION SOURCE TO {change}", "START REPLICA")
 
     def repoint(self, node: Address, deadline: Callable[[], float]) -> None:
         # The applier keeps running, so the relay log is kept, and a long transaction delays nothing.
         name = f"FOR CHANNEL {quote(self._first_channel()['Channel_Name'])}"
-        self.execute(deadline(), f"STOP REPLICA IO_THREAD {name}")
+        self._control_replication(deadline(), f"STOP REPLICA IO_THREAD {name}")
         channel = self._first_channel()
         options: dict[str, str | float] = {"HOST": node.host, "PORT": node.port}
         if channel["Auto_Position"] != "1" and channel["Master_Log_File"]:  # a new address would reset the position
             options |= {"LOG_FILE": channel["Master_Log_File"], "LOG_POS": int(channel["Read_Master_Log_Pos"])}
         change = f"CHANGE REPLICATION SOURCE TO {assignments('SOURCE', options)} {name}"
-        self.execute(deadline(), change, f"START REPLICA IO_THREAD {name}")
+        self.execute(deadline(), change, f"START REPLICA {name}")  # a promotion may have stopped the applier too
 
     def await_applied(self, gtids: ExecutedSet, seconds: int) -> bool:
         return self._query_value(f"SELECT WAIT_FOR_EXECUTED_GTID_SET('{gtids}', {seconds})") == "0"

@@ -57,6 +57,7 @@ class Upstream:
     tls: bool = False
     running: bool = True  # neither replication thread is stopped
     problem: str = ""  # why replication is stopped, delayed or filtered; empty if it is healthy
+    lasting_problem: str = ""  # the part of `problem` that a restart at another node would not solve
     error: str = ""  # the last error of the applier, or else of the receiver
     receiver: Receiver = Receiver.CONNECTED
     channels: int = 1  # the number of its replication channels; the other fields describe the first
@@ -99,6 +100,8 @@ class ServerStatus:
     read_only: bool = False
     backup: str = ""
     """Why a running backup keeps this replica from stopping replication; empty if none does."""
+    stopping: str = ""
+    """What a STOP REPLICA from Kingbus is waiting for; empty if none is running."""
     old_plugin: bool = False
     """True for MySQL's plugin rpl_semi_sync_master, whose variables have the old names."""
     unproven_boot: int | None = None
