@@ -14,6 +14,7 @@ from typing import Final, Literal
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.failover.server.status import START_FENCED_ADVICE, AccessMode, ServerStatus, Upstream
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
@@ -37,9 +38,6 @@ KEY_SERVER_IDS: Final = "server_ids"
 """For the server_id of each past or present source: its `ServerStatus.identity` and address."""
 KEY_STARTS_FENCED: Final = "begin_closed"
 """Servers that were seen to start fenced, before their access mode was changed."""
-KEY_BOOTS: Final = "unproven_boots"
-"""For each server with a `ServerStatus.unproven_boot`: that time, and whether it then ignored its persisted settings.
-"""
 KEY_SKIPPED: Final = "lack"
 """MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions."""
 KEY_REPOINTING: Final = "repointing"
@@ -103,16 +101,16 @@ def candidate_problems(
     if lost := why_not_replica(status, state):
         yield lost
         return
-    if status.upstream is not None or (state.executed is not None and status.unapplied_gtids(state.executed)):
+    log_gtids = state.executed
+    errant = "" if log_gtids is None else status.errant_gtids(log_gtids, unlogged_gtids(state))
+    # Do not advise a server with errant transactions to rejoin, which would be refused.
+    if status.upstream is not None or (not errant and log_gtids is not None and status.unapplied_gtids(log_gtids)):
         yield from _replication_problems(endpoint, status, state, server_id)
     if status.access_mode is AccessMode.READ_WRITE:
         yield WRITABLE
-    log_gtids = state.executed
-    if log_gtids is None:
-        return
-    if errant := status.errant_gtids(log_gtids, unlogged_gtids(state)):
+    if errant:
         yield f"has errant transactions: {errant}"
-    elif earlier and status.unapplied_gtids(earlier):
+    elif log_gtids is not None and earlier and status.unapplied_gtids(earlier):
         yield Reason.BEHIND
 
 
@@ -136,7 +134,7 @@ def why_not_replica(status: ServerStatus, state: LogState) -> str | None:
 
 def why_starts_unfenced(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
     """Return why a server might restart unfenced after a crash, and show clients unacknowledged commits."""
-    if ignores_persisted_settings(endpoint, status, state):
+    if ignores_persisted_settings(endpoint, status, state.metadata):
         return "restarted writable, because it ignores mysqld-auto.cnf: restart it without --no-defaults"
     if status.starts_fenced or (
         status.starts_fenced is None and str(endpoint) in stored_list(state, KEY_STARTS_FENCED)
@@ -144,25 +142,6 @@ def why_starts_unfenced(endpoint: Address, status: ServerStatus, state: LogState
         return None
     verb = "may" if status.starts_fenced is None else "would"
     return f"{verb} start unfenced after a crash: {START_FENCED_ADVICE[status.flavor]}"
-
-
-def ignores_persisted_settings(endpoint: Address, status: ServerStatus, state: LogState) -> bool:
-    """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
-    boots = state.metadata.get(KEY_BOOTS)
-    match boots.get(str(endpoint)) if isinstance(boots, dict) else None:
-        case [int(boot), bool(ignored)] if status.unproven_boot is not None and status.starts_fenced:
-            if is_same_boot(boot, status.unproven_boot) or status.mode_changed:
-                return ignored
-            return status.access_mode is not AccessMode.FENCED
-        case _:
-            return False
-
-
-def is_same_boot(boot: int, other: int) -> bool:
-    """Return whether two start times (`ServerStatus.unproven_boot`) are of the same server start, allowing for rounding
-    and for the duration of a poll.
-    """
-    return abs(boot - other) <= 2
 
 
 def stored_list(state: LogState, name: str) -> list[str]:

@@ -17,17 +17,15 @@ from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor
 from kingbus_node.failover.nodes import serving_nodes
 from kingbus_node.failover.protection import (
-    KEY_BOOTS,
     KEY_SERVER_IDS,
     KEY_STARTS_FENCED,
     Candidate,
     candidate_problems,
-    ignores_persisted_settings,
     is_repointing,
-    is_same_boot,
     is_this_cluster,
     stored_list,
 )
+from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import FILTERED, Receiver, ServerStatus, Upstream
@@ -178,19 +176,8 @@ class Topology:
             known = set(stored_list(self.state, KEY_STARTS_FENCED))
             if status.starts_fenced not in (None, str(endpoint) in known):
                 self.record(leader_term, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
-            self._record_boot(leader_term, endpoint, status)
-
-    def _record_boot(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
-        stored = self.state.metadata.get(KEY_BOOTS)
-        boots = dict(stored) if isinstance(stored, dict) else {}
-        known = boots.pop(str(endpoint), None)
-        if status.unproven_boot is not None and status.starts_fenced:
-            if isinstance(known, list) and isinstance(known[0], int) and is_same_boot(known[0], status.unproven_boot):
-                return
-            boots[str(endpoint)] = [status.unproven_boot, ignores_persisted_settings(endpoint, status, self.state)]
-        elif known is None:
-            return
-        self.record(leader_term, {KEY_BOOTS: boots or None})
+            if changes := boot_changes(endpoint, status, self.state.metadata):
+                self.record(leader_term, changes)
 
     def warnings(self) -> list[str]:
         return [

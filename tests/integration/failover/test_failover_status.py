@@ -114,5 +114,9 @@ def test_status_follows_former_source_from_detached_to_errant(begin):
     assert re.search(rf"Last failover +\S+Z from {two} to {one}", printed)
 
     second.sql("SET GLOBAL rpl_semi_sync_master_enabled = OFF", "CREATE DATABASE stray")
-    wait_status(node, f"the former source {two} has errant transactions: {second.value('SELECT @@gtid_binlog_pos')}")
+    first.sql("CREATE DATABASE later")  # so that it also lacks a transaction
+    errant = second.value("SELECT @@gtid_binlog_pos")
+    printed = wait_status(node, rf"(?s)(?=.*promoted: {two} has errant).*former source {two} has errant")
+    assert errant in printed
+    assert "source rejoin" not in printed
     wait_counts(stage, down=0, errant=1)

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 import signal
 import threading
+import time
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
+from pymysql.cursors import DictCursor
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, has_waiting_commit, wait_unprotected_reason
 from support.servers.documents import statements
@@ -15,6 +19,7 @@ from support.servers.documents import statements
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE
+from kingbus_node.failover.server.mysql import MysqlServer
 
 
 @pytest.mark.long(but=MYSQL)
@@ -28,7 +33,7 @@ def test_fenced_source_becomes_read_only_and_stops_events_after_hang(begin, rele
     finally:
         os.kill(source.pid, signal.SIGCONT)
     wait_until(lambda: source.sql("SELECT @@read_only, @@event_scheduler") == [(1, "OFF")], 60, "it to be fenced")
-    if release != MARIADB:  # as the manual prescribes for a rebuild, which Kingbus must not interrupt
+    if release != MARIADB:  # an administrator repairs it by hand, which Kingbus must not interrupt
         with closing(source.connect()) as administrator:
             administrator.query("SET GLOBAL super_read_only = OFF")
             for _ in range(2):  # two corrections of the new source prove that a full reconciliation round has run
@@ -61,6 +66,19 @@ def test_the_old_semi_sync_plugin_protects_a_source(begin):
     wait_caught_up(candidate, source)
 
 
+def start_time_with_clock_steps(server, step):
+    """Poll a server whose clock moves by `step` seconds before each statement, and return the start time found."""
+    clock = itertools.count(int(time.time()), step)
+    with closing(server.connect()) as connection, connection.cursor(DictCursor) as cursor:
+
+        def table(sql):
+            cursor.execute(f"SET timestamp = {next(clock)}")
+            cursor.execute(sql)
+            return [{name: value if value is None else str(value) for name, value in row.items()} for row in cursor]
+
+        return MysqlServer(Mock(table=table)).poll().unproven_boot
+
+
 def test_server_that_ignores_persisted_settings_is_not_protected(begin, mysql, monkeypatch):
     stage = begin(mysql, nodes=1)
     source = stage.servers[0]
@@ -68,10 +86,13 @@ def test_server_that_ignores_persisted_settings_is_not_protected(begin, mysql, m
     arguments = source._arguments()
     monkeypatch.setattr(source, "_arguments", lambda: ["--no-defaults", *arguments[1:]])
     source.kill()
+    before = time.time()
     source.start()
     wait_until(lambda: "--no-defaults" in str(stage.view()["warnings"]), 60, "the warning")
-    wait_until(lambda: int(source.sql("SHOW STATUS LIKE 'Uptime'")[0][1]) > 3, 60, "a start time of its own")
     stage.wait_protected()
+    (started,) = {start_time_with_clock_steps(source, step) for step in (0, 60, -86400)}
+    assert before - 1 <= started <= time.time()
+    wait_until(lambda: time.time() > started + 1, 60, "a start time of its own")
     source.kill()
     source.start()
     wait_unprotected_reason(stage, "restarted writable, because it ignores mysqld-auto.cnf")

@@ -53,7 +53,6 @@ _PROBE: Final = "FOR CHANNEL 'kingbus_"
 _KILL_ROUNDS: Final = 20
 _STATUS_VARIABLES: Final = (
     "Threads_connected",
-    "Uptime",
     *(f"Rpl_semi_sync_{word}_{name}" for word in ("source", "master") for name in ("status", "wait_sessions", "no_tx")),
 )
 
@@ -234,13 +233,13 @@ class ManagedServer(ABC):
             backup="" if upstream is None else self._backup_blocker(),
             stopping="" if upstream is None else self._stopping(),
             old_plugin=self._has_old_plugin(),
-            unproven_boot=self._unproven_boot(status),
+            unproven_boot=self._unproven_boot(),
         )
 
     def _backup_blocker(self) -> str:
         return ""
 
-    def _unproven_boot(self, status: Mapping[str, str]) -> int | None:  # noqa: ARG002
+    def _unproven_boot(self) -> int | None:
         return None
 
     def long_writes(self) -> str:

@@ -110,12 +110,21 @@ class MysqlServer(ManagedServer):
         options.setdefault("CONNECTION_AUTO_FAILOVER", int(retries_briefly(options)))
         return options
 
-    def _unproven_boot(self, status: Mapping[str, str]) -> int | None:
+    def _unproven_boot(self) -> int | None:
         from_files = self._query_value(
             "SELECT COUNT(*) FROM performance_schema.variables_info "
             "WHERE VARIABLE_SOURCE NOT IN ('COMPILED', 'COMMAND_LINE', 'DYNAMIC')"
         )
-        return None if from_files != "0" else int(self._query_value("SELECT UNIX_TIMESTAMP()")) - int(status["uptime"])
+        if from_files != "0":
+            return None
+        # Both values derive from the time at which the statement began, so no delay or clock step changes the result.
+        # Uptime wraps around if the clock is set to before the start, which the cast undoes.
+        return int(
+            self._query_value(
+                "SELECT UNIX_TIMESTAMP() - CAST(CAST(VARIABLE_VALUE AS UNSIGNED) AS SIGNED) "
+                "FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'"
+            )
+        )
 
     def _identity(self, variables: Mapping[str, str]) -> str:
         return f"uuid:{variables.get('server_uuid', '').lower()}"

@@ -1,0 +1,63 @@
+"""Which MySQL servers count as restarted unfenced, given what this release or an earlier one has recorded."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.failover.restarts import boot_changes, ignores_persisted_settings
+from kingbus_node.failover.server.status import AccessMode, ServerStatus
+from kingbus_node.util.addresses import Address
+
+DB = Address("db2", 3306)
+CANDIDATE = ServerStatus(Flavor.MYSQL, "8.4.2", "2", "uuid:2", AccessMode.READ_ONLY, GtidSet(), unproven_boot=1000)
+SOURCE = replace(CANDIDATE, access_mode=AccessMode.READ_WRITE)
+
+
+def stored(last=None, exact=None):
+    return {key: {str(DB): boot} for key, boot in (("unproven_boots", last), ("exact_boots", exact)) if boot}
+
+
+@pytest.mark.parametrize(
+    ("metadata", "status", "ignores"),
+    [
+        pytest.param(stored(), SOURCE, False, id="first poll"),
+        pytest.param(stored([1000, False], [1000, False]), SOURCE, False, id="same start"),
+        pytest.param(stored([999, False], [999, False]), SOURCE, True, id="quick restart"),
+        pytest.param(stored([5000, False], [5000, False]), SOURCE, True, id="restart with the clock set back"),
+        pytest.param(stored([1000, True], [1000, True]), CANDIDATE, True, id="confirmed mark"),
+        pytest.param(
+            stored([900, True], [900, True]), replace(SOURCE, access_mode=AccessMode.FENCED), False, id="starts fenced"
+        ),
+        pytest.param(stored([1007, False]), SOURCE, False, id="older leader polled slowly"),
+        pytest.param(stored([900, False]), CANDIDATE, True, id="restart since the older leader"),
+        pytest.param(stored([1000, True]), CANDIDATE, False, id="older leader marked a candidate"),
+        pytest.param(stored([1007, True]), replace(CANDIDATE, mode_changed=True), False, id="and it has rejoined"),
+        pytest.param(stored([1007, True], [1000, False]), SOURCE, False, id="older leader marked a known start"),
+        pytest.param(
+            stored([1001, True], [900, False]), replace(CANDIDATE, mode_changed=True), True, id="and a real restart"
+        ),
+    ],
+)
+def test_only_a_real_restart_marks_a_server_and_both_releases_read_the_record(metadata, status, ignores):
+    assert ignores_persisted_settings(DB, status, metadata) is ignores
+    recorded = metadata | boot_changes(DB, status, metadata)
+    assert recorded == stored([1000, ignores], [1000, ignores])
+    assert boot_changes(DB, status, recorded) == {}
+
+
+def test_unconfirmed_mark_of_a_source_lasts_until_it_is_a_replica():
+    metadata = stored([1000, True])
+    assert ignores_persisted_settings(DB, SOURCE, metadata)
+    assert boot_changes(DB, SOURCE, metadata) == {}
+    assert boot_changes(DB, replace(CANDIDATE, mode_changed=True), metadata) == stored([1000, False], [1000, False])
+
+
+def test_record_of_a_server_that_reads_option_files_is_deleted_and_others_are_kept():
+    metadata = stored([1000, True], [1000, True])
+    metadata["unproven_boots"]["db3:3306"] = [7, True]
+    changes = boot_changes(DB, replace(SOURCE, unproven_boot=None), metadata)
+    assert changes == {"unproven_boots": {"db3:3306": [7, True]}, "exact_boots": None}
