@@ -12,12 +12,13 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.protection import KEY_REPOINTING
-from kingbus_node.failover.repoint import _addresses
+from kingbus_node.failover.repoint import _addresses, repoint
 from kingbus_node.failover.server.channel import parse_upstream
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.failover.state import KEY_UPSTREAM
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import upstream_changes
+from kingbus_node.source.errors import StillStopping
 from kingbus_node.store.state import KEY_CLUSTER_UUID
 from kingbus_node.util.addresses import Address
 
@@ -115,3 +116,13 @@ def test_upstream_that_an_older_release_stored_is_used_with_unlimited_retries():
     upstream = topology(**{KEY_UPSTREAM: ["n1", 3306, "repl", True]}).upstream_for(DB1, server())
     assert (upstream.address, upstream.user, upstream.tls) == (Address("n1", 3306), "repl", True)
     assert (upstream.options["CONNECT_RETRY"], upstream.options["RETRY_COUNT"]) == (1, 0)
+
+
+def test_repointing_tries_an_address_that_hung_last():
+    marked, candidate = topology(**{KEY_REPOINTING: [str(DB2)]}), Mock()
+    candidate.upstream.return_value = replica("balancer").upstream
+    candidate.repoint.side_effect = StillStopping("it waits for a greeting")
+    for _ in range(2):
+        with pytest.raises(StillStopping):
+            repoint(marked, Mock(), DB2, candidate, urgent=True)
+    assert [call.args[0].host for call in candidate.repoint.call_args_list] == ["balancer", "n3"]
