@@ -142,11 +142,11 @@ def test_failover_waits_for_a_receiver_that_cannot_be_interrupted(begin, is_behi
     leader = stage.cluster.wait_leader()
     wait_caught_up(source, candidate)
     node = hang_receiver(stage, candidate, 25)
-    views, stops = [], set()
+    views, stops = [], []
 
     def is_done():
         views.append(str(leader.request("GET", "/v1/source/primary")[1]))
-        stops.add(blocked_stops(candidate))
+        stops.append(blocked_stops(candidate))
         return promotion.done()
 
     try:
@@ -165,7 +165,10 @@ def test_failover_waits_for_a_receiver_that_cannot_be_interrupted(begin, is_behi
     assert (rows(candidate), candidate.value("SELECT @@read_only")) == (expected, 0)
     assert max(stops) == 1
     assert any(f"127.0.0.1:{node.port} to time out (slave_net_timeout is 25 s)" in view for view in views)
-    assert not any("has stopped replicating" in view for view in views)
+    # Later, the promotion stops the replica itself, and a poll may see that.
+    waiting = [view for view, count in zip(views, stops, strict=True) if count and "to time out" in view]
+    assert waiting
+    assert not any("has stopped replicating" in view for view in waiting)
 
 
 @pytest.mark.long
