@@ -1,4 +1,4 @@
-"""What status says about the managed servers: the state of each, and what happens next to a source that has failed."""
+"""Reports the state of each managed server, and the next step for a source that has failed."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class ServerHealth:
 
 @dataclass(frozen=True, slots=True)
 class NextFailover:
-    """What Kingbus will do about a source that has failed."""
+    """The next step for a source that has failed."""
 
     state: Literal["waiting", "running", "blocked"]
     text: str

@@ -1,6 +1,6 @@
 """Repoints a candidate that has lost its node, so that the loss of a node cannot block a failover.
 
-Only the address changes. A replica that is connected to a working node, or that somebody has stopped, is left alone.
+Only the address changes. A replica that is connected to a working node, or was stopped by hand, is left alone.
 An address that no node advertises is taken for a load balancer or a Kubernetes Service, which finds a node by itself:
 the replica only reconnects there, and moves to a node only if that fails while the candidate is needed.
 """

@@ -123,7 +123,7 @@ def locked(path: Path) -> Iterator[None]:
 
 
 def demo_release(flavor: Flavor, progress: Progress) -> str:
-    """Return the name of the release that the demo runs. `progress` is told if it is not the default one."""
+    """Return the name of the release that the demo runs. Reports a fallback to `progress`."""
     if flavor is Flavor.MARIADB:
         return "mariadb-10.11"
     if conda.can_unpack() or _is_complete(cache_directory() / "mysql-8.4"):

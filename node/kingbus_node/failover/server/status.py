@@ -101,7 +101,7 @@ class ServerStatus:
     backup: str = ""
     """Why a running backup keeps this replica from stopping replication; empty if none does."""
     stopping: str = ""
-    """What a STOP REPLICA from Kingbus is waiting for; empty if none is running."""
+    """The reason why a STOP REPLICA from Kingbus is waiting; empty if none is running."""
     old_plugin: bool = False
     """True for MySQL's plugin rpl_semi_sync_master, whose variables have the old names."""
     unproven_boot: int | None = None
