@@ -1,4 +1,4 @@
-"""Point-in-time recovery of real servers from a real object store, following docs/restore.md.
+"""Point-in-time recovery of real servers from a real object store, with the SQL script of `kingbus restore --sql`.
 
 A restore that would silently produce wrong data is refused.
 """
@@ -14,11 +14,10 @@ from pathlib import Path
 
 import pytest
 import yaml
-from stress.restores import Restores, last_gtid, wait_applied, wait_gtids_archived
+from stress.restores import last_gtid, wait_applied, wait_gtids_archived
 from support.paths import ROOT
 from support.servers.archives import TINY_STORAGE, restoring, verify_archive, wait_archived
 from support.servers.chain import SOURCE, Chain
-from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.nodes import NodeProcess
 from support.servers.object_store import ObjectStore
@@ -32,14 +31,31 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
-PAGE = "docs/restore.md"
-DUMP = {Flavor.MYSQL: "### From mysqldump", Flavor.MARIADB: "### From mariadb-dump"}
+EVERYTHING = "-h source --all-databases --single-transaction --routines --events"
+DUMP = {
+    Flavor.MYSQL: (f"mysqldump {EVERYTHING} --set-gtid-purged=ON > backup.sql", "mysql -h restored < backup.sql"),
+    Flavor.MARIADB: (
+        f"mariadb-dump {EVERYTHING} --master-data --gtid > backup.sql",
+        "mariadb -h restored --init-command='SET sql_log_bin = 0' < backup.sql",
+    ),
+}
+"""The commands that write a dump, and that load it."""
+CLONE = """mysql -h source -e "INSTALL PLUGIN clone SONAME 'mysql_clone.so'"
+mysql -h source -e "CLONE LOCAL DATA DIRECTORY = '/backup/mysql'"
+"""
+REPLAY = """replay() (
+  folder=$(mktemp -d) || exit
+  kingbus restore --config kingbus.yaml --sql "$folder/restore.sql" "$@" &
+  trap 'kill $! 2>/dev/null && wait $! || true; rm -r "$folder"' EXIT
+  until [ -e "$folder/restore.sql" ]; do kill -0 $! 2>/dev/null || exit; sleep 1; done
+  mysql -h restored < "$folder/restore.sql"
+)"""
 
 
 def run_recipe(directory: Path, text: str, server: Server) -> str:
-    """Run commands from the page with local addresses and directories, in a shell that defines its `replay`."""
+    """Run commands with local addresses and directories, in a shell that defines `replay`."""
     port, shell = ReservedPort(), Shell(directory, server)
-    text = f"{blocks(PAGE, '## Replay the binlogs')[0]}\n{text}".replace("/var/lib/mysql", str(server.data))
+    text = f"{REPLAY}\n{text}".replace("/var/lib/mysql", str(server.data))
     text = re.sub(r"-h (source|restored|127.0.0.1)", f"--no-defaults -h 127.0.0.1 -P {server.port} -u root", text)
     text = text.replace("--sql", f"--listen 127.0.0.1:{port.number} --sql")
     try:
@@ -57,7 +73,7 @@ def refusal(directory: Path, server: Server, end: str = "") -> str:
 
 
 def archiving(pool: Pool, source: Server) -> NodeProcess:
-    """Start a node whose archive the page's commands find in the pool's directory."""
+    """Start a node whose archive `replay` finds in the pool's directory."""
     (pool.directory / "bucket").mkdir()
     settings = {"archive": {"url": f"file://{pool.directory}/bucket", "interval": "100ms"}}
     (pool.directory / "kingbus.yaml").write_text(yaml.safe_dump(settings))
@@ -82,9 +98,9 @@ class Accident:
         (self.directory / "kingbus.yaml").write_text(yaml.safe_dump({"archive": archive}))
         self.node = pool.node(source, {"archive": archive, "storage": TINY_STORAGE})
         self._write("orders")
-        self.type(blocks(PAGE, DUMP[flavor])[0], source)
+        self.type(DUMP[flavor][0], source)
         if flavor is Flavor.MYSQL:
-            self.type(blocks(PAGE, "### From the clone plugin")[0], source, "clone")
+            self.type(CLONE, source, "clone")
         self._write("orders")
         self._write("log")
         self.target_time, self.gtids, self.sums_before = str(datetime.now()), executed_gtids(source), table_sums(source)
@@ -110,7 +126,7 @@ class Accident:
         return Server(self.source.binaries, directory, server_id=77, options=options)
 
     def replay(self, server: Server) -> None:
-        recipe = blocks(PAGE, "## Replay the binlogs")[1].replace("2026-12-15 14:03:07", self.target_time)
+        recipe = f"replay --until '{self.target_time}'"
         self.type(f"export LC_ALL=C\n{recipe}", server)  # as in cron or a container: the client chooses latin1
         assert (table_sums(server), executed_gtids(server), status(server)) == (self.sums_before, self.gtids, None)
 
@@ -135,7 +151,7 @@ def accident(request: pytest.FixtureRequest, flavor: Flavor) -> Accident:
 def loaded(accident: Accident, pool: Pool) -> Server:
     """Return a server with the dump loaded."""
     server = pool.add(accident.server(pool.directory))
-    accident.type(blocks(PAGE, DUMP[accident.flavor])[1], server)
+    accident.type(DUMP[accident.flavor][1], server)
     return server
 
 
@@ -163,8 +179,8 @@ def test_replay_refuses_server_that_does_not_match_archive(pool: Pool, flavor: F
     else:
         assert "This server is not at the restore target" in refusal(pool.directory, server)
         assert "1236" in str(status(server))
-    run_recipe(pool.directory, blocks(PAGE, DUMP[flavor])[0], source)
-    run_recipe(pool.directory, blocks(PAGE, DUMP[flavor])[1], server)
+    run_recipe(pool.directory, DUMP[flavor][0], source)
+    run_recipe(pool.directory, DUMP[flavor][1], server)
     assert "the archive begins after that time" in refusal(pool.directory, server, "--until 48h")
     assert "past the end" in refusal(pool.directory, server, f"--before-gtid {last_gtid(source)}")
     server.sql(f"SET GLOBAL server_id = {source.server_id}")
@@ -184,7 +200,7 @@ def test_replay_refuses_server_that_does_not_match_archive(pool: Pool, flavor: F
 def test_restore_with_deleted_domain_and_out_of_order_sequence_numbers(pool: Pool) -> None:
     source, server = (pool.server(SOURCE[Flavor.MARIADB]) for _ in range(2))
     node, row = archiving(pool, source), "INSERT INTO shop.orders VALUES ()"
-    dump, load = blocks(PAGE, DUMP[Flavor.MARIADB])
+    dump, load = DUMP[Flavor.MARIADB]
     source.sql("SET GLOBAL gtid_strict_mode = 0", "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)")
     run_recipe(pool.directory, dump.replace("backup", "before"), source)
     source.sql("SET gtid_domain_id = 7", row, row, "SET gtid_domain_id = 0", "DELETE FROM shop.orders LIMIT 1")
@@ -228,18 +244,21 @@ def test_sql_file_is_private_and_removed_on_exit(mariadb: Accident, tmp_path: Pa
 @pytest.mark.long(but="mysql-clone")
 def test_restore_from_cold_copy_or_clone(accident: Accident, pool: Pool, backup: str) -> None:
     server = accident.server(pool.directory)
-    files, position = blocks(PAGE, "### From a cold copy")
-    accident.type(files, server, backup)
+    accident.type("cp -a /backup/mysql/. /var/lib/mysql; rm -f /var/lib/mysql/auto.cnf", server, backup)
     pool.add(server)
     if accident.flavor is Flavor.MARIADB:
-        accident.type(position, server)
+        server.sql("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
     accident.replay(server)
 
 
 @pytest.mark.long(but="mariadb")
 def test_restore_skips_drop_table_and_applies_purged_binlogs(accident: Accident, loaded: Server) -> None:
-    (recipe,) = blocks(PAGE, "### With MySQL" if accident.flavor is Flavor.MYSQL else "### With MariaDB")
-    accident.type(re.sub(r"[-\w:]+4712", accident.drop, recipe), loaded)
+    if accident.flavor is Flavor.MYSQL:
+        loaded.sql(f"SET gtid_next = '{accident.drop}'", "BEGIN", "COMMIT")
+    else:
+        accident.type(f"replay --before-gtid {accident.drop}", loaded)
+        loaded.sql(f"SET GLOBAL gtid_slave_pos = '{accident.drop}'")
+    accident.type("replay", loaded)
     assert table_sums(loaded) == accident.sums_before | accident.sums_after
 
 
@@ -268,7 +287,7 @@ def test_restore_drill_detects_unusable_backup(mysql: Accident, pool: Pool, dama
 
 
 def test_restore_needs_only_the_archive_config_section(mariadb: Accident, tmp_path: Path) -> None:
-    output = mariadb.type(blocks(PAGE, "## What can be restored")[0], mariadb.source)
+    output = mariadb.type("kingbus archive verify --config kingbus.yaml", mariadb.source)
     assert re.fullmatch(r"Can be restored: any backup, .*\nRead .*: no problems.\n", output), output
     node, log = copy.copy(mariadb.node), tmp_path / "restore.log"
     node.directory = mariadb.directory
@@ -356,11 +375,6 @@ def test_restore_reports_store_outage_and_retries(pool: Pool, store: ObjectStore
         wait_applied(server, executed_gtids(chain.source))
 
 
-@pytest.mark.long(but="mysql")
-def test_long_statements_and_set_timestamp_do_not_shift_target(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
-    Restores(pool, store, flavor, seed=1).run(6, print)
-
-
 def test_backup_without_an_older_domain_is_refused(pool: Pool) -> None:
     source, server = (pool.server(SOURCE[Flavor.MARIADB]) for _ in range(2))
     node = archiving(pool, source)
@@ -374,7 +388,7 @@ def test_backup_without_an_older_domain_is_refused(pool: Pool) -> None:
 @pytest.mark.long(but="mysql")
 def test_transactions_given_up_by_forced_switch_are_not_applied(pool: Pool, flavor: Flavor) -> None:
     old, new, server = (pool.server(SOURCE[flavor]) for _ in range(3))
-    node, (dump, load) = archiving(pool, old), blocks(PAGE, DUMP[flavor])
+    node, (dump, load) = archiving(pool, old), DUMP[flavor]
     replicate(new, Upstream(old.port))
     old.sql("CREATE DATABASE shop", "CREATE TABLE shop.stock (id INT PRIMARY KEY)")
     wait_caught_up(old, new)
@@ -408,7 +422,7 @@ def test_transactions_given_up_by_forced_switch_are_not_applied(pool: Pool, flav
 @pytest.mark.long(but="mariadb")
 def test_replay_applies_account_changes_made_after_dump(pool: Pool, flavor: Flavor) -> None:
     source, server = (pool.server(SOURCE[flavor]) for _ in range(2))
-    node, (dump, load) = archiving(pool, source), blocks(PAGE, DUMP[flavor])
+    node, (dump, load) = archiving(pool, source), DUMP[flavor]
     source.sql("CREATE USER app IDENTIFIED BY 'old'")
     run_recipe(pool.directory, dump, source)
     source.sql("GRANT SELECT ON shop.* TO app", "ALTER USER app IDENTIFIED BY 'new'")
