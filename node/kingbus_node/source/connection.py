@@ -212,6 +212,10 @@ class _Client(Connection):
         self._read_timeout = seconds
 
     @property
+    def local_host(self) -> str:
+        return "" if self._sock is None else str(self._sock.getsockname()[0])
+
+    @property
     def tls_version(self) -> str | None:
         return self._sock.version() if isinstance(self._sock, ssl.SSLSocket) else None
 
@@ -382,25 +386,28 @@ class SourceConnection:
         on_connect: OnConnect | None = None,
         timeout: float = CONNECT_TIMEOUT,
         login: ClientLogin | None = None,
+        *,
+        account: tuple[str, bytes] | None = None,
     ) -> SourceConnection:
         """Connect and log in. Raises Disconnected, Refused, or Stopped if `wakeup` is set during the TCP connect.
 
         `on_connect`: receives each connected socket (up to three, see `NotCachedError`); a shutdown interrupts later
           waits.
         `timeout`: the timeout in seconds for the TCP connect and for each reply.
+        `account`: a user and password, in place of those that `settings` names.
         """
         with contextlib.suppress(NotCachedError):
-            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login)
+            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login, account)
         refusal: Refused | None = None
         try:
             no_tls = settings.model_copy(update={"tls": SourceTls(mode="disabled")})
-            cls._open(endpoint, no_tls, wakeup, on_connect, timeout, login).close()
+            cls._open(endpoint, no_tls, wakeup, on_connect, timeout, login, account).close()
         except Refused as error:
             if error.code is None:
                 raise
             refusal = error  # perhaps refused only for lack of TLS
         try:
-            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login)
+            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login, account)
         except NotCachedError as error:
             raise refusal or error from None
 
@@ -413,9 +420,10 @@ class SourceConnection:
         on_connect: OnConnect | None,
         timeout: float,
         login: ClientLogin | None,
+        account: tuple[str, bytes] | None,
     ) -> SourceConnection:
         if login is None:
-            user, password = read_user(settings), read_password(settings.password_file)
+            user, password = account or (read_user(settings), read_password(settings.password_file))
         else:
             user, password = login.user, login.password
         client = _Client(endpoint.host, user, password, settings, timeout, login)
@@ -438,6 +446,11 @@ class SourceConnection:
                 raise Disconnected(f"{endpoint} does not speak the MySQL protocol: {error}") from error
             raise
         return cls(client, endpoint)
+
+    @property
+    def local_host(self) -> str:
+        """The IP address of our end of the connection."""
+        return self._client.local_host
 
     def set_timeout(self, seconds: float) -> None:
         self._client.set_timeout(seconds)
