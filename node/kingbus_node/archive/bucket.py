@@ -9,7 +9,8 @@ import heapq
 import logging
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from itertools import islice
 from pathlib import Path
@@ -37,6 +38,7 @@ _NUMBER: Final = re.compile(r"0[0-8][0-9]{18}")
 _CONNECT_TIMEOUT: Final = "5s"
 _TIMEOUT: Final = "60s"  # timeout of one request: enough for 16 MiB at 300 kB/s
 _PROBE: Final = "probe"
+_NOT_ARCHIVES: Final = frozenset((_PROBE, "backups", "backup-parts"))
 _NO_KEY: Final = "NoSuchKey"
 _EMPTY: Final = "InvalidRange"
 _COLD: Final = "InvalidObjectState"
@@ -136,13 +138,29 @@ class Bucket:
             raise BucketError(f"{self.url} does not list objects in order: use a general purpose bucket")
         return found
 
+    def names(self, directory: str, prefix: str = "") -> Iterator[tuple[str, float]]:
+        """Yield the name and Unix modification time of each object in `directory` that starts with `prefix`, in any
+        order. Raises BucketError.
+        """
+        try:
+            if self._directory is not None:
+                yield from _files(self._directory / directory, prefix)
+                return
+            for page in obstore.list(self._store, f"{directory}/", chunk_size=PAGE):
+                for item in page:
+                    name = str(item["path"]).removeprefix(f"{directory}/")
+                    if name.startswith(prefix) and "/" not in name:
+                        yield name, item["last_modified"].timestamp()
+        except (BaseError, OSError) as error:
+            raise self._error("list", error) from error
+
     def directories(self) -> Sequence[str]:
-        """Return the top-level directories. Raises BucketError."""
+        """Return the top-level directories that can hold binlogs. Raises BucketError."""
         try:
             found = obstore.list_with_delimiter(self._store)["common_prefixes"]
         except (BaseError, OSError) as error:
             raise self._error("list", error) from error
-        return sorted(str(item).strip("/") for item in found if str(item).strip("/") != _PROBE)
+        return sorted(str(item).strip("/") for item in found if str(item).strip("/") not in _NOT_ARCHIVES)
 
     def probe(self) -> None:
         """Check that the store refuses to overwrite an object. Raises BucketError."""
@@ -157,15 +175,32 @@ class Bucket:
                 "supports If-None-Match, such as S3 or a current release of MinIO, Ceph or SeaweedFS"
             )
 
-    def delete(self, name: str) -> None:
-        """Delete a probe object, ignoring errors such as a missing permission."""
+    def remove(self, name: str) -> None:
+        """Delete an object if it exists. Raises BucketError."""
         try:
             obstore.delete(self._store, name)
-        except (BaseError, FileNotFoundError):
-            return
+        except FileNotFoundError as error:
+            if self._directory is None and error_code(error) != _NO_KEY:
+                raise self._error("delete from", error) from error
+        except (BaseError, OSError) as error:
+            raise self._error("delete from", error) from error
+
+    def delete(self, name: str) -> None:
+        """Delete a probe object, ignoring errors such as a missing permission."""
+        with suppress(BucketError):
+            self.remove(name)
 
     def _error(self, action: str, error: Exception) -> BucketError:
         return BucketError(f"cannot {action} {self.url}: {describe(error, self._endpoint)}")
+
+
+def _files(directory: Path, prefix: str) -> Iterator[tuple[str, float]]:
+    """Yield the name and modification time of each finished file. A missing directory has none."""
+    with suppress(FileNotFoundError), os.scandir(directory) as files:
+        for item in files:
+            if item.name.startswith(prefix) and not item.name.startswith(".") and item.is_file():
+                with suppress(FileNotFoundError):  # deleted since it was listed
+                    yield item.name, item.stat().st_mtime
 
 
 def _create_file(path: Path, data: bytes) -> bool:
