@@ -30,12 +30,10 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Json, Kind
 from kingbus_node.store.errors import RetryLaterError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import KEY_ARCHIVE
+from kingbus_node.store.state import KEY_ARCHIVE, KEY_ARCHIVE_GAP
 
 logger = logging.getLogger(__name__)
 
-KEY_ARCHIVE_GAP: Final = "archive_hole"
-"""``[Unix seconds, text]``: the time and description of the latest gap in the archive."""
 _GAP_REPORT_PERIOD: Final = 86400.0
 _MISSING_RPC: Final = "archive-missing"
 _FILES_RPC: Final = "archive-files"

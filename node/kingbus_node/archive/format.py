@@ -9,7 +9,7 @@
 
 With a key, each of the two sections is encrypted with AES-256-GCM. It is preceded by a random 12-byte nonce, and is
 bound to the object's name. `about` includes the log's state before the first entry, so that every object can be
-interpreted without the earlier ones.
+interpreted without the earlier ones. The objects of backups have the same layout: see `backups`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ import json
 import os
 import struct
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -175,9 +175,14 @@ def pack(obj: ObjectMetadata, entries: bytes | bytearray, keys: Keys, name: str)
         "number": obj.number,
         "offset": obj.offset,
     }
+    return pack_sections(fields, entries, keys, name)
+
+
+def pack_sections(about: Mapping[str, object], body: bytes | bytearray, keys: Keys, name: str) -> bytes:
+    """Compress and encrypt the two sections of an object, and put the header before them."""
     parts = [
         keys.encrypt(zstd.compress(data, options=_OPTIONS), f"{name}/{part}")
-        for part, data in (("about", json.dumps(fields, separators=(",", ":")).encode()), ("entries", entries))
+        for part, data in (("about", json.dumps(about, separators=(",", ":")).encode()), ("entries", body))
     ]
     head = _HEAD.pack(_MAGIC, _VERSION, 0, keys.newest, len(parts[0]), len(parts[1]), 0)[:-4]
     return b"".join((head, crc32(head).to_bytes(4, "little"), *parts))
@@ -206,11 +211,22 @@ def parse_layout(data: bytes, name: str) -> Layout:
     return Layout(key, HEAD_SIZE + metadata, HEAD_SIZE + metadata + entries)
 
 
+def read_about(data: bytes, layout: Layout, keys: Keys, name: str) -> bytes:
+    """Return an object's first section, which is JSON. `data` must reach at least to its end. Raises ObjectError."""
+    compressed = keys.decrypt(data[HEAD_SIZE : layout.metadata_end], layout.key, name, "about")
+    return _decompress(compressed, _MAX_METADATA, name)
+
+
+def read_body(data: bytes, layout: Layout, keys: Keys, name: str, limit: int) -> bytes:
+    """Return a whole object's second section, which may have up to `limit` bytes. Raises ObjectError."""
+    if len(data) != layout.end:
+        raise ObjectError(f"{name} has {len(data)} bytes, expected {layout.end}")
+    return _decompress(keys.decrypt(data[layout.metadata_end :], layout.key, name, "entries"), limit, name)
+
+
 def read_metadata(data: bytes, layout: Layout, keys: Keys, name: str) -> ObjectMetadata:
     """Parse an object's metadata. `data` must reach at least to its end. Raises ObjectError."""
-    text = _decompress(
-        keys.decrypt(data[HEAD_SIZE : layout.metadata_end], layout.key, name, "about"), _MAX_METADATA, name
-    )
+    text = read_about(data, layout, keys, name)
     try:
         fields = json.loads(text)
         return ObjectMetadata(
@@ -232,9 +248,7 @@ def read_metadata(data: bytes, layout: Layout, keys: Keys, name: str) -> ObjectM
 
 def read_entries(data: bytes, obj: ObjectMetadata, layout: Layout, keys: Keys, name: str) -> bytes:
     """Return a whole object's entries in segment format, without verifying their checksums. Raises ObjectError."""
-    if len(data) != layout.end:
-        raise ObjectError(f"{name} has {len(data)} bytes, expected {layout.end}")
-    entries = _decompress(keys.decrypt(data[layout.metadata_end :], layout.key, name, "entries"), MAX_ENTRIES, name)
+    entries = read_body(data, layout, keys, name, MAX_ENTRIES)
     if len(entries) != obj.size:
         raise ObjectError(f"{name} holds {len(entries)} bytes of entries, expected {obj.size}")
     return entries

@@ -6,8 +6,8 @@ files and positions) must equal the result of all entries before it. This detect
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
@@ -22,8 +22,16 @@ from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SETTING
 from kingbus_node.util.crc import crc32
 
 
-def walk(catalog: ArchiveCatalog, index: int | None) -> Iterator[tuple[ObjectMetadata, bytes] | str]:
-    """Yield the objects from entry `index` on, and a message for each gap or unreadable one. Raises BucketError."""
+def _next_entry(obj: ObjectMetadata) -> int:
+    return obj.last + 1
+
+
+def walk(
+    catalog: ArchiveCatalog, index: int | None, step: Callable[[ObjectMetadata], int] = _next_entry
+) -> Iterator[tuple[ObjectMetadata, bytes] | str]:
+    """Yield the objects from entry `index` on, and a message for each gap or unreadable one. `step` returns the entry
+    with which to continue after an object. Raises BucketError.
+    """
     while index is not None:
         problem = ""
         try:
@@ -32,7 +40,7 @@ def walk(catalog: ArchiveCatalog, index: int | None) -> Iterator[tuple[ObjectMet
             found, problem = None, str(error)
         if found is not None:
             yield found
-            index = found[0].last + 1
+            index = step(found[0])
             continue
         following = catalog.first_from(index + bool(problem))
         if following == index:  # it was just uploaded, or is listed but deleted
@@ -60,12 +68,14 @@ class _ColdRun(NamedTuple):
         )
 
 
-def _walk_past_cold(catalog: ArchiveCatalog) -> Iterator[tuple[ObjectMetadata, bytes] | str | _ColdRun]:
-    """Like `walk`, for the whole archive, but yield one `_ColdRun` for consecutive objects in cold storage."""
-    index, run = catalog.first_from(1), None
+def _walk_past_cold(
+    catalog: ArchiveCatalog, start: int, step: Callable[[ObjectMetadata], int]
+) -> Iterator[tuple[ObjectMetadata, bytes] | str | _ColdRun]:
+    """Like `walk`, but yield one `_ColdRun` for consecutive objects in cold storage."""
+    index, run = catalog.first_from(start), None
     while index is not None:
         try:
-            for found in walk(catalog, index):
+            for found in walk(catalog, index, step):
                 if run is not None:
                     yield run
                     run = None
@@ -115,65 +125,93 @@ def _describe_break(meta: Meta) -> str:
     return ", and ".join(causes)
 
 
-class _Point(NamedTuple):
-    """A position in the archive: the executed GTIDs, and when the cluster committed them, in Unix milliseconds."""
+class Point(NamedTuple):
+    """A position in the archive: the log's state, and when the cluster committed it, in Unix milliseconds."""
 
-    executed: ExecutedSet | None
+    state: LogState
     at: int
+
+    @property
+    def executed(self) -> ExecutedSet | None:
+        return self.state.executed
 
     def __str__(self) -> str:
         return f"{str(self.executed or '') or 'no transaction'} ({format_time(self.at)})"
+
+
+class Range(NamedTuple):
+    """An unbroken run of binlogs: a server that is anywhere in it can be taken to any later point in it."""
+
+    since: Point
+    until: Point
+
+    def __str__(self) -> str:
+        backup = f"a backup with {self.since} or more" if str(self.since.executed or "") else "any backup"
+        return f"{backup}, up to {self.until}"
 
 
 @dataclass(slots=True)
 class Verification:
     """One verification of a whole archive, with counts of what it has checked so far."""
 
+    skip: Callable[[ObjectMetadata, bool], int] | None = None
+    """Returns the next entry to read after an object, given whether a range is open. By default, all are read."""
+    ranges: list[Range] = field(default_factory=list)  # oldest first
     cold: int = 0  # objects that were skipped because they are in cold storage
     read: int = 0  # bytes of entries verified
     last: int = 0  # the last entry verified
     problems: int = 0
 
-    def run(self, catalog: ArchiveCatalog) -> Iterator[str]:
+    def run(self, catalog: ArchiveCatalog, start: int = 1) -> Iterator[str]:
         """Yield the report's lines in order: restorable ranges, problems and gaps. Raises BucketError."""
         before: LogState | None = None  # None at the start and after a problem
-        since: _Point | None = None
-        until: _Point | None = None
-        for found in _walk_past_cold(catalog):
+        since: Point | None = None
+        until: Point | None = None
+
+        def step(obj: ObjectMetadata) -> int:
+            return _next_entry(obj) if self.skip is None or before is None else self.skip(obj, since is not None)
+
+        for found in _walk_past_cold(catalog, start, step):
             if isinstance(found, _ColdRun):
-                yield from _describe_restorable(since, until)
+                yield from self._end_range(since, until)
                 yield str(found)
                 self.cold += found.objects
                 before = since = until = None
                 continue
+            if before and until and not isinstance(found, str) and found[0].first > self.last + 1:
+                before = LogState.from_json(found[0].snapshot)  # `skip` has vouched for the objects in between
+                until = Point(before, max(until.at, min(1000 * before.timestamp, arrival_time(found[0], 0))))
             state, problem = (None, found) if isinstance(found, str) else _check_next(before, *found)
             if isinstance(found, str) or state is None:
-                yield from _describe_restorable(since, until)
+                yield from self._end_range(since, until)
                 yield f"Problem: {problem}"
                 self.problems += 1
                 before = since = None
                 continue
             obj, entries = found
             if before is None and until is not None:
-                yield _describe_missing(
-                    until, _Point(LogState.from_json(obj.snapshot).executed, arrival_time(obj, obj.first))
-                )
+                yield _describe_missing(until, Point(LogState.from_json(obj.snapshot), arrival_time(obj, obj.first)))
             for index, breaks in _boundaries(obj, entries):
                 if breaks:
-                    yield from _describe_restorable(since, _point_before(obj, entries, index))
+                    yield from self._end_range(since, _point_before(obj, entries, index))
                     yield f"Break: at {format_time(arrival_time(obj, index))} {breaks}"
                 since = None if breaks else since or _point_before(obj, entries, index)
             events = [h.index for h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
             if events or before is None or until is None:
-                until = _Point(None, arrival_time(obj, max(events, default=obj.first)))
-            before, until = state, until._replace(executed=state.executed)
+                until = Point(state, arrival_time(obj, max(events, default=obj.first)))
+            before, until = state, until._replace(state=state)
             self.read, self.last = self.read + obj.size, obj.last
-        yield from _describe_restorable(since, until)
+        yield from self._end_range(since, until)
         if before is None and until is not None:
             yield f"Missing: everything after {until}"
         elif since is None:
             self.problems += 1
             yield "Problem: cannot read the beginning of the newest binlog. Run FLUSH BINARY LOGS and take a new backup"
+
+    def _end_range(self, since: Point | None, until: Point | None) -> Iterator[str]:
+        if since is not None and until is not None:
+            self.ranges.append(Range(since, until))
+            yield f"Can be restored: {self.ranges[-1]}"
 
 
 def _check_next(before: LogState | None, obj: ObjectMetadata, entries: bytes) -> tuple[LogState | None, str]:
@@ -200,18 +238,13 @@ def _boundaries(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]
         at += header.size
 
 
-def _point_before(obj: ObjectMetadata, entries: bytes, index: int) -> _Point:
+def _point_before(obj: ObjectMetadata, entries: bytes, index: int) -> Point:
     state, _ = replay(obj.up_to(index - 1), entries)
-    return _Point(None if state is None else state.executed, arrival_time(obj, index))
+    assert state is not None  # the whole object was replayed before
+    return Point(state, arrival_time(obj, index))
 
 
-def _describe_restorable(since: _Point | None, until: _Point | None) -> Iterator[str]:
-    if since is not None:
-        backup = f"a backup with {since} or more" if str(since.executed or "") else "any backup"
-        yield f"Can be restored: {backup}, up to {until}"
-
-
-def _describe_missing(begin: _Point, end: _Point) -> str:
+def _describe_missing(begin: Point, end: Point) -> str:
     if isinstance(begin.executed, GtidSet) and isinstance(end.executed, GtidSet):
         what = str(end.executed - begin.executed) or "no transaction"
         return f"Missing: {what}, between {format_time(begin.at)} and {format_time(end.at)}"

@@ -45,6 +45,7 @@ KEY_UNLOGGED = "untold"  # the current source's unlogged GTIDs: see `ingest.sour
 # {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
 KEY_ARCHIVE = "archive"
+KEY_ARCHIVE_GAP = "archive_hole"  # [Unix seconds, text]: the time and description of the latest gap in the archive
 KEY_PROMOTION = "promotion"  # the promotion in progress: see `failover.state.Promotion`
 KEY_PROTECTED = "protected"  # servers on which every commit that a client saw succeed is in the log
 # {"server": …} for the server last made writable; false while none is. "closing": true is added while a switchover

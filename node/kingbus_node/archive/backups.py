@@ -1,0 +1,207 @@
+"""Backups in the archive: the output of a server's own backup tool, stored in objects of the archive's `format`.
+
+::
+
+    backup-parts/ID.00000000 ...   the output, cut into parts
+    backups/ID                     the manifest, written last: a backup exists once it does
+
+The manifest gives the number of parts, and each part repeats its own name, to which encryption binds it too. So a part
+that is missing, out of order or from another backup is noticed. No name is a 20-digit number, and neither directory is
+named like an archive, so releases without backups ignore them.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import asdict, dataclass, fields
+from datetime import UTC, datetime
+from enum import StrEnum
+from functools import partial
+from typing import Final, NamedTuple, TypeVar
+
+from kingbus_node.archive.bucket import Bucket, BucketError, NoObjectError
+from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_layout, read_about, read_body
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
+
+PART_BYTES: Final = 8 << 20  # of the tool's output in each part but the last
+_MAX_OBJECT: Final = 2 * PART_BYTES  # compression and encryption add far less
+_TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
+_MANIFESTS: Final = "backups"
+_PARTS: Final = "backup-parts"
+_ID: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{6}", re.ASCII)
+_T = TypeVar("_T")
+
+
+class BackupKind(StrEnum):
+    DUMP = "dump"  # SQL from mysqldump or mariadb-dump, which a client can load
+    COMMAND = "command"  # the output of any other tool
+
+
+@dataclass(frozen=True, slots=True)
+class Backup:
+    """The manifest of a backup. The field names are stored, and are those of ``backup list -o json``."""
+
+    id: str
+    kind: BackupKind
+    flavor: Flavor
+    server: str  # HOST:PORT
+    server_version: str
+    gtids_before: str  # the backup has at least these; on MariaDB, a position
+    gtids_after: str  # and at most these. For a dump, both are exactly the GTIDs of its snapshot
+    started: float  # Unix seconds
+    finished: float
+    archive: str  # the name of the archive at that time
+    history: int  # `verify.last_reset_file` at that time: GTIDs can recur after a reset of the log
+    parts: int
+    bytes: int  # of the tool's output
+    stored_bytes: int
+
+    @property
+    def at_least(self) -> ExecutedSet:
+        return executed_from_json(self.flavor, self.gtids_before)
+
+    @property
+    def at_most(self) -> ExecutedSet:
+        return executed_from_json(self.flavor, self.gtids_after)
+
+
+class Written(NamedTuple):
+    """The totals of the parts of one backup."""
+
+    parts: int
+    bytes: int
+    stored_bytes: int
+
+
+class StoredParts(NamedTuple):
+    """The parts that the bucket lists under one id."""
+
+    number: int
+    modified: float  # when the newest was written, in Unix seconds
+
+
+def new_backup_id(started: float) -> str:
+    """Return a unique id. Ids sort by time."""
+    return f"{datetime.fromtimestamp(started, UTC):%Y%m%dT%H%M%S.%f}"[:-3] + f"Z-{secrets.token_hex(3)}"
+
+
+def is_backup_id(text: str) -> bool:
+    return _ID.fullmatch(text) is not None
+
+
+class BackupStore:
+    """The backups at ``archive.url``. Thread-safe. Methods raise BucketError, ObjectError and OSError."""
+
+    def __init__(self, bucket: Bucket, keys: Keys) -> None:
+        self._bucket = bucket
+        self._keys = keys
+
+    def ids(self) -> list[str]:
+        """Return the ids of the backups that have a manifest, oldest first."""
+        return sorted(name for name, _ in self._bucket.names(_MANIFESTS) if is_backup_id(name))
+
+    def get(self, backup_id: str) -> Backup:
+        """Read a manifest. Raises NoObjectError if there is no such backup."""
+        missing = NoObjectError(f"there is no backup {backup_id} in {self._bucket.url}: see `kingbus backup list`")
+        if not is_backup_id(backup_id):
+            raise missing
+        name = f"{_MANIFESTS}/{backup_id}"
+        try:
+            about, _ = self._download(name)
+        except NoObjectError:
+            raise missing from None
+        try:
+            known = {item.name: about[item.name] for item in fields(Backup)}
+            known |= {"kind": BackupKind(str(about["kind"])), "flavor": Flavor(about["flavor"])}
+            return Backup(**known)  # type: ignore[arg-type]
+        except (KeyError, ValueError) as error:
+            raise ObjectError(f"{name} has invalid metadata: {error!r}") from error
+
+    def read(self, backup: Backup) -> Iterator[bytes]:
+        """Yield the tool's output in order, each part after it was checked. The backup is whole only if the iterator
+        ends without an error.
+        """
+        names = (_part_name(backup.id, number) for number in range(backup.parts))
+        total = 0
+        try:
+            for _, data in _in_parallel(partial(self._download, name) for name in names):
+                total += len(data)
+                yield data
+        except NoObjectError as error:
+            raise ObjectError(f"backup {backup.id} is incomplete: {error}") from error
+        if total != backup.bytes:
+            raise ObjectError(f"backup {backup.id} has {total} bytes, expected {backup.bytes}")
+
+    def write_parts(self, backup_id: str, chunks: Iterable[bytes]) -> Written:
+        """Store each chunk, of up to `PART_BYTES`, as a part. The next chunks are read meanwhile."""
+
+        def upload(number: int, chunk: bytes) -> tuple[int, int]:
+            return len(chunk), self._upload(_part_name(backup_id, number), {}, chunk)
+
+        written = Written(0, 0, 0)
+        for size, stored in _in_parallel(partial(upload, *item) for item in enumerate(chunks)):
+            written = Written(written.parts + 1, written.bytes + size, written.stored_bytes + stored)
+        return written
+
+    def commit(self, backup: Backup) -> None:
+        """Write the manifest, if the bucket has all the parts."""
+        found = self.stored_parts(backup.id).get(backup.id, StoredParts(0, 0.0)).number
+        if found != backup.parts:
+            raise BucketError(f"{self._bucket.url} has {found} of the {backup.parts} parts that were uploaded")
+        self._upload(f"{_MANIFESTS}/{backup.id}", asdict(backup), b"")
+
+    def stored_parts(self, prefix: str = "") -> dict[str, StoredParts]:
+        """List the parts by backup id, with those of unfinished backups."""
+        found: dict[str, StoredParts] = {}
+        for name, modified in self._bucket.names(_PARTS, prefix):
+            if is_backup_id(backup_id := name.rpartition(".")[0]):
+                known = found.get(backup_id, StoredParts(0, modified))
+                found[backup_id] = StoredParts(known.number + 1, max(known.modified, modified))
+        return found
+
+    def delete(self, backup_id: str) -> None:
+        """Delete a backup, finished or not. The manifest goes first, so that no half-deleted backup counts."""
+        self._bucket.remove(f"{_MANIFESTS}/{backup_id}")
+        names = [f"{_PARTS}/{name}" for name, _ in self._bucket.names(_PARTS, f"{backup_id}.")]
+        deque(_in_parallel(partial(self._bucket.remove, name) for name in names), maxlen=0)
+
+    def _upload(self, name: str, about: dict[str, object], body: bytes) -> int:
+        data = pack_sections({**about, "name": name}, body, self._keys, name)
+        # "It exists" can be the answer to a retry of this very request.
+        if not self._bucket.create(name, data) and self._bucket.read(name, len(data) + 1) != data:
+            raise BucketError(f"{self._bucket.url} already has another object {name}")
+        return len(data)
+
+    def _download(self, name: str) -> tuple[dict[str, object], bytes]:
+        data = self._bucket.read(name, _MAX_OBJECT)
+        layout = parse_layout(data, name)
+        body = read_body(data, layout, self._keys, name, PART_BYTES + 1)
+        try:
+            about = json.loads(read_about(data, layout, self._keys, name))
+        except (ValueError, RecursionError) as error:
+            raise ObjectError(f"{name} has invalid metadata: {error!r}") from error
+        if not isinstance(about, dict) or about.get("name") != name:
+            raise ObjectError(f"{name} was written under another name")
+        return about, body
+
+
+def _part_name(backup_id: str, number: int) -> str:
+    return f"{_PARTS}/{backup_id}.{number:08d}"
+
+
+def _in_parallel(jobs: Iterable[Callable[[], _T]]) -> Iterator[_T]:
+    """Yield the results of `jobs` in order. Unlike `Executor.map`, take a job only when a thread is free for it."""
+    with ThreadPoolExecutor(_TRANSFERS, "backup") as pool:
+        running: deque[Future[_T]] = deque()
+        for job in jobs:
+            running.append(pool.submit(job))
+            while running and (len(running) >= _TRANSFERS or running[0].done()):
+                yield running.popleft().result()
+        while running:
+            yield running.popleft().result()

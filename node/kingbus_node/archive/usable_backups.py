@@ -1,0 +1,142 @@
+"""Decides whether, and up to where, a backup can be rolled forward with the archive's binlogs."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
+from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError
+from kingbus_node.archive.ranges import restorable_ranges
+from kingbus_node.archive.verify import Range, last_reset_file
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.store.state import LogState
+
+
+class BackupState(StrEnum):
+    """The values are those of ``backup list -o json``."""
+
+    USABLE = "usable"
+    AHEAD = "ahead"  # it has everything in the archive and more, as is normal just after it was taken
+    NO_BINLOGS = "no_binlogs"  # the binlogs that follow it have expired, are in cold storage, or are in a gap
+    DIVERGED = "diverged"  # it has transactions that the log has not: errant ones, or those of another history
+    OTHER_ARCHIVE = "other_archive"
+    DAMAGED = "damaged"  # a part is missing, or the manifest cannot be read
+
+
+@dataclass(frozen=True, slots=True)
+class ListedBackup:
+    """A backup, and what it can restore."""
+
+    id: str
+    backup: Backup | None  # None if the manifest cannot be read
+    state: BackupState
+    problem: str = ""  # why it is not usable
+    range: Range | None = None  # the binlogs that roll it forward, if it is usable
+
+
+def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None) -> list[ListedBackup]:
+    """Return all backups, oldest first. `ranges` saves the search for them. Raises StoreError, OSError."""
+    store = BackupStore(catalog.bucket, catalog.keys)
+    if not (ids := store.ids()):
+        return []
+    parts, archives = store.stored_parts(), [part.name for part in catalog.parts]
+    ranges = restorable_ranges(catalog) if ranges is None else ranges
+    found = []
+    for backup_id in ids:
+        try:
+            backup = store.get(backup_id)
+        except NoObjectError:
+            continue  # pruned meanwhile
+        except (ObjectError, ColdObjectError) as error:
+            found.append(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error)))
+            continue
+        listed = roll_forward(backup, ranges, archives)
+        stored = parts[backup_id].number if backup_id in parts else 0
+        if stored < backup.parts and listed.state is not BackupState.OTHER_ARCHIVE:
+            problem = f"the bucket has only {stored} of its {backup.parts} parts"
+            listed = ListedBackup(backup_id, backup, BackupState.DAMAGED, problem)
+        found.append(listed)
+    return found
+
+
+def newest_backup_before(listed: Sequence[ListedBackup], target: LogState) -> Backup | None:
+    """Return the newest dump from which the log's state `target` can be reached. Use `covers` to test another one."""
+    dumps = (item for item in reversed(listed) if item.backup and item.backup.kind is BackupKind.DUMP)
+    return next((item.backup for item in dumps if covers(item, target)), None)
+
+
+def covers(listed: ListedBackup, target: LogState) -> bool:
+    """Return whether a backup is usable, is not past the log's state `target`, and has unbroken binlogs up to it."""
+    if listed.backup is None or listed.range is None:
+        return False
+    since, until = listed.range
+    return (
+        last_reset_file(target) == last_reset_file(since.state)
+        and _includes(until.state, target.executed)
+        and _includes(target, listed.backup.at_most)
+    )
+
+
+def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str]) -> ListedBackup:
+    """Find the last of `ranges` that begins at or before a backup and reaches it. `archives` names the archive, and the
+    earlier ones that it continues.
+    """
+
+    def unusable(state: BackupState, problem: str) -> ListedBackup:
+        return ListedBackup(backup.id, backup, state, problem)
+
+    least, most = backup.at_least, backup.at_most
+    if is_own := backup.archive in archives:
+        candidates = [item for item in ranges if last_reset_file(item.since.state) == backup.history]
+    else:  # MySQL's GTIDs are unique in the world, MariaDB's are not
+        candidates = list(ranges) if isinstance(least, GtidSet) and least else []
+    for item in reversed(candidates):
+        if _has_reached(least, item.since.state) and _includes(item.until.state, most):
+            return ListedBackup(backup.id, backup, BackupState.USABLE, range=item)
+    if not is_own:
+        return unusable(BackupState.OTHER_ARCHIVE, f"it belongs to the archive {backup.archive}")
+    end = candidates[-1].until.state if candidates else None
+    if end is None or _includes(end, most):
+        return unusable(BackupState.NO_BINLOGS, "the binlogs that follow it are missing, or in cold storage")
+    beyond = gtids_beyond(end, most)
+    if not _has_reached(most, end):
+        return unusable(BackupState.DIVERGED, f"it has {beyond}, which the archive went on without")
+    if candidates[-1] is not ranges[-1]:
+        return unusable(BackupState.NO_BINLOGS, f"the log was reset before it had {beyond}")
+    return unusable(BackupState.AHEAD, f"the archive does not have {beyond} yet")
+
+
+def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
+    """Return those of a server's GTIDs that the log lacks at `state`."""
+    known = state.executed
+    if isinstance(gtids, GtidSet):
+        return gtids - known - unlogged_gtids(state) if isinstance(known, GtidSet) else gtids
+    return MariadbState(gtid for gtid in gtids if not (isinstance(known, MariadbState) and known.has(gtid)))
+
+
+def _includes(state: LogState, gtids: ExecutedSet | None) -> bool:
+    return gtids is None or not gtids_beyond(state, gtids)
+
+
+def _has_reached(gtids: ExecutedSet, state: LogState) -> bool:
+    """Return whether a server with `gtids` has every transaction that the log has at `state`."""
+    known = state.executed
+    if known is None or not known:
+        return True
+    if isinstance(known, GtidSet):
+        return isinstance(gtids, GtidSet) and gtids >= known
+    if not isinstance(gtids, MariadbState):
+        return False
+    # A position lacks a domain before its first use, and after its deletion. Only another domain can tell which.
+    is_later = not _includes(state, gtids)
+    return all(
+        is_later if (own := gtids.newest(domain)) is None else own == last or not known.has(own)
+        for domain, last in known.position().items()
+    )
