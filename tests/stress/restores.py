@@ -17,7 +17,14 @@ from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from support.servers.archives import TINY_STORAGE, restoring, wait_archived
+from support.servers.archives import (
+    TINY_STORAGE,
+    last_gtid,
+    restoring,
+    wait_applied,
+    wait_archived,
+    wait_gtids_archived,
+)
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.long_runs import progress_printer, temporary_pool
@@ -27,8 +34,7 @@ from support.servers.switching import promote
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import TableSum, table_sums
-from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate, status
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
 
 CLIENTS = 4
@@ -40,32 +46,6 @@ class Snapshot(NamedTuple):
     end: str
     gtids: str
     tables: dict[str, TableSum]
-
-
-def last_gtid(source: Server, later: int = 0) -> str:
-    """Return the last GTID of a server that is the only writer, or the one `later` transactions after it."""
-    head, dash, number = executed_gtids(source).rpartition("-")
-    return f"{head}{dash}{int(number) + later}".replace(":1-", ":")
-
-
-def wait_gtids_archived(source: Server, node: NodeProcess) -> None:
-    """Wait until the archive has everything that the source has written."""
-    wait_until(
-        lambda: node.executed_gtids() == executed_gtids(source), 90, "the node to have all", found=node.executed_gtids
-    )
-    wait_archived(node)
-
-
-def wait_applied(server: Server, gtids: str) -> None:
-    """Wait until a replica has `gtids`, and has applied everything else that it has fetched."""
-
-    def is_done() -> bool:
-        now = status(server)
-        assert now is not None
-        assert not now.broken, now.broken
-        return caught_up(server, gtids) and now.read_position == now.executed_position
-
-    wait_until(is_done, 90, gtids, interval=0.1, found=lambda: str(status(server)))
 
 
 class Restores:

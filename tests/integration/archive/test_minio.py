@@ -10,11 +10,11 @@ import shutil
 
 import pytest
 from click.testing import CliRunner
-from stress.restores import wait_applied
 from support.servers.archives import (
     archive_status,
     restoring,
     verify_archive,
+    wait_applied,
     wait_archived,
     wait_purged_locally,
 )

@@ -17,13 +17,13 @@ from pathlib import Path
 
 import pytest
 from stress import archive_uploads
-from stress.restores import wait_applied
 from support.servers import semi_sync
 from support.servers.archives import (
     TINY_STORAGE,
     archive_status,
     restoring,
     verify_archive,
+    wait_applied,
     wait_archived,
     wait_purged_locally,
 )

@@ -14,9 +14,16 @@ from pathlib import Path
 
 import pytest
 import yaml
-from stress.restores import last_gtid, wait_applied, wait_gtids_archived
 from support.paths import ROOT
-from support.servers.archives import TINY_STORAGE, restoring, verify_archive, wait_archived
+from support.servers.archives import (
+    TINY_STORAGE,
+    last_gtid,
+    restoring,
+    verify_archive,
+    wait_applied,
+    wait_archived,
+    wait_gtids_archived,
+)
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 from support.servers.nodes import NodeProcess

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.replication import caught_up, executed_gtids, status
 from kingbus_node.demo.waiting import wait_until
 from support.commands import KINGBUS, run
 from support.servers.nodes import NodeProcess
@@ -31,6 +33,32 @@ def wait_archived(node: NodeProcess) -> None:
         return isinstance(until, float) and until > now
 
     wait_until(is_stored, 120, "all binlogs to be stored", found=lambda: str(archive_status(node)))
+
+
+def last_gtid(source: Server, later: int = 0) -> str:
+    """Return the last GTID of a server that is the only writer, or the one `later` transactions after it."""
+    head, dash, number = executed_gtids(source).rpartition("-")
+    return f"{head}{dash}{int(number) + later}".replace(":1-", ":")
+
+
+def wait_gtids_archived(source: Server, node: NodeProcess) -> None:
+    """Wait until the archive has everything that the source has written."""
+    wait_until(
+        lambda: node.executed_gtids() == executed_gtids(source), 90, "the node to have all", found=node.executed_gtids
+    )
+    wait_archived(node)
+
+
+def wait_applied(server: Server, gtids: str) -> None:
+    """Wait until a replica has `gtids`, and has applied everything else that it has fetched."""
+
+    def is_done() -> bool:
+        now = status(server)
+        assert now is not None
+        assert not now.broken, now.broken
+        return caught_up(server, gtids) and now.read_position == now.executed_position
+
+    wait_until(is_done, 90, gtids, interval=0.1, found=lambda: str(status(server)))
 
 
 def wait_purged_locally(node: NodeProcess) -> None:
