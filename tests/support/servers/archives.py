@@ -24,7 +24,7 @@ def archive_status(node: NodeProcess) -> dict[str, object]:
     return response if isinstance(response, dict) else {}
 
 
-def wait_archived(node: NodeProcess) -> None:
+def wait_archived(node: NodeProcess, timeout: float = 120) -> None:
     """Wait until everything that the node has now is archived."""
     now = time.time()
 
@@ -32,7 +32,7 @@ def wait_archived(node: NodeProcess) -> None:
         until = archive_status(node).get("recoverable")
         return isinstance(until, float) and until > now
 
-    wait_until(is_stored, 120, "all binlogs to be stored", found=lambda: str(archive_status(node)))
+    wait_until(is_stored, timeout, "all binlogs to be stored", found=lambda: str(archive_status(node)))
 
 
 def last_gtid(source: Server, later: int = 0) -> str:

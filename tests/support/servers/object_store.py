@@ -39,8 +39,10 @@ def _two_ports() -> ReservedPort:
 class ObjectStore:
     """An S3 server that creates each bucket on the first write."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, volume_megabytes: int = 64) -> None:
+        """The server holds up to 20 volumes of `volume_megabytes`."""
         self._directory = directory
+        self._volume_size = f"-master.volumeSizeLimitMB={volume_megabytes}"
         self._ports = {name: _two_ports() for name in ("s3", "master", "volume", "filer")}
         self.port = self._ports["s3"].number
         self._process: subprocess.Popen[bytes] | None = None
@@ -58,7 +60,7 @@ class ObjectStore:
         with (self._directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
                 [program(), "-logtostderr", "server", f"-dir={self._directory}", "-ip=127.0.0.1", "-s3",
-                 "-s3.config=s3.json", "-master.volumeSizeLimitMB=64", "-volume.max=20", "-master.telemetry=false",
+                 "-s3.config=s3.json", self._volume_size, "-volume.max=20", "-master.telemetry=false",
                  "-master.peers=none",  # or it waits 20 s for an election
                  "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock", "-s3.port.iceberg=0", *ports],
                 cwd=self._directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log,
