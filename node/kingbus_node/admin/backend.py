@@ -224,7 +224,7 @@ class NodeBackend:
     def binlogs(self) -> Sequence[Binlog]:
         return self.binlog_index.list_files()
 
-    def find(self, timestamp: int | None, gtid: str | None) -> BinlogPosition:
+    def find(self, timestamp: float | None, gtid: str | None) -> BinlogPosition:
         serve = self.config.serve
         return replace(
             binlog_search.find(self.reader, timestamp, gtid),

@@ -3,8 +3,9 @@
 A file's GTIDs are the difference between the log's states at its start and at the next file's. `local_files` and
 `archived_files` read those.
 
-The search by time scans the files' end times in order, because ``SET TIMESTAMP`` would mislead a binary search. If the
-source's clock was set back, a time occurs twice, and the search may return the later occurrence.
+The search by time scans the files' end times in order, because ``SET TIMESTAMP`` would mislead a binary search. Those
+are the times of statements. Where commit times are logged (`binlog.commit_time`), the search goes on from there by
+them. If the source's clock was set back, a time occurs twice, and the search may return the later occurrence.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import datetime
 import logging
 import time
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
@@ -26,14 +27,16 @@ from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.archived_files import FileStarts
 from kingbus_node.admin.local_files import Boundary, LocalFiles, time_before
 from kingbus_node.admin.views import Binlog, BinlogPosition
+from kingbus_node.binlog.commit_time import SECOND, CommitTime, application_commit_time
 from kingbus_node.binlog.constants import GTID_EVENTS
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import EventHeader, gtid_text
+from kingbus_node.binlog.event import gtid_text
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.logevents import file_checksum
+from kingbus_node.source.metadata import first_file_id
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
@@ -56,6 +59,14 @@ class _Summary(NamedTuple):
     gtids: str | None = None
 
 
+class _Found(NamedTuple):
+    """A transaction that a search has looked at."""
+
+    index: int  # the entry in which it starts
+    position: BinlogPosition
+    commit: CommitTime
+
+
 class BinlogIndex:
     """Lists binlog files with their times and GTIDs. Thread-safe. A listing that runs out of time omits some of these
     details; those of closed files are cached, so the next listing gets further.
@@ -70,7 +81,7 @@ class BinlogIndex:
     def list_files(self) -> list[Binlog]:
         """Return the served files, oldest first."""
         reader = self._reader
-        state, since, deadline = reader.state(), admin_status.since_file(reader), time.monotonic() + _LIST_TIMEOUT
+        state, since, deadline = reader.state(), first_file_id(reader.metadata()), time.monotonic() + _LIST_TIMEOUT
         files = [file for file in reader.files() if file.id <= state.file_id]
         local, cache = reader.first_local_index, self._cache
         missing = {file.id for file in files if file.start_index not in cache}
@@ -167,7 +178,8 @@ def _gtids_between(before: ExecutedSet | None, after: ExecutedSet | None, gap: E
     return ",".join(out)
 
 
-def find(reader: LogReader, when: int | None, gtid: str | None) -> BinlogPosition:
+def find(reader: LogReader, when: float | None, gtid: str | None) -> BinlogPosition:
+    """Return the first transaction committed at or after Unix time `when`, or else the one with this GTID."""
     try:
         return _find_gtid(reader, gtid or "") if when is None else _find_time(reader, min(when, _MAX_TIMESTAMP))
     except PurgedError as error:
@@ -176,35 +188,66 @@ def find(reader: LogReader, when: int | None, gtid: str | None) -> BinlogPositio
         raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"cannot read the log: {error}") from error
 
 
-def _find_time(reader: LogReader, when: int) -> BinlogPosition:
+def _find_time(reader: LogReader, when: float) -> BinlogPosition:
     files = list(reader.files())
     if not files:
         raise _not_found("there is no binlog file yet")
-    state = reader.state()
-    if state.purged and ((first := _first_since(reader, files[0], 0)) is None or when < first.time):
+    state, second, begin = reader.state(), int(when), files[0].start_index
+    if state.purged and ((first := _first_since(reader, begin, 0)) is None or second < first.position.time):
         oldest = LocalFiles(reader).start_of(files[0]).starts
-        if oldest is not None and when < oldest:
+        if oldest is not None and second < oldest:
             detail = f"{files[0].name} is the oldest file, from {_utc(oldest)}"
             raise _not_found(f"{_utc(when)} is before the oldest binlog: {detail}")
-    at = _last_archived_before(reader, files, when)
-    while at + 1 < len(files) and time_before(reader, files[at + 1]) < when:
+    at = _last_archived_before(reader, files, second)
+    while at + 1 < len(files) and time_before(reader, files[at + 1]) < second:
         at += 1
-    found = _first_since(reader, files[at], when)
+    found = _first_since(reader, files[at].start_index, second)
+    near = found or _last_transaction(reader, begin)
+    if near is not None and near.commit.is_exact:
+        found = _first_committed(reader, begin, near.index, round(when * SECOND))
     if found is None:
         newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
         raise _not_found(f"there is no transaction from {_utc(when)} or later: {newest}")
+    return found.position
+
+
+def _first_since(reader: LogReader, index: int, second: int, commit: int = 0) -> _Found | None:
+    """Return the first transaction, from entry `index` on, that is from `second` or later, and `commit` or later.
+    Entries whose last statement began before `second` are not read.
+    """
+    time = max(second * SECOND, commit)
+    for records in reader.records(index, reader.visible_index):
+        ends = (records["kind"] == Kind.DATA) & (records["flags"] & (Flag.LAST | Flag.CANCELLED) == Flag.LAST)
+        for record in records[ends & (records["timestamp"] >= second)]:
+            if found := _transaction(reader, int(record["index"]), lambda txn: txn.commit.reaches(time)):
+                return found
+    return None
+
+
+def _last_transaction(reader: LogReader, begin: int) -> _Found | None:
+    """Return one of the log's last transactions, or None if it has none from entry `begin` on."""
+    index, step = reader.visible_index, 1
+    while (found := _first_since(reader, index, 0)) is None and index > begin:
+        index, step = max(begin, index - step), 2 * step
     return found
 
 
-def _first_since(reader: LogReader, file: FileInfo, when: int) -> BinlogPosition | None:
-    """Return the first transaction from `when` or later, in `file` or a later one."""
-    for records in reader.records(file.start_index, reader.visible_index):
-        ends = (records["kind"] == Kind.DATA) & (records["flags"] & (Flag.LAST | Flag.CANCELLED) == Flag.LAST)
-        for record in records[ends & (records["timestamp"] >= when)]:
-            found = _transaction(reader, int(record["index"]), lambda txn: txn.time >= when)
-            if found is not None:
-                return found
-    return None
+def _first_committed(reader: LogReader, begin: int, near: int, commit: int) -> _Found | None:
+    """Return the first transaction committed at or after `commit`, in microseconds. The search widens from entry
+    `near`, back to `begin` at most, so that it fetches no distant entries from the archive.
+    """
+
+    def is_late(index: int) -> bool:
+        found = _first_since(reader, index, 0)
+        return found is None or found.commit.reaches(commit)
+
+    low, high, step, end = near, near, 1, reader.visible_index
+    while low > begin and is_late(low):
+        low, high, step = max(begin, low - step), low, 2 * step
+    while high < end and not is_late(high):
+        low, high, step = high, min(end, high + step), 2 * step
+    late = low + bisect_left(range(low, high), True, key=is_late)
+    return _first_since(reader, max(begin, late - 1), 0, commit)
 
 
 def _last_archived_before(reader: LogReader, files: Sequence[FileInfo], when: int) -> int:
@@ -214,8 +257,8 @@ def _last_archived_before(reader: LogReader, files: Sequence[FileInfo], when: in
     low, high = 0, sum(file.start_index < reader.first_local_index for file in files)
     while low < high:
         middle = (low + high) // 2
-        first = _first_since(reader, files[middle], 0)
-        if first is None or first.time >= when:
+        first = _first_since(reader, files[middle].start_index, 0)
+        if first is None or first.position.time >= when:
             high = middle
         else:
             low = middle + 1
@@ -233,15 +276,15 @@ def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:
     if not holds(state.executed):
         raise _not_found(f"{wanted} has not been received from the source: see `kingbus gtid executed`")
     index = None if holds(state.purged) else reader.first_entry_where(holds)
-    found = None if index is None else _transaction(reader, index, lambda txn: txn.gtid == wanted)
+    found = None if index is None else _transaction(reader, index, lambda txn: txn.position.gtid == wanted)
     if found is None:
         oldest = reader.oldest_file()
         left = "" if oldest is None else f": the oldest file is {oldest.name}"
         raise _not_found(f"{wanted} was executed, but is in none of the remaining binlog files{left}")
-    return found
+    return found.position
 
 
-def _transaction(reader: LogReader, index: int, wanted: Callable[[BinlogPosition], bool]) -> BinlogPosition | None:
+def _transaction(reader: LogReader, index: int, wanted: Callable[[_Found], bool]) -> _Found | None:
     """Return the first `wanted` transaction in entry `index`, or in the entry that starts it if it spans several."""
     while True:
         (record,) = next(reader.records(index, index))
@@ -251,7 +294,7 @@ def _transaction(reader: LogReader, index: int, wanted: Callable[[BinlogPosition
     return next(filter(wanted, _transactions(reader, reader.file(int(record["file_id"])), index)), None)
 
 
-def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[BinlogPosition]:
+def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[_Found]:
     """Yield the transactions that start in an entry, and possibly some later ones."""
     checksum = file_checksum(reader, file)
     with closing(reader.cursor(index)) as cursor:
@@ -260,7 +303,10 @@ def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[Bin
             for row in np.flatnonzero(np.isin(view.types, GTID_EVENTS)).tolist():
                 event = view.event(row)
                 at = view.end_position(row) - len(event)
-                yield BinlogPosition(file.name, at, gtid_text(event, checksum), EventHeader.parse(event).timestamp)
+                commit = application_commit_time(event, checksum)
+                seconds, microseconds = divmod(commit.time, SECOND)
+                position = BinlogPosition(file.name, at, gtid_text(event, checksum), seconds, microseconds=microseconds)
+                yield _Found(index, position, commit)
 
 
 def _not_found(reason: str) -> CommandRejected:

@@ -53,7 +53,11 @@ class CommandHandlers:
             return problem(HTTPStatus.BAD_REQUEST, "expected one of time and gtid")
         if when is not None and not (when.isdecimal() and len(when) <= 18):
             return problem(HTTPStatus.BAD_REQUEST, f"time={when}: expected seconds since 1970, a whole number")
-        position = await self._run(request, lambda: self._node.find(None if when is None else int(when), gtid))
+        fraction = request.query.get("microseconds", "0")  # apart from `time`, so that older nodes ignore it
+        if not (fraction.isdecimal() and len(fraction) <= 6):
+            return problem(HTTPStatus.BAD_REQUEST, f"microseconds={fraction}: expected a whole number below 1000000")
+        timestamp = None if when is None else int(when) + int(fraction) / 1e6
+        position = await self._run(request, lambda: self._node.find(timestamp, gtid))
         return json_response(BinlogPosition, position)
 
     async def init(self, request: web.Request) -> web.Response:

@@ -41,7 +41,11 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
     primary = flat_object(primary=("boolean", "Always true. For any other server the response is 503."))
     start = {"from": "the position of an event: return the file's header, then the events from there on"}
     progress = {"progress": "true: with from_archive, respond after a second with the current step"}
-    search = {"time": "find the first transaction at or after this Unix time", "gtid": "find this GTID"}
+    search = {
+        "time": "find the first transaction that was committed at or after this Unix time",
+        "microseconds": "the fraction of time",
+        "gtid": "find this GTID",
+    }
     routes = [
         Route("GET", "/", "Show the status page", queries.page, media="text/html"),
         Route("GET", "/livez", "Check that the process is alive", queries.livez, live),

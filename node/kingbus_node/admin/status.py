@@ -17,6 +17,7 @@ from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import Config
 from kingbus_node.ingest.status import Source, source_view
 from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.source.metadata import first_file_id
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.log import Log
@@ -233,15 +234,8 @@ def _error_code(status: SourceStatus) -> int:
 
 def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
     """Return the views of `LogReader.files`, oldest first, without times and GTIDs (see `BinlogIndex.list_files`)."""
-    since, files = since_file(reader), list(reader.files(index))
+    since, files = first_file_id(reader.metadata()), list(reader.files(index))
     return [binlog(file, since, files[-1].id) for file in files]
-
-
-def since_file(reader: LogReader) -> int:
-    """Return the ID of the first file from the current source."""
-    source = reader.metadata().get(KEY_SOURCE)
-    since = source.get("since_file") if isinstance(source, dict) else None
-    return since if isinstance(since, int) else 0
 
 
 def binlog(file: FileInfo, since: int, newest: int) -> Binlog:

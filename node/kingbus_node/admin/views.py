@@ -224,6 +224,7 @@ class BinlogPosition:
     port: int = 0
     user: str | None = None
     tls: bool = False
+    microseconds: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -307,7 +308,7 @@ class Node(Protocol):
         the first chunk: 404 for an unknown file, 400 if no event starts at `position`.
         """
 
-    def find(self, timestamp: int | None, gtid: str | None) -> BinlogPosition:
+    def find(self, timestamp: float | None, gtid: str | None) -> BinlogPosition:
         """Return the first transaction at or after Unix time `timestamp`, or else with this GTID. Raises
         ``CommandRejected``.
         """

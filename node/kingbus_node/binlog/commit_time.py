@@ -27,7 +27,7 @@ class CommitTime(NamedTuple):
 
 
 def application_commit_time(event: Buffer, checksum: bool) -> CommitTime:
-    """Return the commit time of the transaction that starts with this GTID event, of any flavour. Raises BinlogError."""
+    """Return the commit time of the transaction that starts with this GTID event. Raises BinlogError."""
     logged = 0
     if event[4] != EventType.MARIADB_GTID:
         gtid = Gtid.parse(event, checksum)

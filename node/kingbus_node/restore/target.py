@@ -4,13 +4,18 @@ The search uses only the objects that are in the bucket. The newest object's fil
 may have been purged or deleted. There may be millions of objects, so they are bisected by entry index and metadata, and
 only those near the target are downloaded. A missing or corrupt object matters only if the target may be in it. The same
 holds for an object in cold storage: the search continues on both sides of it.
+
+A time means the application's commit time (`binlog.commit_time`). If the source is a replica, those times need not
+ascend, so the bisection uses the source's own times, which are never earlier, and a scan does the rest. A time is
+refused unless one position separates the commits up to it from the later ones.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -19,20 +24,28 @@ import numpy as np
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
-from kingbus_node.archive.verify import abandoned_in, break_key, format_time, last_reset_file, walk
-from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, EventType, Flavor
+from kingbus_node.archive.verify import abandoned_in, break_key, format_time, last_reset_file, replay, walk
+from kingbus_node.binlog.commit_time import SECOND, application_commit_time
+from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import Gtid, gtid_text
-from kingbus_node.binlog.executed import parse_single_gtid
+from kingbus_node.binlog.event import gtid_text
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.binlog.gtid import GtidSet, format_uuid
+from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Kind, Meta, decode
+from kingbus_node.source.metadata import first_file_id
+from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Json, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SOURCE, LogState
 from kingbus_node.util.crc import crc32
 
 _MAX_SKEW: Final = 60_000_000
 """Microseconds by which the source's clock may be ahead of the cluster's. Beyond that, neither is trusted."""
+_MAX_TRANSIT: Final = 300_000
+"""Microseconds that a commit may take to arrive through a replica, sampling included, before that counts as lag."""
+_MAX_REORDERING: Final = 2 * SECOND
+"""How far apart in time one server's transactions may be if a parallel replica commits them in another order."""
 _NEVER: Final = 1 << 62
 _MAX_UNREADABLE: Final = 8  # consecutive objects to skip; more suggest a missing encryption key
 _MAX_COLD_RETRIES: Final = 16  # resumptions before a cold object; if all older ones are cold, each would be tried
@@ -75,8 +88,17 @@ class _Transaction(NamedTuple):
     last: int  # the index of the entry in which it ends
     checksum: bool
     gtid: str
-    time: int  # its commit time, in Unix microseconds
+    time: int  # its commit time, in Unix microseconds; the latest possible one if the binlog has none
     uncertainty: str  # why that time is uncertain
+    logged: int = 0  # the later of `time` and the source's own commit time
+    relayed_since: int | None = None  # if the source got it from another server: its earliest possible commit time
+    source: Mapping[str, Json] | None = None  # the metadata of the source from which it came
+
+    def may_be_relayed_commit_by(self, timestamp: int) -> bool:
+        """Return whether another server may have committed it by `timestamp`, whenever it arrived."""
+        if self.relayed_since is None or self.relayed_since == self.time:
+            return self.relayed_since is not None and self.time <= timestamp
+        return self.relayed_since < timestamp < self.time - _MAX_TRANSIT
 
 
 class TargetResolver:
@@ -104,6 +126,14 @@ class TargetResolver:
                 f"cannot find the restore target: {self._cold[0]}. Thaw any other cold objects between the "
                 "backup and the target too: `kingbus archive verify` lists them"
             ) from None
+
+    def scan_start(self, timestamp: int) -> int:
+        """Return an entry before which every transaction was committed by `timestamp`. Raises BucketError."""
+        self._first, self._last = 1, self._archive_end
+        with suppress(ObjectError, ColdObjectError):
+            if (near := self._lower_bound(timestamp)) is not None:
+                return _first_start(near)
+        return self._catalog.first_from(1) or 1
 
     def _search(self, target: RestoreTarget, first: int, last: int) -> StopPosition | None:
         """Find the target in entries `first` to `last`. At an object in cold storage, search after it, then before."""
@@ -150,15 +180,17 @@ class TargetResolver:
             elif txn.uncertainty:
                 raise RestoreError(
                     f"cannot tell whether {txn.gtid} was committed by that time: {txn.uncertainty}. If the time and "
-                    "time zone are right, find the transaction with `kingbus binlogs events` and use --before-gtid"
+                    "time zone are right, find the transaction with `kingbus binlogs search` and use --before-gtid"
                 )
             elif near is None and last is None:
                 if self._first > 1:
                     raise _EarlierError
+                self._refuse_late_commits(txn, timestamp)
                 raise RestoreError(
                     f"the archive begins after that time, with {txn.gtid} at {format_time(txn.time // 1000)}"
                 )
             else:
+                self._refuse_late_commits(txn, timestamp)
                 return self._stop_before(txn, txn.row)
         else:
             if self._last < self._archive_end:
@@ -172,6 +204,68 @@ class TargetResolver:
             )
         return None if reset is None else StopPosition(reset.entry.index, None)
 
+    def _refuse_late_commits(self, stop: _Transaction, timestamp: int) -> None:
+        """Raise RestoreError if stopping before `stop` may lose a commit up to `timestamp` that came late."""
+        with suppress(ObjectError, ColdObjectError):
+            for txn in self._earliest_relayed(stop, timestamp):
+                if not txn.may_be_relayed_commit_by(timestamp):
+                    continue
+                if txn.time <= timestamp:
+                    raise RestoreError(
+                        f"no position matches that time: {txn.gtid} was committed by then, but the source, a replica, "
+                        f"logged it after the later {stop.gtid}. Use --until-gtid {txn.gtid} to have both, or "
+                        f"--before-gtid {stop.gtid} to have neither"
+                    )
+                raise RestoreError(
+                    f"cannot tell whether {txn.gtid} was committed by that time: it began at "
+                    f"{format_time((txn.relayed_since or 0) // 1000)}, arrived through a replica at "
+                    f"{format_time(txn.time // 1000)}, and its binlog has no commit times. Find the transaction with "
+                    "`kingbus binlogs search` and use --before-gtid"
+                )
+
+    def _earliest_relayed(self, stop: _Transaction, timestamp: int) -> Iterator[_Transaction]:
+        """Yield transactions from `stop` on, among them the earliest of each server that the source replicates from."""
+        obj = self._object_at(stop.last)
+        if obj is None or stop.source is None:
+            return
+        start = LogState.from_json(obj.snapshot)
+        end = self._end_of_history(obj)
+        if not any(_next_gtids(start.executed, end, stop.source)):
+            return
+        while obj is not None:
+            is_past = False
+            for txn in self._transactions_of(obj):
+                if (txn.entry.index, txn.row) >= (stop.entry.index, stop.row):
+                    yield txn
+                    is_past = (txn.relayed_since or txn.time) > timestamp + _MAX_REORDERING
+            obj = self._object_at(obj.last + 1)
+            if is_past:
+                break
+        if obj is not None:
+            for gtid in _next_gtids(LogState.from_json(obj.snapshot).executed, end, stop.source):
+                if holder := self._last_where(
+                    partial(_lacks, parse_single_gtid(self._flavor, gtid)[1]), obj.first, self._last
+                ):
+                    yield from self._transactions_of(holder)
+
+    def _end_of_history(self, obj: ObjectMetadata) -> ExecutedSet | None:
+        """Return the GTIDs at the end of the search range, or in the last snapshot before the next log reset."""
+        history = last_reset_file(LogState.from_json(obj.snapshot))
+        last = self._last_where(
+            lambda other: last_reset_file(LogState.from_json(other.snapshot)) == history, obj.first, self._last
+        )
+        found = self._catalog.entries((last or obj).first)
+        state = None if found is None else replay(*found)[0]
+        if state is None or last_reset_file(state) != history:
+            state = LogState.from_json((last or obj).snapshot)
+        return state.executed
+
+    def _transactions_of(self, obj: ObjectMetadata) -> Iterator[_Transaction]:
+        """Yield the transactions that end in an object."""
+        for txn in self._transactions(max(self._first, _first_start(obj)), obj.last):
+            if not isinstance(txn, str) and txn.gtid and txn.last >= obj.first:
+                yield txn
+
     def _lower_bound(self, timestamp: int) -> ObjectMetadata | None:
         """Return the object at which the scan for `timestamp` starts: the last before which everything was committed by
         then. Arrival times give only a lower bound, because the cluster may have lagged. From there, commit times
@@ -182,7 +276,7 @@ class TargetResolver:
 
         def begins_before(obj: ObjectMetadata) -> bool:
             starts = (txn for txn in self._transactions(obj.first) if not isinstance(txn, str) and txn.gtid)
-            return next((txn.time <= timestamp and txn.last < changes for txn in starts), False)
+            return next((txn.logged <= timestamp and txn.last < changes for txn in starts), False)
 
         found = self._last_where(
             lambda obj: 0 < max((at for _, at in obj.times), default=0) * 1000 <= latest, self._first, self._last
@@ -209,11 +303,7 @@ class TargetResolver:
         except BinlogError as error:
             raise RestoreError(str(error)) from error
 
-        def lacks(obj: ObjectMetadata) -> bool:
-            executed = LogState.from_json(obj.snapshot).executed
-            return executed is None or not holds(executed)
-
-        candidates = {obj.first: obj for obj in self._candidates(lacks) if obj is not None}
+        candidates = {obj.first: obj for obj in self._candidates(partial(_lacks, holds)) if obj is not None}
         if not candidates and self._first > 1:
             raise _EarlierError
         if not candidates:
@@ -287,8 +377,10 @@ class TargetResolver:
             index = self._catalog.first_from(index + 1)
         return None
 
-    def _transactions(self, index: int) -> Iterator[_Transaction | str]:
-        """Yield the complete transactions that start at or after entry `index`, and `walk`'s messages for gaps."""
+    def _transactions(self, index: int, end: int = _NEVER) -> Iterator[_Transaction | str]:
+        """Yield the complete transactions that start at or after entry `index`, and `walk`'s messages for gaps. Stop
+        after the object that holds entry `end`.
+        """
         opened: Entry | None = None
         for found in walk(self._catalog, index):
             if isinstance(found, str):
@@ -296,10 +388,11 @@ class TargetResolver:
                 yield found
                 continue
             obj, data = found
-            at = 0
+            at, source = 0, LogState.from_json(obj.snapshot).metadata.get(KEY_SOURCE)
             for _ in range(obj.first, obj.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
+                source = (entry.meta.json or {}).get(KEY_SOURCE, source)
                 broken = break_key(entry.meta) if entry.index >= index else None
                 if broken == KEY_ACCEPTED_PURGED:
                     yield "a source switch skipped transactions that the new source had purged"
@@ -308,23 +401,31 @@ class TargetResolver:
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
                     if entry.flags & Flag.LAST and opened is not None:
-                        yield from self._transactions_in(opened, obj, entry)
-            if obj.last >= self._last:
+                        yield from self._transactions_in(
+                            opened, obj, entry, source if isinstance(source, dict) else None
+                        )
+            if obj.last >= min(end, self._last):
                 return
 
-    def _transactions_in(self, entry: Entry, obj: ObjectMetadata, last: Entry) -> Iterator[_Transaction]:
+    def _transactions_in(
+        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: Mapping[str, Json] | None
+    ) -> Iterator[_Transaction]:
         """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
         for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
-            logged = 0 if event[4] == EventType.MARIADB_GTID else Gtid.parse(event, checksum).immediate_commit_timestamp
-            gtid, timestamp = gtid_text(event, checksum) or "", self._commit_time(obj, last, logged)
-            yield _Transaction(entry, row, following, last.index, checksum, gtid, *timestamp)
+            commit = application_commit_time(event, checksum)
+            time, uncertainty = self._commit_time(obj, last, commit.time if commit.is_exact else commit.logged)
+            is_relayed = source is not None and int(events.server_id[row]) != source.get("server_id")
+            yield _Transaction(
+                entry, row, following, last.index, checksum, gtid_text(event, checksum) or "", time, uncertainty,
+                max(time, commit.logged), commit.time if is_relayed else None, source,
+            )  # fmt: skip
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
         """Return a transaction's commit time, and why it is uncertain ("" if it is not). `logged` is MySQL's commit
-        timestamp. MariaDB logs none, so the time of arrival at the cluster is used, or else the next recorded one.
+        timestamp. MariaDB and 5.7 log none, so the time of arrival at the cluster is used, or the next recorded one.
         """
         arrived = next((at * 1000 for index, at in obj.times if index >= entry.index), 0)
         if logged:
@@ -368,10 +469,28 @@ class TargetResolver:
         return StopPosition(entry.index, rest)
 
 
-def _source_of(obj: ObjectMetadata) -> object:
+def _source_of(obj: ObjectMetadata) -> int:
     """Identify the source at the start of an object, by the first binlog file that was read from it."""
-    value = LogState.from_json(obj.snapshot).metadata.get(KEY_SOURCE)
-    return value.get("since_file") if isinstance(value, dict) else 1
+    return first_file_id(LogState.from_json(obj.snapshot).metadata) or 1
+
+
+def _lacks(holds: Callable[[ExecutedSet], bool], obj: ObjectMetadata) -> bool:
+    """Return whether the GTID that `holds` tests for was not executed before an object."""
+    executed = LogState.from_json(obj.snapshot).executed
+    return executed is None or not holds(executed)
+
+
+def _next_gtids(before: ExecutedSet | None, after: ExecutedSet | None, source: Mapping[str, Json]) -> Iterator[str]:
+    """Yield, for each server but `source` that wrote between two states, the lowest GTID that it can have used."""
+    if isinstance(after, GtidSet):
+        for (uuid, tag), numbers in (after - before if isinstance(before, GtidSet) else after).sources():
+            if format_uuid(uuid) != source.get("server_uuid"):
+                yield ":".join(filter(None, (format_uuid(uuid), tag, str(next(iter(numbers))[0]))))
+    elif isinstance(after, MariadbState):
+        for domain, server, last in after:
+            had = before.last_sequence(domain, server) or 0 if isinstance(before, MariadbState) else 0
+            if server != source.get("server_id") and last > had:
+                yield f"{domain}-{server}-{had + 1}"
 
 
 def _first_start(obj: ObjectMetadata) -> int:

@@ -105,8 +105,8 @@ class FakeNode:
             Binlog("binlog.000002", 1017, False),
         ]
 
-    def find(self, timestamp: int | None, gtid: str | None) -> BinlogPosition:
-        return BinlogPosition("binlog.000002", 157, gtid or "u:5", timestamp or 1700003700, port=3306, user="repl")
+    def find(self, timestamp: float | None, gtid: str | None) -> BinlogPosition:
+        return BinlogPosition("binlog.000002", 157, gtid or "u:5", int(timestamp or 1700003700), port=3306, user="repl")
 
     def binlog(self, name: str, position: int) -> Iterator[bytes]:
         if name != "binlog.000001":

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import datetime
+import math
 import shlex
 from urllib.parse import quote, urlsplit
 
@@ -12,7 +13,7 @@ from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, output_option, printable, show, text, utc
 from kingbus_node.cli.times import parse_time
 
-_FIELDS = ("file", "position", "gtid", "time")
+_FIELDS = ("file", "position", "gtid", "time", "microseconds")
 
 
 @click.command()
@@ -31,34 +32,37 @@ _FIELDS = ("file", "position", "gtid", "time")
 def find(client: AdminClient, form: Format, when: str | None, until: str | None, gtid: str | None) -> None:
     """Find a transaction's binlog file and position, and print the mysqlbinlog command that shows its rows.
 
+    Times are those of the application's commits, as for kingbus restore --until.
     A time without a zone is in this machine's time zone. The output shows all times in UTC.
     """
     if (when is None) == (gtid is None):
         raise click.UsageError("give one of --time and --gtid")
-    since = None if when is None else int(parse_time(when, "--time"))
+    since = None if when is None else parse_time(when, "--time")
     end = None
     if until is not None:
         if since is None:
             raise click.UsageError("--until requires --time")
-        end = int(parse_time(until, "--until", since))
+        end = parse_time(until, "--until", since)
         if end <= since:
-            raise click.BadParameter(f"{utc(end)} is not after {utc(since)}", param_hint="--until")
-    query = f"gtid={quote(gtid or '', safe='')}" if since is None else f"time={since}"
+            raise click.BadParameter(f"{_exact_utc(end)} is not after {_exact_utc(since)}", param_hint="--until")
+    query = f"gtid={quote(gtid or '', safe='')}" if since is None else _time_query(since)
     response = client.get(f"/v1/binlogs/find?{query}", COMMAND_TIMEOUT)
-    first = field(response, "time")
-    if end is not None and isinstance(first, int) and first >= end:
-        next_one = f"the next one is {text(field(response, 'gtid'))}, at {utc(first)}"
-        raise click.ClickException(f"there is no transaction from {utc(since)} until {utc(end)}: {next_one}")
+    first = _commit_time(response)
+    if end is not None and first is not None and first >= end:
+        next_one = f"the next one is {text(field(response, 'gtid'))}, at {_exact_utc(first)}"
+        raise click.ClickException(
+            f"there is no transaction from {_exact_utc(since)} until {_exact_utc(end)}: {next_one}"
+        )
 
     def report(found: object) -> Report:
         return Report().pairs(
             {
-                "Asked for": text(gtid) if since is None else utc(since),
-                **({} if end is None else {"Until": utc(end)}),
+                "Asked for": text(gtid) if since is None else _exact_utc(since),
+                **({} if end is None else {"Until": _exact_utc(end)}),
                 "File": text(field(found, "file")),
                 "Position": text(field(found, "position")),
                 "GTID": text(field(found, "gtid")),
-                "Time": utc(field(found, "time")),
+                "Time": _exact_utc(_commit_time(found)),
             }
         )
 
@@ -67,10 +71,30 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
         click.echo(f"\n{printable(_mysqlbinlog_command(response, urlsplit(client.url).hostname or '', end))}")
 
 
-def _mysqlbinlog_command(found: object, host: str, end: int | None) -> str:
+def _time_query(since: float) -> str:
+    seconds, microseconds = divmod(round(since * 1_000_000), 1_000_000)
+    return f"time={seconds}&microseconds={microseconds}"
+
+
+def _commit_time(found: object) -> float | None:
+    seconds, microseconds = field(found, "time"), field(found, "microseconds")
+    if not isinstance(seconds, int):
+        return None
+    return seconds + (microseconds / 1e6 if isinstance(microseconds, int) else 0)
+
+
+def _exact_utc(when: float | None) -> str:
+    """Format a Unix time like `utc`, but with its fraction of a second, if any."""
+    if when is None or not when % 1:
+        return utc(when)
+    return f"{datetime.datetime.fromtimestamp(when, datetime.UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+
+
+def _mysqlbinlog_command(found: object, host: str, end: float | None) -> str:
     """Return the shell command that prints the rows from the found position on."""
     mariadb, plain = field(found, "mariadb") is True, field(found, "tls") is not True
-    stop = [] if end is None else [f"--stop-datetime={datetime.datetime.fromtimestamp(end)}"]  # in this machine's zone
+    # The tool takes whole seconds, in this machine's zone.
+    stop = [] if end is None else [f"--stop-datetime={datetime.datetime.fromtimestamp(math.ceil(end))}"]
     words = [
         "mariadb-binlog" if mariadb else "mysqlbinlog",
         "--read-from-remote-server",
