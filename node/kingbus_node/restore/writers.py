@@ -1,0 +1,95 @@
+"""Finds the server ids that a restored server must not have: a replica drops the events that carry its own."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+
+import numpy as np
+
+from kingbus_node.archive.bucket import ColdObjectError
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import ObjectError, headers_in
+from kingbus_node.binlog.gtid import GtidSet, format_uuid
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.scan import Events
+from kingbus_node.source.metadata import first_file_id
+from kingbus_node.store.entry import Flag, Kind, decode
+from kingbus_node.store.state import KEY_SOURCE, LogState
+
+
+def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -> set[int]:
+    """Return the ids of every source and writer up to the log's `state`, and `own_id`, with which Kingbus serves.
+
+    Unreadable objects are left out, as no server can get them. So is a MySQL server's former id, if it was never a
+    source under it: the dump itself refuses that one. Raises BucketError.
+    """
+    ids, uuids = {own_id}, set()
+    for earlier in _one_state_per_source(catalog, state):
+        source = earlier.metadata.get(KEY_SOURCE)
+        if isinstance(source, dict) and isinstance(number := source.get("server_id"), int):
+            ids.add(number)
+            uuids.add(source.get("server_uuid"))
+    if isinstance(state.executed, MariadbState):
+        return ids | {gtid.server for gtid in state.executed}
+    if not isinstance(state.executed, GtidSet):
+        return ids
+    # Only its events tell the id of a server that wrote through a source. Those in purged files cannot be served.
+    served = state.executed - state.purged if isinstance(state.purged, GtidSet) else state.executed
+    holders = set()
+    for uuid in {uuid for (uuid, _), _ in served.sources() if format_uuid(uuid) not in uuids}:
+        holders.add(_last_start_without(catalog, state.index, _has(served.only(uuid))))
+    for index in filter(None, holders):
+        ids |= _ids_in_object(catalog, index, state.index)
+    return ids
+
+
+def _has(gtids: GtidSet) -> Callable[[LogState], bool]:
+    return lambda state: isinstance(state.executed, GtidSet) and state.executed >= gtids
+
+
+def _is_from(file: int) -> Callable[[LogState], bool]:
+    return lambda state: first_file_id(state.metadata) >= file
+
+
+def _one_state_per_source(catalog: ArchiveCatalog, state: LogState) -> Iterator[LogState]:
+    """Yield `state`, and for each earlier source the initial state of its last object."""
+    found: LogState | None = state
+    while found is not None:
+        yield found
+        since = first_file_id(found.metadata)
+        index = _last_start_without(catalog, found.index, _is_from(since)) if since > 1 else None
+        found = None if index is None else _initial_state(catalog, index)
+
+
+def _last_start_without(catalog: ArchiveCatalog, end: int, holds: Callable[[LogState], bool]) -> int | None:
+    """Bisect the entries up to `end` for the last whose object starts before `holds` is true, or is unreadable."""
+
+    def is_later(index: int) -> bool:
+        state = _initial_state(catalog, index)
+        return state is not None and holds(state)
+
+    return bisect_left(range(1, end + 1), True, key=is_later) or None
+
+
+def _initial_state(catalog: ArchiveCatalog, index: int) -> LogState | None:
+    """Return the state before the object that holds entry `index`; None if that is missing or unreadable."""
+    with suppress(ObjectError, ColdObjectError):
+        if (obj := catalog.lookup(index)) is not None:
+            return LogState.from_json(obj.snapshot)
+    return None
+
+
+def _ids_in_object(catalog: ArchiveCatalog, index: int, end: int) -> set[int]:
+    """Return the server ids of the transactions that start, up to entry `end`, in the object that holds `index`."""
+    ids: set[int] = set()
+    with suppress(ObjectError, ColdObjectError):
+        if (found := catalog.entries(index)) is not None:
+            (obj, entries), at = found, 0
+            for header in headers_in(entries):
+                if header.kind == Kind.DATA and header.flags & Flag.FIRST and header.index <= min(end, obj.last):
+                    entry, _ = decode(entries, at)
+                    ids.update(np.unique(Events.gather(entry.payload, entry.packets).server_id).tolist())
+                at += header.size
+    return ids
