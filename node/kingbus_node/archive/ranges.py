@@ -19,13 +19,14 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.state import (
     KEY_ACCEPTED_PURGED,
     KEY_ARCHIVE_GAP,
+    KEY_IMPORTS,
     KEY_RESET,
     KEY_SOURCE,
     KEY_UNLOGGED,
     LogState,
 )
 
-_BREAK_KEYS: Final = (KEY_RESET, KEY_ACCEPTED_PURGED, KEY_SOURCE, KEY_UNLOGGED)
+_BREAK_KEYS: Final = (KEY_RESET, KEY_ACCEPTED_PURGED, KEY_SOURCE, KEY_UNLOGGED, KEY_IMPORTS)
 """The cluster metadata of which every break changes at least one."""
 
 

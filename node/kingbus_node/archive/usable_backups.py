@@ -81,6 +81,7 @@ def covers(listed: ListedBackup, target: LogState) -> bool:
         last_reset_file(target) == last_reset_file(since.state)
         and _includes(until.state, target.executed)
         and _includes(target, listed.backup.at_most)
+        and _has_imports(listed.backup.at_least, target)
     )
 
 
@@ -98,7 +99,8 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
     else:  # MySQL's GTIDs are unique in the world, MariaDB's are not
         candidates = list(ranges) if isinstance(least, GtidSet) and least else []
     for item in reversed(candidates):
-        if _has_reached(least, item.since.state) and _includes(item.until.state, most):
+        start = item.since.state
+        if _has_reached(least, start) and _has_imports(least, start) and _includes(item.until.state, most):
             return ListedBackup(backup.id, backup, BackupState.USABLE, range=item)
     if not is_own:
         return unusable(BackupState.OTHER_ARCHIVE, f"it belongs to the archive {backup.archive}")
@@ -123,6 +125,11 @@ def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
 
 def _includes(state: LogState, gtids: ExecutedSet | None) -> bool:
     return gtids is None or not gtids_beyond(state, gtids)
+
+
+def _has_imports(gtids: ExecutedSet, state: LogState) -> bool:
+    """Return whether a server with `gtids` has what the source had gained without a binlog at `state`."""
+    return not isinstance(gtids, GtidSet) or gtids >= unlogged_gtids(state)
 
 
 def _has_reached(gtids: ExecutedSet, state: LogState) -> bool:

@@ -7,7 +7,7 @@ files and positions) must equal the result of all entries before it. This detect
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import NamedTuple
 
@@ -16,9 +16,11 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.source.imports import import_recorded_by
+from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
 from kingbus_node.store.errors import InvalidEntryError
-from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SETTINGS, KEY_SOURCE, LogState
+from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SETTINGS, KEY_SOURCE, KEY_UNLOGGED, LogState
 from kingbus_node.util.crc import crc32
 
 
@@ -122,6 +124,8 @@ def _describe_break(meta: Meta) -> str:
     causes = ["a source switch skipped transactions that the new source had purged"] if key else []
     if abandoned:
         causes.append(f"a forced source switch gave up {abandoned}, which the new source does not have")
+    if (imported := import_recorded_by(meta.json or {})) is not None:
+        causes.append(str(imported))
     return ", and ".join(causes)
 
 
@@ -133,7 +137,9 @@ class Point(NamedTuple):
 
     @property
     def executed(self) -> ExecutedSet | None:
-        return self.state.executed
+        """The GTIDs that the source had at this point, logged or not."""
+        executed = self.state.executed
+        return executed | unlogged_gtids(self.state) if isinstance(executed, GtidSet) else executed
 
     def __str__(self) -> str:
         return f"{str(self.executed or '') or 'no transaction'} ({format_time(self.at)})"
@@ -191,11 +197,14 @@ class Verification:
             obj, entries = found
             if before is None and until is not None:
                 yield _describe_missing(until, Point(LogState.from_json(obj.snapshot), arrival_time(obj, obj.first)))
-            for index, breaks in _boundaries(obj, entries):
-                if breaks:
-                    yield from self._end_range(since, _point_before(obj, entries, index))
-                    yield f"Break: at {format_time(arrival_time(obj, index))} {breaks}"
-                since = None if breaks else since or _point_before(obj, entries, index)
+            for index, meta in _boundaries(obj, entries):
+                if meta is None:
+                    since = since or _point_before(obj, entries, index)
+                    continue
+                end, start = _around_break(since, _point_before(obj, entries, index), meta)
+                yield from self._end_range(since, end)
+                yield f"Break: at {format_time(arrival_time(obj, index))} {_describe_break(meta)}"
+                since = start
             events = [h.index for h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
             if events or before is None or until is None:
                 until = Point(state, arrival_time(obj, max(events, default=obj.first)))
@@ -225,17 +234,35 @@ def arrival_time(obj: ObjectMetadata, index: int) -> int:
     return next((at for last, at in obj.times if last >= index and at), 0)
 
 
-def _boundaries(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, str]]:
-    """Yield (index, '') where a binlog file starts, and (index, description) where a restorable range ends."""
+def _boundaries(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, Meta | None]]:
+    """Yield (index, None) where a binlog file starts, and (index, the entry's meta) where a restorable range ends."""
     at = HEADER_SIZE
     for header in headers_in(entries):
         if header.index > obj.last:
             return
         if header.kind == Kind.DATA and header.flags & Flag.FILE_START:
-            yield header.index, ""
-        elif header.kind == Kind.STATE and (text := _describe_break(Meta.decode(entries[at : at + header.meta_len]))):
-            yield header.index, text
+            yield header.index, None
+        elif header.kind == Kind.STATE and _describe_break(meta := Meta.decode(entries[at : at + header.meta_len])):
+            yield header.index, meta
         at += header.size
+
+
+def _around_break(since: Point | None, before: Point, meta: Meta) -> tuple[Point | None, Point | None]:
+    """Return the end of the range that a break ends, and the start of the next one unless that needs a new file.
+    `before` is the point before the entry that records the break. An import happened a little earlier than that.
+    """
+    imported = import_recorded_by(meta.json or {})
+    if imported is None or since is None or not isinstance(first := since.state.executed, GtidSet):
+        return before, None
+    assert isinstance(before.state.executed, GtidSet)
+    executed, at = imported.since if imported.since.at else (before.state.executed, before.at)
+
+    def point(unlogged: GtidSet, at: int) -> Point:
+        metadata = before.state.metadata | {KEY_UNLOGGED: str(unlogged)}
+        return Point(replace(before.state, executed=executed | first, metadata=metadata), at)
+
+    end = point(imported.before | unlogged_gtids(before.state), max(at, since.at))
+    return end if executed >= first else None, point(imported.after, before.at)
 
 
 def _point_before(obj: ObjectMetadata, entries: bytes, index: int) -> Point:

@@ -36,6 +36,7 @@ from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
+from kingbus_node.ingest.unlogged import UnloggedRecorder
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     ConsensusError,
@@ -61,7 +62,7 @@ from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Json, Kind
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, KEY_SETTINGS, KEY_UNLOGGED
+from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, KEY_SETTINGS
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
@@ -136,7 +137,7 @@ class IngestManager:
         self._totals = _Totals()
         self._reader_term: LeaderTerm | None = None  # the leader term that `_reader` belongs to
         self._reader: SourceReader | None = None
-        self._probe: tuple[LeaderTerm, SourceProbe] | None = None  # the probe connection of the running reader
+        self._probe: tuple[UnloggedRecorder, SourceProbe] | None = None  # those of the running reader
         self._thread = threading.Thread(target=self._run, name="ingest", daemon=True)
 
     def start(self) -> None:
@@ -263,26 +264,11 @@ class IngestManager:
         """Answer a query of `serve.dump.replica_ahead.SourceQueries` with the log index to wait for: ``level`` to catch
         up with the source, ``untold`` to record its unlogged GTIDs. Return None on a timeout or without a reader.
         """
-        running, deadline = self._probe, time.monotonic() + seconds
+        running = self._probe
         if running is None:
             return None
-        leader_term, probe = running
-        if query == "level":
-            return probe.source_catch_up_index(seconds)
-        unlogged = probe.unlogged_changes(seconds)
-        if unlogged is None:
-            return None
-
-        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
-            return {} if metadata.get(KEY_UNLOGGED) == (unlogged or None) else {KEY_UNLOGGED: unlogged or None}
-
-        if not change(self._log.state.metadata):
-            return 0
-        try:
-            return self.metadata.update(leader_term, change, deadline) or 0
-        except ConsensusError as error:
-            logger.debug("cannot record the source's unlogged GTIDs: %s", error)
-            return None
+        recorder, probe = running
+        return probe.source_catch_up_index(seconds) if query == "level" else recorder.record(seconds)
 
     def source_clock(self, seconds: float) -> float | None:
         running = self._probe
@@ -393,7 +379,8 @@ class IngestManager:
             return self._restart
         settings = effective_settings(self._config, metadata)
         identity = ReplicaIdentity(settings.server_id, uuid, port=self._config.serve.listen.port)
-        poll = SourcePoll(settings, lambda: self._log.state.metadata, partial(self.metadata.update, leader_term))
+        propose = partial(self.metadata.update, leader_term)
+        poll = SourcePoll(settings, lambda: self._log.state.metadata, propose)
         reader = SourceReader(
             settings,
             self._log,
@@ -406,17 +393,18 @@ class IngestManager:
             on_connect=poll.poll_now,
         )
         probe = SourceProbe(settings, reader, self._log)
+        recorder = UnloggedRecorder(self._log, probe, propose)
         with self._changed:
             if self._reader is not None:
                 self._totals = self._totals.plus(self._reader)
             self._reader, self._reader_term = reader, leader_term
         try:
             reader.start()
-            poll.start(reader)
+            poll.start(reader, recorder.poll)
             with self._changed:
                 self._applied = not self._restart
                 self._changed.notify_all()
-            self._probe = leader_term, probe
+            self._probe = recorder, probe
             self._wait(leader_term)
         finally:
             self._probe = None

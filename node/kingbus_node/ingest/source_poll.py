@@ -1,4 +1,4 @@
-"""Polls the source for what its binlog stream does not show: changed system variables, and a reset of the binlog."""
+"""Polls the source for what its binlog stream does not show: changed variables, imports, and a binlog reset."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ from typing import Final
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.source.checks import IDENTITY_VARIABLES
 from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
-from kingbus_node.source.errors import Refused, SourceError
-from kingbus_node.source.history import binlog_end, reaches
+from kingbus_node.source.errors import Refused
+from kingbus_node.source.history import binlog_end, check_identity, reaches
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
 from kingbus_node.store.entry import Json
@@ -70,8 +69,8 @@ class SourcePoll:
         self._detector = ChangeDetector()
         self._latest: SourceVariables | None = None
 
-    def start(self, reader: SourceReader) -> None:
-        threading.Thread(target=self._run, args=(reader,), name="source-poll", daemon=True).start()
+    def start(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
+        threading.Thread(target=self._run, args=(reader, find_imports), name="source-poll", daemon=True).start()
 
     def poll_now(self) -> None:
         """Poll at once. Called when the reader has connected, because the source may have been restarted."""
@@ -84,7 +83,7 @@ class SourcePoll:
         self._stop_signal.set()
         self._interrupter.stop()
 
-    def _run(self, reader: SourceReader) -> None:
+    def _run(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
         pause, failing = INTERVAL, False
         while self._sleep(pause):
             pause, current = INTERVAL, reader.status()
@@ -92,10 +91,13 @@ class SourcePoll:
                 continue
             try:
                 with self._connect(current) as connection:
-                    variables = self._read_variables(connection, current)
+                    check_identity(connection, str(current.identity))
+                    variables = self._read_variables(connection)
                     if _was_reset(connection, current):
                         logger.warning("the source's binlog ends before %s %s", current.file, current.position)
                         reader.reconnect()  # which compares the source with the log, and refuses it with the reason
+                    else:
+                        find_imports(connection)
                 self._store(str(current.identity), variables)
                 failing = False
             except ConsensusError as error:
@@ -127,11 +129,8 @@ class SourcePoll:
         finally:
             self._interrupter.close()
 
-    def _read_variables(self, connection: SourceConnection, status: SourceStatus) -> SourceVariables:
+    def _read_variables(self, connection: SourceConnection) -> SourceVariables:
         listing = list_globals(connection)
-        identities = [f"{kind}:{listing.get(name, '').lower()}" for kind, name in IDENTITY_VARIABLES.items()]
-        if status.identity not in identities:
-            raise SourceError(f"the server at {status.endpoint} is not the source {status.identity}")
         if self._detector.has_changed(listing) or self._latest is None:
             self._latest = None  # so that a failed read is repeated
             self._latest = read_variables(connection, listing)

@@ -8,7 +8,8 @@
    removes a domain from the state, and a server built from a backup never logs the domains that have been idle since.
 3. *Its current time.* A clock may be changed during a dump that lasts for weeks.
 
-It connects on first use (a replica starts a dump, or binlogs seem old enough to purge), and stays connected.
+It connects on first use (a replica starts a dump, a poll suspects an import, or binlogs seem old enough to purge), and
+stays connected.
 """
 
 from __future__ import annotations
@@ -136,7 +137,7 @@ class SourceProbe:
         return self._query_mysql_unlogged(status, deadline)
 
     def _query_mysql_unlogged(self, status: SourceStatus, deadline: float) -> str | None:
-        purged = self._query(status, _gtid_purged, deadline - time.monotonic())
+        purged = self._query(status, gtid_purged, deadline - time.monotonic())
         if purged is None:
             return None
         if self._not_in_log(purged) and self.source_catch_up_index(deadline - time.monotonic()) is None:
@@ -191,7 +192,7 @@ class SourceProbe:
         self._interrupter.close()
 
 
-def _gtid_purged(connection: SourceConnection) -> GtidSet:
+def gtid_purged(connection: SourceConnection) -> GtidSet:
     return GtidSet.parse(connection.query("SELECT @@GLOBAL.gtid_purged")[0][0] or "")
 
 

@@ -34,10 +34,11 @@ from kingbus_node.binlog.gtid import GtidSet, format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
-from kingbus_node.source.metadata import first_file_id
+from kingbus_node.source.imports import Import, imports_in
+from kingbus_node.source.metadata import first_file_id, unlogged_gtids
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Json, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SOURCE, LogState
+from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SOURCE, KEY_UNLOGGED, LogState
 from kingbus_node.util.crc import crc32
 
 _MAX_SKEW: Final = 60_000_000
@@ -467,6 +468,33 @@ class TargetResolver:
             transaction_count=len(found),
         )
         return StopPosition(entry.index, rest)
+
+
+def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[str, Json]:
+    """Return the metadata that makes a restore's log demand the GTIDs that the source may have imported by `target`.
+
+    `state` is the log's at the stop position, and `end` at the end of the archive. `state` alone would not do: an
+    import is recorded up to a poll later, and on an idle source the stop position can be long after the target time.
+    """
+    if not isinstance(executed := state.executed, GtidSet):
+        return {}
+
+    def is_after_target(change: Import) -> bool:
+        if target.timestamp is not None:
+            return target.timestamp <= change.since.at * 1000
+        if target.before:
+            return parse_single_gtid(Flavor.MYSQL, target.gtid)[1](change.since.executed)
+        return bool(target.gtid) and change.since.executed >= executed
+
+    unlogged, known, latest = unlogged_gtids(state), imports_in(state.metadata), GtidSet()
+    for change in [*known, *(change for change in imports_in(end.metadata) if change not in known)]:
+        if change.history != state.metadata.get(KEY_RESET):
+            continue
+        if not is_after_target(change):
+            unlogged, latest = unlogged - (change.before - change.after), change.after
+        elif change in known:
+            unlogged -= change.after - change.before
+    return {KEY_UNLOGGED: str((unlogged | latest) - executed) or None}
 
 
 def _source_of(obj: ObjectMetadata) -> int:

@@ -42,6 +42,7 @@ KEY_ACCEPTED_PURGED = "accepted_purged"
 KEY_RESET = "anew"
 KEY_DISCARDED = "given_up"  # MySQL GTIDs that a log reset discarded
 KEY_UNLOGGED = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.unlogged_changes`
+KEY_IMPORTS = "imports"  # when those of a MySQL source changed: see `source.imports`
 # {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
 # at which another history was found. Nothing is ever stored at that URL again.
 KEY_ARCHIVE = "archive"
