@@ -115,13 +115,14 @@ _ABANDONED_CHECK: Final = """
     END IF;"""
 
 
-def restore_script(restore: Restore, host: str, port: int, user: str, password: str) -> str:
+def restore_script(restore: Restore, host: str, port: int, user: str, password: str, own_id: int = 0) -> str:
     """Return the SQL script that replays the restore on a server, up to the target. Call this before `restore` starts
     serving. Raises StoreError.
     """
     state = restore.state
     end, source = state.executed, state.metadata.get(KEY_SOURCE)
     ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
+    ids.add(str(own_id))
     common = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
     common |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
     if not isinstance(end, MariadbState):
