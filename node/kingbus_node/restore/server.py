@@ -15,14 +15,15 @@ from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
 from kingbus_node.archive.verify import arrival_time, format_time, last_reset_file, replay
-from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.restore.script import restore_script
@@ -45,6 +46,18 @@ _MAX_LAG: Final = 10_000
 """The delay in milliseconds between an event and its arrival, above which `describe_end` reports both times."""
 
 
+class NotArchivedError(RestoreError):
+    """A target after the archive's end. The cluster may still upload it."""
+
+
+class ReplicationAccount(NamedTuple):
+    """A login to a restore's listener, and the file or directory that has it."""
+
+    user: str
+    password: str
+    users_file: Path
+
+
 class Restore:
     """A log that ends at the restore target, and the processes that serve it. Call `close` once."""
 
@@ -52,7 +65,7 @@ class Restore:
         """Find `target` in the archive, and build the log that ends there in `directory`, which is emptied first.
         `cache` limits the bytes of downloaded objects. Raises RestoreError, StoreError or OSError.
         """
-        self._catalog = catalog
+        self.catalog = catalog
         self._directory = directory
         shutil.rmtree(directory, ignore_errors=True)
         (directory / "log").mkdir(parents=True)
@@ -87,13 +100,17 @@ class Restore:
         """Return the time at which the restored log ends, as text: when its last entry reached the cluster, and also
         when the source wrote it if that was much earlier. Raises StoreError.
         """
-        obj = self._catalog.lookup(self.last)
+        obj = self.catalog.lookup(self.last)
         arrived, written = 0 if obj is None else arrival_time(obj, self.last), 1000 * self.state.timestamp
         return (
             format_time(arrived)
             if arrived - written < _MAX_LAG
             else f"{format_time(written)} (received by the cluster at {format_time(arrived)})"
         )
+
+    def open_reader(self) -> contextlib.closing[LogReader]:
+        """Return a reader of the served log, which fetches from the archive as it goes."""
+        return contextlib.closing(LogReader(self._log.directory, remote=self._cache))
 
     def readers(self) -> list[ReplicaReport]:
         supervisor = self._supervisor
@@ -117,7 +134,7 @@ class Restore:
             return before if isinstance(before, MariadbState) and before.newest(last.domain) == last else None
 
         assert isinstance(self.state.executed, MariadbState)
-        with contextlib.closing(LogReader(self._log.directory, remote=self._cache)) as reader:
+        with self.open_reader() as reader:
             files = [*reader.files()]
             for last in self.state.executed.position().values():
                 if newest := without(last, files[-1]):
@@ -132,7 +149,7 @@ class Restore:
 
         assert isinstance(self.state.executed, MariadbState)
         known = self.state.executed.position()
-        with contextlib.closing(LogReader(self._log.directory, remote=self._cache)) as reader:
+        with self.open_reader() as reader:
             for domain in known if len(known) > 1 else ():
                 try:
                     index = reader.first_entry_where(partial(has, domain))
@@ -186,9 +203,14 @@ class Restore:
                 raise
         if state.flavor is None:
             raise RestoreError("the archive holds no binlog yet")
-        self.end = TargetResolver(self._catalog, state.flavor, newest.last, last_reset_file(state)).find(target)
+        try:
+            self.end = TargetResolver(self.catalog, state.flavor, newest.last, last_reset_file(state)).find(target)
+        except RestoreError as error:
+            if _is_after(target, state):
+                raise NotArchivedError(str(error)) from error
+            raise
         index, rest = self.end or (state.visible_index + 1, None)
-        found = self._catalog.entries(index if rest is not None else index - 1)
+        found = self.catalog.entries(index if rest is not None else index - 1)
         if found is None:
             raise RestoreError(
                 "the binlogs just before the target are not in the archive: run `kingbus archive verify`"
@@ -208,7 +230,7 @@ class Restore:
         return log
 
     def _state_after(self, obj: ObjectMetadata) -> LogState:
-        found = self._catalog.entries(obj.first)
+        found = self.catalog.entries(obj.first)
         state, problem = (None, f"the object with entry {obj.first} is gone") if found is None else replay(*found)
         if state is None:
             raise ObjectError(problem)
@@ -222,7 +244,7 @@ class Restore:
 
         def before(index: int, _: int) -> Iterator[FileInfo]:
             try:
-                yield from self._catalog.files_before(index, first)
+                yield from self.catalog.files_before(index, first)
             except ColdObjectError as cold:
                 self.cold = cold
             except ObjectError:
@@ -247,37 +269,56 @@ class Restore:
 def start_serving(
     restore: Restore, serve: ServeSettings, address: Address, directory: Path, *, one_time_user: bool
 ) -> str:
-    """Start serving `restore`, and return the SQL script that replays it on a server. Use the node's users and
-    certificate if they are readable here.
+    """Start serving `restore`, and return the SQL script that replays it on a server. Use the node's users if they are
+    readable here.
     """
-    users, password = serve.users_file, "…"
-    user = None if one_time_user else replication_user(users)
-    if user is None:
-        users, user, password = directory / "users", "restore", secrets.token_hex(16)
-        users.mkdir()
-        (users / user).write_text(password)
-    tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
-    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = restore_script(restore, host, address.port, user, password)
-    restore.serve(
-        ServeOptions(
-            log_dir=directory,
-            keys_dir=directory / "keys",
-            users_file=users,
-            host=address.host,
-            port=address.port,
-            workers=1,
-            server_id=serve.server_id,
-            version=serve.advertised_version,
-            tls_certificate=serve.tls.cert if tls else None,
-            tls_key=serve.tls.key if tls else None,
-            # the node's users may need a client certificate
-            tls_ca=serve.tls.ca if users == serve.users_file else None,
-            tls_require=serve.tls.require,
-            log_level="warning",
-        )
+    user = None if one_time_user else replication_user(serve.users_file)
+    account = (
+        one_time_account(directory, "restore") if user is None else ReplicationAccount(user, "…", serve.users_file)
     )
+    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
+    text = restore_script(restore, host, address.port, account.user, account.password)
+    restore.serve(serve_options(serve, address, directory, account))
     return text
+
+
+def one_time_account(directory: Path, user: str) -> ReplicationAccount:
+    """Create an account with a random password in `directory`."""
+    account = ReplicationAccount(user, secrets.token_hex(16), directory / "users")
+    account.users_file.mkdir()
+    (account.users_file / user).write_text(account.password)
+    return account
+
+
+def serve_options(serve: ServeSettings, address: Address, directory: Path, account: ReplicationAccount) -> ServeOptions:
+    """Return the options for `Restore.serve`. They have the node's certificate if it is readable here."""
+    tls = all(file is not None and os.access(file, os.R_OK) for file in (serve.tls.cert, serve.tls.key))
+    return ServeOptions(
+        log_dir=directory,
+        keys_dir=directory / "keys",
+        users_file=account.users_file,
+        host=address.host,
+        port=address.port,
+        workers=1,
+        server_id=serve.server_id,
+        version=serve.advertised_version,
+        tls_certificate=serve.tls.cert if tls else None,
+        tls_key=serve.tls.key if tls else None,
+        # the node's users may need a client certificate
+        tls_ca=serve.tls.ca if account.users_file == serve.users_file else None,
+        tls_require=serve.tls.require,
+        log_level="warning",
+    )
+
+
+def _is_after(target: RestoreTarget, end: LogState) -> bool:
+    """Return whether the target is a valid GTID that the archive lacks at its `end`."""
+    if end.flavor is None or end.executed is None:
+        return False
+    try:
+        return not parse_single_gtid(end.flavor, target.gtid)[1](end.executed)
+    except BinlogError:
+        return False
 
 
 def _is_lost(error: RetryLaterError) -> bool:

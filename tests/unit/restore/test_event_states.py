@@ -1,0 +1,45 @@
+"""The status that scheduled events had on the source, as read from its statements."""
+
+from __future__ import annotations
+
+import pytest
+
+from kingbus_node.restore.event_states import event_states
+from kingbus_node.restore.schema_changes import SchemaChange
+
+DAILY = "ON SCHEDULE EVERY 1 DAY"
+BEFORE = {("d", "on"): True, ("d", "off"): False}
+
+
+def states(*statements: str, before=BEFORE):
+    return event_states((SchemaChange("", "d", text) for text in statements), before)
+
+
+@pytest.mark.parametrize(
+    ("statements", "expected"),
+    [
+        ([f"CREATE DEFINER=`a`@`%` EVENT New {DAILY} DO SELECT 1"], {("d", "new"): True}),
+        ([f"create event `x``y`.`enable` {DAILY} disable do alter event z enable"], {("x`y", "enable"): False}),
+        ([f"CREATE EVENT e {DAILY} COMMENT 'DISABLE' /* DISABLE */ DO DO 1"], {("d", "e"): True}),
+        (
+            [f"/*!50106 CREATE*/ /*!50117 DEFINER=a@b*/ /*!50106 EVENT e {DAILY} DISABLE DO DO 1 */"],
+            {("d", "e"): False},
+        ),
+        ([f"CREATE EVENT e {DAILY} DISABLE ON SLAVE DO DO 1"], {("d", "e"): None}),
+        (["ALTER DEFINER = CURRENT_USER() EVENT off ENABLE"], {("d", "off"): True}),
+        (["ALTER EVENT off COMMENT 'x'", "ALTER EVENT `on` DO DO 2"], BEFORE),
+        (["ALTER EVENT off RENAME TO other.moved"], {("other", "moved"): False}),
+        ([f"CREATE EVENT IF NOT EXISTS off {DAILY} DO DO 1"], {("d", "off"): False}),
+        ([f"CREATE OR REPLACE EVENT off {DAILY} DO DO 1"], {("d", "off"): True}),
+        (["DROP DATABASE d", f"CREATE EVENT IF NOT EXISTS off {DAILY} DO DO 1"], {("d", "off"): True}),
+        (["ALTER EVENT off ENABLE", "DROP EVENT IF EXISTS off"], {}),
+        (["CREATE TABLE event (enable INT)", "ALTER TABLE event DISABLE KEYS"], {}),
+    ],
+)
+def test_statements_give_the_status(statements, expected) -> None:
+    assert states(*statements) == expected
+
+
+def test_status_is_unknown_if_it_depends_on_unknown_earlier_events() -> None:
+    found = states("ALTER EVENT a COMMENT 'x'", f"CREATE EVENT IF NOT EXISTS b {DAILY} DO DO 1", before=None)
+    assert found == {("d", "a"): None, ("d", "b"): None}
