@@ -54,7 +54,7 @@ class Backup:
     server_version: str
     gtids_before: str  # the backup has at least these; on MariaDB, a position
     gtids_after: str  # and at most these. For a dump, both are exactly the GTIDs of its snapshot
-    started: float  # Unix seconds
+    started: float  # Unix seconds; for a dump, when it had its snapshot
     finished: float
     archive: str  # the name of the archive at that time
     history: int  # `verify.last_reset_file` at that time: GTIDs can recur after a reset of the log

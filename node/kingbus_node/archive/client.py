@@ -44,9 +44,11 @@ class ArchiveState:
     objects: int = 0  # the number of archive objects
     bytes: int = 0  # their total size
     missing: int | None = None  # an entry that a reader requested and no object holds
-    earliest: int | None = None  # for this field and the next two, see `admin.views.ArchiveStatus`
+    earliest: int | None = None  # for this field and the next four, see `admin.views.ArchiveStatus`
     earliest_file: str = ""
     cold: bool = False
+    last_backup: float | None = None
+    last_backup_id: str = ""
 
 
 class ArchiveClient:

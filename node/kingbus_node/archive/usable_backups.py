@@ -40,6 +40,14 @@ class ListedBackup:
     problem: str = ""  # why it is not usable
     range: Range | None = None  # the binlogs that roll it forward, if it is usable
 
+    @property
+    def restorable(self) -> tuple[float, float] | None:
+        """The first and the last time that it can restore, in Unix seconds; None if it is not usable."""
+        if self.backup is None or self.range is None:
+            return None
+        since = self.backup.started if self.backup.kind is BackupKind.DUMP else self.backup.finished
+        return since, max(since, self.range.until.at / 1000)  # the source may have been idle since before the backup
+
 
 def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None) -> list[ListedBackup]:
     """Return all backups, oldest first. `ranges` saves the search for them. Raises StoreError, OSError."""
@@ -108,7 +116,7 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
     if end is None or _includes(end, most):
         return unusable(BackupState.NO_BINLOGS, "the binlogs that follow it are missing, or in cold storage")
     beyond = gtids_beyond(end, most)
-    if not _has_reached(most, end):
+    if has_diverged(most, end):
         return unusable(BackupState.DIVERGED, f"it has {beyond}, which the archive went on without")
     if candidates[-1] is not ranges[-1]:
         return unusable(BackupState.NO_BINLOGS, f"the log was reset before it had {beyond}")
@@ -121,6 +129,16 @@ def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
     if isinstance(gtids, GtidSet):
         return gtids - known - unlogged_gtids(state) if isinstance(known, GtidSet) else gtids
     return MariadbState(gtid for gtid in gtids if not (isinstance(known, MariadbState) and known.has(gtid)))
+
+
+def has_diverged(gtids: ExecutedSet, state: LogState) -> bool:
+    """Return whether a server with `gtids` and the log at `state` each have a transaction that the other lacks."""
+    beyond, known = gtids_beyond(state, gtids), state.executed
+    if isinstance(beyond, MariadbState) and isinstance(known, MariadbState):
+        for gtid in beyond:
+            if (last := known.newest(gtid.domain)) is not None and gtid.sequence <= last.sequence:
+                return True
+    return bool(beyond) and not _has_reached(gtids, state)
 
 
 def _includes(state: LogState, gtids: ExecutedSet | None) -> bool:

@@ -21,7 +21,8 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, Literal
 
-from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError
+from kingbus_node.archive.backups import Backup, BackupStore
+from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError, NoObjectError
 from kingbus_node.archive.cache import ArchiveCache
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.existing import archive_names
@@ -43,6 +44,7 @@ _IDLE_PAUSE: Final = 0.1
 _REPORT_INTERVAL: Final = 1.0
 _MAX_RETRY_PAUSE: Final = 10.0
 """Longest pause in seconds after an object store error, and so the longest that status lags behind a recovery."""
+_BACKUP_INTERVALS: Final = 6  # how often the leader lists the backups, in ``archive.interval``
 _MAX_FILES: Final = 100  # per response; each may cost a request to the store
 
 
@@ -84,6 +86,8 @@ class _UploadState:
     earliest: int | None = None
     earliest_file: str = ""
     cold: bool = False
+    last_backup: float | None = None
+    last_backup_id: str = ""
 
 
 class ArchiveWorker:
@@ -107,6 +111,7 @@ class ArchiveWorker:
         threading.Thread(target=self._upload_loop, name="upload", daemon=True).start()
         threading.Thread(target=self._report_loop, name="report", daemon=True).start()
         threading.Thread(target=self._check_loop, name="find-earliest", daemon=True).start()
+        threading.Thread(target=self._backup_loop, name="find-backup", daemon=True).start()
         try:
             while True:
                 received = self._control.receive()
@@ -259,6 +264,23 @@ class ArchiveWorker:
                 if cache is self._cache:  # else it was closed meanwhile
                     logger.exception("unexpected error while looking for the oldest archived binlog")
 
+    def _backup_loop(self) -> None:
+        """On the leader, find the newest backup of this archive. That takes one listing, and each manifest once."""
+        checked, due, manifests = self._upload_state, 0.0, dict[str, Backup]()
+        while True:
+            time.sleep(_REPORT_INTERVAL)
+            cache, state = self._cache, self._upload_state
+            if cache is None or not self._writes or (state is checked and time.monotonic() < due):
+                continue
+            checked, due = state, time.monotonic() + _BACKUP_INTERVALS * self._task.settings.interval
+            try:
+                newest = _newest_backup(cache.catalog, manifests)
+                state.last_backup, state.last_backup_id = (None, "") if newest is None else (newest.started, newest.id)
+            except (StoreError, OSError) as error:
+                logger.debug("cannot list the backups: %s", error)
+            except Exception:
+                logger.exception("unexpected error while looking for the newest backup")
+
     # Reports to the core process
 
     def _report_loop(self) -> None:
@@ -306,6 +328,20 @@ def _record_earliest(state: _UploadState, catalog: ArchiveCatalog, known: int | 
         start = None if index is None else file_start(catalog, index)
         state.earliest, state.earliest_file = (None, "") if start is None else (start.time, start.name)
     return index
+
+
+def _newest_backup(catalog: ArchiveCatalog, manifests: dict[str, Backup]) -> Backup | None:
+    """Return the newest readable backup of the archive. `manifests` is a cache by id, which this keeps up to date."""
+    store = BackupStore(catalog.bucket, catalog.keys)
+    ids = store.ids()
+    for gone in manifests.keys() - ids:
+        del manifests[gone]
+    for backup_id in reversed(ids):
+        with contextlib.suppress(ObjectError, NoObjectError, ColdObjectError):
+            backup = manifests[backup_id] = manifests.get(backup_id) or store.get(backup_id)
+            if any(part.name == backup.archive for part in catalog.parts):
+                return backup
+    return None
 
 
 def _warn_of_second_archive(catalog: ArchiveCatalog) -> None:

@@ -18,6 +18,7 @@ from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 _MODULES: Final = {
     "archive": "archive",
+    "backup": "backup",
     "binlogs": "binlogs.commands",
     "certs": "certs",
     "completion": "completion",

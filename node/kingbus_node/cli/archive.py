@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from itertools import chain
 from pathlib import Path
 
 import click
@@ -11,7 +12,7 @@ import click
 from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.output import Format, Report, field, output_option, seconds, show, size, text
+from kingbus_node.cli.output import Format, Report, field, output_option, printable, seconds, show, size, text
 
 
 @click.group()
@@ -35,6 +36,7 @@ def _report(response: object) -> Report:
             "Archive": text(field(response, "url")),
             "Oldest binlog": _format_earliest(response),
             "Recoverable": format_recoverable(response),
+            **backup_line(response),
             "Size": f"{size(field(response, 'bytes'))} in {text(field(response, 'parcels'))} objects",
             **({"Error": text(field(response, "trouble"))} if field(response, "trouble") else {}),
             **({"Gap": text(field(response, "hole"))} if field(response, "hole") else {}),
@@ -63,7 +65,16 @@ def format_recoverable(archived: object) -> str:
     return f"up to {_local_time(until)}, {ago:.0f} s ago"
 
 
-def _bucket_options(command: Callable[..., None]) -> Callable[..., None]:
+def backup_line(archived: object) -> dict[str, str]:
+    """Return the line about the newest backup; none if there is no backup."""
+    started = field(archived, "last_backup")
+    if not isinstance(started, int | float):
+        return {}
+    return {"Backup": f"{seconds(max(0.0, time.time() - started))} ago ({text(field(archived, 'last_backup_id'))})"}
+
+
+def bucket_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add ``--config`` and ``--archive``, which the command gets as ``path`` and ``name``."""
     command = click.option(
         "--archive", "name", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters."
     )(command)
@@ -71,23 +82,25 @@ def _bucket_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 @archive.command("verify")
-@_bucket_options
+@bucket_options
 @click.pass_context
 def verify(context: click.Context, path: Path, name: str | None) -> None:
     """Read the whole archive, and report what can be restored and what is missing or corrupt.
 
-    It needs no running cluster. It exits with 1 if anything is missing or corrupt. Objects in cold storage are listed
-    and skipped.
+    That includes the backups. It needs no running cluster. It exits with 1 if anything is missing or corrupt. Objects
+    in cold storage are listed and skipped.
     """
     with needs_node_extra():
         from kingbus_node.archive.verify import Verification
+        from kingbus_node.backup.verify import verify_backups
         from kingbus_node.config.loader import ConfigError, load_archive_config
         from kingbus_node.restore.select_archive import open_archive
         from kingbus_node.store.errors import StoreError
     check = Verification()
     try:
-        for line in check.run(open_archive(load_archive_config(path).archive, name)):
-            click.echo(line)
+        catalog = open_archive(load_archive_config(path).archive, name)
+        for line in chain(check.run(catalog), verify_backups(catalog, check)):
+            click.echo(printable(line, lines=True))
     except (ConfigError, StoreError, OSError) as error:
         raise click.ClickException(str(error)) from error
     problems = f"{check.problems or 'no'} problem{'' if check.problems == 1 else 's'}"

@@ -13,7 +13,7 @@ from rich.console import Console, RenderableType
 from rich.live import Live
 from rich.text import Text
 
-from kingbus_node.cli.archive import format_recoverable
+from kingbus_node.cli.archive import backup_line, format_recoverable
 from kingbus_node.cli.client import AdminClient, NoResponseError, with_client
 from kingbus_node.cli.cluster import MEMBER_COLUMNS, member_row
 from kingbus_node.cli.health import Health, break_first_line
@@ -149,6 +149,7 @@ def report(response: object) -> Report:
             **_protection_rows(field(response, "protected"), health),
             **_promotion_rows(field(response, "last_failover"), field(response, "later_promotion")),
             **({"Archive": format_recoverable(archived)} if (archived := field(response, "archive")) else {}),
+            **backup_line(archived),
             **_passthrough_rows(field(response, "query_connections")),
             **({"Not in effect": overruled} if overruled else {}),
             "Received": f"{field(source, 'file')}:{text(field(source, 'position'))}" if field(source, "file") else "-",

@@ -30,14 +30,14 @@ def cache_directory(environ: Mapping[str, str] = os.environ) -> Path:
     return Path(environ.get("KINGBUS_CACHE") or Path.home() / ".cache" / "kingbus").expanduser().resolve() / "tools"
 
 
-def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = ()) -> Path:
+def unpacked(name: str, packages: Sequence[str], bare: Sequence[str] = (), suite: str = SUITE) -> Path:
     """Return a cached root directory with `packages`, their dependencies and `bare`. Raises ToolMissing."""
-    root = cache_directory() / f"{name}-{SUITE}"
+    root = cache_directory() / f"{name}-{suite}"
     with locked(root.with_name(root.name + ".lock")):
         if not root.is_dir():
             new = root.with_name(root.name + ".new")
             try:
-                unpack(SUITE, packages, bare, new, lambda _text: None)
+                unpack(suite, packages, bare, new, lambda _text: None)
             except PackageError as error:
                 raise ToolMissing(f"expected Debian's package of {name}: {error}") from error
             for directory in ("bin", "lib", "lib64"):

@@ -1,0 +1,141 @@
+"""Takes a backup: streams a tool's output into the archive, and writes the manifest once the tool has succeeded."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupStore, new_backup_id
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.ranges import end_state
+from kingbus_node.archive.usable_backups import gtids_beyond, has_diverged
+from kingbus_node.archive.verify import last_reset_file
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.provision.dump import Dump
+from kingbus_node.provision.dump_source import DumpSource, inspect_dump_source, read_gtids
+from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.tool_output import ToolOutput
+from kingbus_node.store.errors import StoreError
+from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.util.addresses import Address
+
+
+class _Running(NamedTuple):
+    """A tool that has started, and the least and the most GTIDs that its output has. Call `after` at the end."""
+
+    chunks: Iterator[bytes]
+    before: ExecutedSet
+    after: Callable[[], ExecutedSet]
+
+
+def create_backup(
+    catalog: ArchiveCatalog, login: Login, address: Address, command: str | None, progress: Callable[[int], None]
+) -> Backup:
+    """Store a dump of a server, or else the output of the shell command `command`. `progress` gets the bytes read so
+    far. Raises ProvisionError, SourceError, StoreError or OSError, and then leaves no backup.
+    """
+    end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
+    with contextlib.closing(login.connect(address)) as connection:
+        server = inspect_dump_source(connection)
+        gtids = read_gtids(connection, server.flavor)
+        # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
+        written = gtids if isinstance(gtids, GtidSet) else connection.query("SELECT @@gtid_binlog_state")[0][0]
+    check_history(address, server, gtids, MariadbState.parse(written) if isinstance(written, str) else gtids, end)
+    store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
+    try:
+        with _dump(login, address) if command is None else _command(command, login, address, server) as tool:
+            started = time.time()
+            parts = store.write_parts(backup_id, _counted(tool.chunks, progress))
+            after = tool.after()
+        if not parts.bytes:
+            raise ProvisionError("the command wrote nothing: it must write the backup to its standard output")
+        backup = Backup(
+            id=backup_id,
+            kind=BackupKind.DUMP if command is None else BackupKind.COMMAND,
+            flavor=server.flavor,
+            server=str(address),
+            server_version=server.version,
+            gtids_before=tool.before.to_json(),
+            gtids_after=after.to_json(),
+            started=started,
+            finished=time.time(),
+            archive=catalog.parts[-1].name,
+            history=last_reset_file(end),
+            **parts._asdict(),
+        )
+        store.commit(backup)
+    except BaseException:
+        with contextlib.suppress(StoreError, OSError):  # the account may not be allowed to; `prune` then does it
+            store.delete(backup_id)
+        raise
+    return backup
+
+
+def check_history(
+    address: Address, server: DumpSource, gtids: ExecutedSet, written: ExecutedSet, end: LogState
+) -> None:
+    """Raise ProvisionError if the archive, which ends at `end`, will never reach a server's GTIDs. `written` has the
+    server's own transactions. A server that is only ahead passes: it may have been promoted a moment ago.
+    """
+    if server.flavor is not end.flavor:
+        raise ProvisionError(f"{address} runs {server.flavor}, but the archive has {end.flavor or 'no'} binlogs")
+    source = end.metadata.get(KEY_SOURCE)
+    key = "server_uuid" if isinstance(gtids, GtidSet) else "server_id"
+    source_identity = str(source.get(key) or "") if isinstance(source, dict) else ""
+    beyond = gtids_beyond(end, gtids)
+    errant = _written_by(gtids_beyond(end, written), server.identity) if server.identity != source_identity else None
+    if errant and server.is_replica:
+        raise ProvisionError(
+            f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
+            "would differ from the source. Use another server"
+        )
+    if has_diverged(gtids, end) and beyond != _written_by(beyond, source_identity):
+        raise ProvisionError(
+            f"{address} has {beyond}, which the archive went on without: it is not the source of this archive or one "
+            "of its replicas. Check --from and archive.url"
+        )
+    if not gtids and end.executed:
+        raise ProvisionError(f"{address} has no GTIDs, so it has none of this archive's transactions. Check --from")
+
+
+def _written_by(gtids: ExecutedSet, identity: str) -> ExecutedSet:
+    if isinstance(gtids, GtidSet):
+        return gtids.only(parse_uuid(identity)) if identity else GtidSet()
+    return MariadbState(gtid for gtid in gtids if str(gtid.server) == identity)
+
+
+@contextlib.contextmanager
+def _dump(login: Login, address: Address) -> Iterator[_Running]:
+    with Dump(login, address) as dump:
+        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: dump.gtids)
+
+
+@contextlib.contextmanager
+def _command(command: str, login: Login, address: Address, server: DumpSource) -> Iterator[_Running]:
+    def gtids() -> ExecutedSet:
+        with contextlib.closing(login.connect(address)) as connection:
+            return read_gtids(connection, server.flavor)
+
+    if (bash := shutil.which("bash")) is None:
+        raise ProvisionError("--command needs bash in PATH, to notice a failure in any stage of a pipeline")
+    before = gtids()
+    process = subprocess.Popen(
+        [bash, "-e", "-o", "pipefail", "-c", command], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, process_group=0
+    )
+    with ToolOutput("the command", process, group=True) as output:
+        yield _Running(output.chunks(PART_BYTES), before, gtids)
+
+
+def _counted(chunks: Iterator[bytes], progress: Callable[[int], None]) -> Iterator[bytes]:
+    total = 0
+    for chunk in chunks:
+        total += len(chunk)
+        progress(total)
+        yield chunk

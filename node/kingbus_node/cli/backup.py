@@ -1,0 +1,230 @@
+"""``kingbus backup``: stores, lists, fetches and deletes the backups in the archive. No running cluster is needed."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import asdict
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from kingbus_node.cli.archive import bucket_options
+from kingbus_node.cli.config_option import config_option
+from kingbus_node.cli.defaults_file_option import defaults_file_option
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.output import (
+    Format,
+    Report,
+    field,
+    items,
+    output_option,
+    print_result,
+    printable,
+    seconds,
+    show,
+    size,
+    text,
+    utc,
+)
+from kingbus_node.cli.spinner import waiting
+
+if TYPE_CHECKING:
+    from kingbus_node.archive.backups import Backup
+    from kingbus_node.archive.catalog import ArchiveCatalog
+    from kingbus_node.archive.usable_backups import ListedBackup
+
+
+@click.group()
+def backup() -> None:
+    """Store backups of a server in the archive, for point-in-time recovery."""
+
+
+@contextlib.contextmanager
+def _reporting_errors() -> Iterator[None]:
+    """Turn the expected errors into messages, and make SIGTERM clean up as Ctrl-C does."""
+    with needs_node_extra():
+        from kingbus_node.config.loader import ConfigError
+        from kingbus_node.provision.errors import ProvisionError
+        from kingbus_node.source.errors import SourceError
+        from kingbus_node.store.errors import StoreError
+
+        before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+        try:
+            yield
+        except (ConfigError, ProvisionError, SourceError, StoreError, OSError) as error:
+            raise click.ClickException(str(error)) from error
+        finally:
+            signal.signal(signal.SIGTERM, before)
+
+
+def _open_archive(path: Path, name: str | None) -> ArchiveCatalog:
+    from kingbus_node.config.loader import load_archive_config
+    from kingbus_node.restore.select_archive import open_archive
+
+    return open_archive(load_archive_config(path).archive, name)
+
+
+@backup.command()
+@click.option("--from", "server", required=True, metavar="HOST:PORT", help="The source, or better one of its replicas.")
+@click.option(
+    "--command",
+    metavar="COMMAND",
+    help="Store the standard output of this bash command instead of a dump: a backup of the same server by any tool.",
+)
+@defaults_file_option
+@bucket_options
+@output_option
+def create(
+    server: str, command: str | None, defaults_file: Path | None, path: Path, name: str | None, form: Format
+) -> None:
+    """Dump a server into the archive, with mysqldump or mariadb-dump from PATH.
+
+    Commits wait for a moment while the dump starts. The backup counts only if the tool exits with 0, and if the dump
+    matches its GTIDs: DDL or a write to a table outside InnoDB during the dump makes the command fail.
+    """
+    with _reporting_errors():
+        from kingbus_node.backup.create import create_backup
+        from kingbus_node.provision.login import Login
+        from kingbus_node.util.addresses import Address
+
+        try:
+            address = Address.parse(server, 3306)
+        except ValueError as error:
+            raise click.BadParameter(str(error), param_hint="--from") from error
+        login, catalog = Login.read(defaults_file), _open_archive(path, name)
+        with waiting(f"Backing up {address}") as update:
+            made = create_backup(
+                catalog, login, address, command, lambda done: update(f"Backing up {address}: {size(done)}")
+            )
+    message = (
+        f"Created backup {made.id} of {address} in {seconds(made.finished - made.started)}: {size(made.bytes)}, "
+        f"{size(made.stored_bytes)} in the archive, at {made.gtids_after or 'no transaction'}"
+    )
+    print_result(_manifest(made), form, printable(message))
+
+
+@backup.command("list")
+@bucket_options
+@output_option
+def list_(path: Path, name: str | None, form: Format) -> None:
+    """List the backups, and the times that each can restore with the archived binlogs.
+
+    It checks that no object is missing. `kingbus archive verify` also reads them all.
+    """
+    with _reporting_errors():
+        from kingbus_node.archive.usable_backups import list_backups
+
+        listed = list_backups(_open_archive(path, name))
+    show({"backups": [_describe(item) for item in listed]}, form, _report)
+
+
+def _manifest(made: Backup) -> dict[str, object]:
+    return {**asdict(made), "kind": made.kind.value, "flavor": made.flavor.value}
+
+
+def _describe(listed: ListedBackup) -> dict[str, object]:
+    since, until = listed.restorable or (None, None)
+    return {
+        **({"id": listed.id} if listed.backup is None else _manifest(listed.backup)),
+        "state": listed.state.value,
+        "problem": listed.problem or None,
+        "restorable_from": since,
+        "restorable_until": until,
+        "restorable_gtids": None if listed.range is None else str(listed.range.until.executed),
+    }
+
+
+def _report(response: object) -> Report:
+    def row(item: object) -> list[str]:
+        times = f"{utc(field(item, 'restorable_from'))} to {utc(field(item, 'restorable_until'))}"
+        named = [text(field(item, key)) for key in ("id", "kind", "server")]
+        return [
+            *named,
+            size(field(item, "stored_bytes")),
+            text(field(item, "state")),
+            text(field(item, "problem") or times),
+        ]
+
+    if not (rows := [row(item) for item in items(field(response, "backups"))]):
+        return Report().pairs({"Backups": "none: take one with `kingbus backup create`"})
+    return Report().table(("id", "kind", "host", "size", "state", "restores"), rows)
+
+
+@backup.command()
+@click.argument("backup_id", metavar="ID")
+@click.option(
+    "--file",
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="Write to this new file, which appears only once it is whole, instead of the standard output.",
+)
+@config_option("A node's configuration file, for its archive settings.")
+def fetch(backup_id: str, file: Path | None, path: Path) -> None:
+    """Write out a backup as its tool produced it.
+
+    It exits with 1 at the first damaged or missing part, so use `set -o pipefail` in a pipeline.
+    """
+    if file is None and sys.stdout.isatty():
+        raise click.UsageError("a backup does not belong on a terminal: redirect the output, or use --file")
+    if file is not None and os.path.lexists(file):
+        raise click.UsageError(f"{file} already exists: --file needs the name of a new file")
+    with _reporting_errors():
+        from kingbus_node.archive.backups import BackupStore
+        from kingbus_node.archive.bucket import Bucket
+        from kingbus_node.archive.format import Keys
+        from kingbus_node.config.loader import load_archive_config
+
+        settings = load_archive_config(path).archive  # a backup is of use even if the binlogs are unreadable
+        if settings.url is None:
+            raise click.ClickException(f"{path} does not set archive.url")
+        store = BackupStore(Bucket(settings), Keys.read(settings.encryption.key_file))
+        chunks = store.read(store.get(backup_id))
+        if file is None:
+            sys.stdout.buffer.writelines(chunks)
+            sys.stdout.buffer.flush()
+        else:
+            _write_whole(file, chunks)
+
+
+def _write_whole(path: Path, chunks: Iterable[bytes]) -> None:
+    """Create a file that only its owner can read, under its name only once it is whole. Raises OSError."""
+    with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}.", suffix=".partial") as file:
+        file.writelines(chunks)
+        file.flush()
+        os.fsync(file.fileno())
+        path.hardlink_to(file.name)
+
+
+@backup.command()
+@click.option("--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep.")
+@click.option("--dry-run", is_flag=True, help="Print what would be deleted, and delete nothing.")
+@bucket_options
+def prune(keep: int, dry_run: bool, path: Path, name: str | None) -> None:
+    """Delete all but the newest backups, and never the last usable one.
+
+    It also deletes what killed runs of `create` left more than a day ago. It deletes no binlogs.
+    """
+    with _reporting_errors():
+        from kingbus_node.archive.backups import BackupStore
+        from kingbus_node.archive.usable_backups import BackupState, list_backups
+        from kingbus_node.backup.prune import abandoned_backups, surplus_backups
+
+        catalog = _open_archive(path, name)
+        store, listed = BackupStore(catalog.bucket, catalog.keys), list_backups(catalog)
+        surplus = [item.id for item in surplus_backups(listed, keep)]
+        abandoned = abandoned_backups(store.stored_parts(), store.ids(), time.time())
+        for what, ids in (("backup", surplus), ("the unfinished backup", abandoned)):
+            for backup_id in ids:
+                if not dry_run:
+                    store.delete(backup_id)
+                click.echo(f"{'Would delete' if dry_run else 'Deleted'} {what} {backup_id}")
+    usable = sum(item.state is BackupState.USABLE and item.id not in surplus for item in listed)
+    advice = "" if usable else " Nothing is pruned until one is usable: see `kingbus backup list`."
+    click.echo(f"Backups kept: {len(listed) - len(surplus)}, usable: {usable}.{advice}")

@@ -1,0 +1,80 @@
+"""The standard output of a backup tool, which counts only if the tool ends well."""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import selectors
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from typing import Final, Self
+
+from kingbus_node.provision.errors import ProvisionError
+
+_PIPE_BYTES: Final = 1 << 20  # the most that Linux allows by default; the tool then rarely waits for its reader
+_MAX_HEAD: Final = 8 << 20
+
+
+class ToolOutput:
+    """A running tool whose standard output is a pipe. As a context manager, it kills the tool if it still runs."""
+
+    def __init__(self, name: str, process: subprocess.Popen[bytes], *, group: bool = False) -> None:
+        """`name` is for messages. With `group`, the process leads a process group, all of which is killed."""
+        assert process.stdout is not None
+        self._name = name
+        self._process = process
+        self._group = group
+        self._pipe = process.stdout
+        self._head = b""
+        with contextlib.suppress(OSError):
+            fcntl.fcntl(self._pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        if self._group and self._process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self._process.pid, signal.SIGKILL)
+        self._process.kill()
+        self._process.wait()
+        self._pipe.close()
+
+    def peek(self, marker: bytes, seconds: float) -> bytes:
+        """Return the output up to at least `marker`, without consuming it. Raises ProvisionError."""
+        deadline = time.monotonic() + seconds
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._pipe, selectors.EVENT_READ)
+            while marker not in self._head:
+                if not selector.select(deadline - time.monotonic()):
+                    raise ProvisionError(f"{self._name} did not begin its work within {seconds:.0f} s. Try again")
+                data = os.read(self._pipe.fileno(), _PIPE_BYTES)
+                if not data:
+                    self._check_exit()
+                if not data or len(self._head) > _MAX_HEAD:
+                    raise ProvisionError(f"{self._name} wrote no dump. Is it the server's own program?")
+                self._head += data
+        return self._head
+
+    def chunks(self, size: int) -> Iterator[bytes]:
+        """Yield the output in chunks of `size` bytes, and a shorter last one. Raises ProvisionError at the end if the
+        tool failed.
+        """
+        while True:
+            chunk, self._head = self._head[:size], self._head[size:]
+            if not (chunk := chunk + self._pipe.read(size - len(chunk))):
+                break
+            yield chunk
+        self._check_exit()
+
+    def _check_exit(self) -> None:
+        code = self._process.wait()
+        if code:
+            how = f"exited with {code}" if code > 0 else f"was killed by signal {-code}"
+            raise ProvisionError(f"{self._name} {how}: see its messages above")

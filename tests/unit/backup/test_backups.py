@@ -1,0 +1,238 @@
+"""Stored backups: their integrity, which of them can be rolled forward, and which are pruned."""
+
+from __future__ import annotations
+
+import json
+import os
+import random
+import time
+from contextlib import ExitStack
+from dataclasses import asdict
+from itertools import count
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from unit.restore.histories import SOURCE_UUID, archived, gtids_up_to
+
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, new_backup_id
+from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import Keys
+from kingbus_node.archive.ranges import end_state, restorable_ranges
+from kingbus_node.archive.usable_backups import list_backups, newest_backup_before
+from kingbus_node.archive.verify import Verification
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import executed_from_json
+from kingbus_node.cli.app import main
+from kingbus_node.restore.select_archive import open_archive
+
+FILES = ["one", "store", "one", "store", "file", "one", "store", "one", "store", "file", "one", "store", "one", "store"]
+"""Six transactions, each in its own object. A binlog file starts before the first, third and fifth."""
+PARTS = [random.Random(number).randbytes(1000) for number in range(6)]
+
+
+class Archive:
+    """An archive in a directory, to which a test adds backups."""
+
+    def __init__(self, stack: ExitStack, flavor: Flavor, plan: list[str], key: str = "") -> None:
+        self.settings, self.source, directory = stack.enter_context(archived(flavor, plan))
+        self.flavor, self.bucket, self.config = flavor, directory / "bucket", directory / "kingbus.yaml"
+        archive: dict[str, object] = {"url": self.settings.url}
+        if key:
+            (directory / "key").write_text(f"plain\n{key}\n")
+            archive["encryption"] = {"key_file": "key"}
+        self.config.write_text(json.dumps({"archive": archive}))
+        self.store = BackupStore(Bucket(self.settings), Keys([bytes.fromhex(key)] if key else []))
+        self._clock = count(1_790_000_000)
+
+    @property
+    def catalog(self) -> ArchiveCatalog:
+        return open_archive(self.settings)
+
+    def add(self, gtids: int | str, **fields: object) -> str:
+        """Store a backup that has the first `gtids` transactions, or those GTIDs. Return its id."""
+        at, text = next(self._clock), gtids_up_to(self.source, gtids) if isinstance(gtids, int) else gtids
+        backup_id = new_backup_id(at)
+        known = {"kind": BackupKind.DUMP, "gtids_before": text, "gtids_after": text, "archive": "a", "history": 0}
+        known |= self.store.write_parts(backup_id, PARTS)._asdict() | fields
+        self.store.commit(
+            Backup(
+                backup_id, flavor=self.flavor, server="db:3306", server_version="1", started=at, finished=at, **known
+            )
+        )
+        return backup_id
+
+    def part(self, backup_id: str, number: int) -> Path:
+        return self.bucket / "backup-parts" / f"{backup_id}.{number:08d}"
+
+    def objects(self) -> list[Path]:
+        return sorted((self.bucket / "a").iterdir())
+
+    def run(self, *words: object) -> Result:
+        return CliRunner().invoke(main, [*map(str, words), "--config", str(self.config)], catch_exceptions=False)
+
+    def states(self) -> list[str]:
+        return [item["state"] for item in json.loads(self.run("backup", "list", "-o", "json").stdout)["backups"]]
+
+
+@pytest.fixture
+def make():
+    with ExitStack() as stack:
+        yield lambda flavor=Flavor.MYSQL, plan=FILES, key="": Archive(stack, flavor, plan, key)
+
+
+def flip_byte(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[-20] ^= 1
+    path.write_bytes(data)
+
+
+DAMAGE = {
+    "flipped": lambda part, _: flip_byte(part(3)),
+    "cut": lambda part, _: os.truncate(part(5), 500),
+    "last missing": lambda part, _: part(5).unlink(),
+    "out of order": lambda part, _: part(2).write_bytes(part(3).read_bytes()),
+    "from another backup": lambda part, other: part(2).write_bytes(other.read_bytes()),
+}
+
+
+@pytest.mark.parametrize("key", ["", "ab" * 32], ids=["plain", "encrypted"])
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_fetch_and_verify_notice_damage(make, tmp_path: Path, damage: str, key: str) -> None:
+    archive = make(key=key)
+    good, bad = archive.add(2), archive.add(3)
+    assert (PARTS[0] in archive.part(good, 0).read_bytes()) == (not key)
+    DAMAGE[damage](lambda number: archive.part(bad, number), archive.part(good, 2))
+    assert archive.run("backup", "fetch", bad).exit_code == 1
+    assert archive.run("backup", "fetch", bad, "--file", tmp_path / "out").exit_code == 1
+    assert not list(tmp_path.iterdir())
+    assert archive.run("backup", "fetch", good, "--file", tmp_path / "out").exit_code == 0
+    assert (tmp_path / "out").read_bytes() == archive.run("backup", "fetch", good).stdout_bytes == b"".join(PARTS)
+    verified = archive.run("archive", "verify")
+    assert verified.exit_code == 1
+    assert f"Problem: backup {bad} is damaged" in verified.stdout
+    assert f"Backup {good} restores" in verified.stdout
+
+
+def test_fetch_refuses_unknown_id_and_existing_file(make) -> None:
+    archive = make()
+    for wrong in ("../a/00000000000000000001", new_backup_id(0)):
+        assert "there is no backup" in archive.run("backup", "fetch", wrong).stderr
+    assert archive.run("backup", "fetch", archive.add(1), "--file", archive.config).exit_code == 2
+
+
+def test_manifest_is_not_written_without_all_parts(make) -> None:
+    archive = make()
+    with pytest.raises(BucketError, match="6 of the 7 parts"):
+        archive.add(1, parts=7)
+    assert archive.states() == []
+
+
+def test_manifest_keeps_its_stored_keys(make) -> None:
+    archive = make()
+    assert " ".join(asdict(archive.store.get(archive.add(1)))) == (
+        "id kind flavor server server_version gtids_before gtids_after started finished archive history parts bytes "
+        "stored_bytes"
+    )
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_gap_ends_what_a_backup_restores(make, flavor: Flavor) -> None:
+    archive = make(flavor)
+    ids = [archive.add(number) for number in range(8)]
+    assert archive.states() == [*["usable"] * 7, "ahead"]
+    archive.objects()[2].unlink()  # the third transaction, and the start of the second file
+    assert archive.states() == [*["usable"] * 3, "no_binlogs", *["usable"] * 3, "ahead"]
+    listed, target = list_backups(archive.catalog), end_state(archive.catalog)
+    assert listed[1].restorable[1] == archive.source.commits[1][1] / 1e6
+    assert listed[4].restorable[1] == archive.source.commits[5][1] / 1e6
+    for number, expected in ((1, ids[1]), (3, None), (5, ids[5])):
+        target.executed = executed_from_json(flavor, gtids_up_to(archive.source, number))
+        assert getattr(newest_backup_before(listed, target), "id", None) == expected
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_backups_that_cannot_be_rolled_forward(make, flavor: Flavor) -> None:
+    archive, is_mysql = make(flavor), flavor is Flavor.MYSQL
+    archive.objects()[0].unlink()
+    archive.add(1)
+    archive.add(3, kind=BackupKind.COMMAND, gtids_before=gtids_up_to(archive.source, 1))
+    archive.add(f"{SOURCE_UUID}:1-3,{'1' * 8}-1111-1111-1111-{'1' * 12}:1" if is_mysql else "0-9-4")
+    archive.add(3, archive="b")
+    archive.part(archive.add(3), 4).unlink()
+    flip_byte(archive.bucket / "backups" / archive.add(3))
+    assert archive.states() == [
+        *("no_binlogs", "no_binlogs", "diverged"),
+        *("usable" if is_mysql else "other_archive", "damaged", "damaged"),
+    ]
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+def test_backup_is_not_rolled_forward_over_a_reset_that_reuses_its_gtids(make, flavor: Flavor) -> None:
+    archive = make(flavor, ["three", "store", "anew", "three", "store"])
+    archive.add(2)
+    assert newest_backup_before(list_backups(archive.catalog), end_state(archive.catalog)) is None
+    later = archive.add(2, history=2)
+    archive.add(2)
+    assert newest_backup_before(list_backups(archive.catalog), end_state(archive.catalog)).id == later
+
+
+@settings(max_examples=20, deadline=None)
+@given(
+    st.lists(st.sampled_from(["one", "one", "one", "one", "file", "long", "anew", "gap"]), min_size=5, max_size=25),
+    st.sets(st.integers(0, 25), max_size=3),
+)
+def test_quick_search_finds_the_ranges_of_a_full_verification(steps: list[str], deleted: set[int]) -> None:
+    with ExitStack() as stack:
+        archive = Archive(stack, Flavor.MYSQL, [word for step in ["one", *steps] for word in (step, "store")])
+        for number, path in enumerate(archive.objects()[:-1]):
+            if number in deleted:
+                path.unlink()
+        full = Verification()
+        list(full.run(archive.catalog))
+        assert [*map(str, restorable_ranges(archive.catalog))] == [*map(str, full.ranges)]
+
+
+def test_quick_search_downloads_few_objects(make, monkeypatch: pytest.MonkeyPatch) -> None:
+    catalog, downloads = make(plan=["one", "store"] * 60).catalog, []
+    download = catalog.entries
+    monkeypatch.setattr(catalog, "entries", lambda index: downloads.append(index) or download(index))
+    (found,) = restorable_ranges(catalog)
+    assert str(found.until.executed) == f"{SOURCE_UUID}:1-60"
+    assert len(downloads) < 6
+
+
+def test_prune_keeps_the_newest_and_the_last_usable(make) -> None:
+    archive = make()
+    foreign = archive.add("", archive="b")
+    _, dump, _ = archive.add(1), archive.add(2), archive.add(3, kind=BackupKind.COMMAND)
+    command, _, ahead, damaged = archive.add(4, kind=BackupKind.COMMAND), *map(archive.add, (7, 8, 5))
+    archive.part(damaged, 0).unlink()
+    before = sorted(archive.bucket.rglob("*"))
+    assert archive.run("backup", "prune", "--keep", 1, "--dry-run").stdout.count("Would delete") == 3
+    assert archive.run("backup", "prune", "--keep", 0).exit_code == 2
+    assert sorted(archive.bucket.rglob("*")) == before
+    assert archive.run("backup", "prune", "--keep", 1).exit_code == 0
+    assert archive.store.ids() == sorted(archive.store.stored_parts()) == [foreign, dump, command, ahead, damaged]
+
+
+def test_prune_deletes_nothing_while_no_backup_is_usable(make) -> None:
+    archive = make()
+    ids = [archive.add(7), archive.add(8)]
+    assert archive.run("backup", "prune", "--keep", 1).exit_code == 0
+    assert archive.store.ids() == ids
+
+
+def test_prune_deletes_parts_of_killed_runs_only(make) -> None:
+    archive, old = make(), time.time() - 90_000
+    finished, killed, running = archive.add(1), new_backup_id(1), new_backup_id(2)
+    for backup_id in (killed, running):
+        archive.store.write_parts(backup_id, PARTS)
+    for path in (archive.bucket / "backup-parts").iterdir():
+        if path != archive.part(running, 5):
+            os.utime(path, (old, old))
+    assert archive.run("backup", "prune", "--keep", 1).exit_code == 0
+    assert {key: item.number for key, item in archive.store.stored_parts().items()} == {finished: 6, running: 6}
