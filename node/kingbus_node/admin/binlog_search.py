@@ -14,7 +14,7 @@ import datetime
 import logging
 import time
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
 from http import HTTPStatus
@@ -36,6 +36,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.logevents import file_checksum
+from kingbus_node.source.imports import Import, imports_in
 from kingbus_node.source.metadata import first_file_id
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
@@ -48,6 +49,7 @@ logger = logging.getLogger(__name__)
 
 _LIST_TIMEOUT: Final = 3.0  # seconds that one listing may take
 _MAX_TIMESTAMP: Final = 2**32 - 1  # the largest event timestamp
+_MAX_UNNOTICED: Final = 30  # seconds from a poll of the source to the next, which notices an import, with a margin
 _BLOCK: Final = 64 << 10
 
 
@@ -101,13 +103,14 @@ class BinlogIndex:
                     self._known_start = {file.start_index: start}
         self._cache = {index: summary for index, summary in summaries.items() if index != files[-1].start_index}
         oldest = reader.state().oldest_file  # a purge may have run meanwhile
-        return [
-            replace(
+        listed = {
+            file.id: replace(
                 admin_status.binlog(file, since, state.file_id), archived=file.start_index < local, **summary._asdict()
             )
             for file, summary in zip(files, _in_order(summaries.get(file.start_index) for file in files), strict=True)
             if file.id >= oldest
-        ]
+        }
+        return _with_gaps(listed, gaps, imports_in(state.metadata))
 
     def _read_local(self, files: Sequence[FileInfo], deadline: float) -> dict[int, Boundary]:
         """Return the starts of `files` that can be read by the deadline, keyed by file id. Newer segments go first."""
@@ -159,6 +162,27 @@ def _in_order(summaries: Iterable[_Summary | None]) -> Iterator[_Summary]:
             summary = _Summary(first, max(first, summary.last_time or 0), summary.gtids)
         ended = summary.last_time or ended
         yield summary
+
+
+def _with_gaps(
+    files: Mapping[int, Binlog], purged: Mapping[int, ExecutedSet], imports: Sequence[Import]
+) -> list[Binlog]:
+    """Return the `files`, which are keyed by id, with the changes that a new source had `purged`, and the `imports`."""
+    out = dict(files)
+
+    def add(file_id: int, gap: str, by: int | None) -> None:
+        file = out[file_id]
+        out[file_id] = replace(file, gap=f"{file.gap}, and {gap}" if file.gap else gap, gap_time=by)
+
+    for file_id in purged.keys() & files.keys():
+        gap = f"a source switch skipped {purged[file_id]}, which the new source had purged"
+        add(file_id, gap, files[file_id].first_time)
+    for each in imports:
+        second = each.since.at // 1000
+        begun = [file_id for file_id, file in files.items() if (file.first_time or 0) <= second]
+        if begun and each.before != each.after:
+            add(begun[-1], str(each), second + _MAX_UNNOTICED)
+    return list(out.values())
 
 
 def _gtids_between(before: ExecutedSet | None, after: ExecutedSet | None, gap: ExecutedSet | None) -> str | None:

@@ -71,6 +71,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "last_time": "The Unix time of the last event, by the source's clock; null if unknown.",
         "gtids": "The GTIDs in the file; null if unknown. MariaDB ranges such as `0-1-7..99` may include sequence "
         "numbers of other servers in the domain.",
+        "gap": "Changes just before or during this file that are in no binlog, as text; null if there are none.",
+        "gap_time": "The Unix time by which those changes had been made; null if unknown.",
         "archived": "The start of the file has left this node's disk, and is served from the archive. Its times and "
         "GTIDs are null until the node has read them, which a listing triggers.",
     },

@@ -210,6 +210,8 @@ class Binlog:
     last_time: int | None = None
     gtids: str | None = None
     archived: bool = False
+    gap: str | None = None
+    gap_time: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

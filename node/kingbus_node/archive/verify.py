@@ -56,24 +56,26 @@ def walk(
         index = following
 
 
-class _ColdRun(NamedTuple):
+class ColdRun(NamedTuple):
+    """Consecutive objects in cold storage."""
+
     first: ColdObjectError
     last: ColdObjectError
     objects: int
 
     def __str__(self) -> str:
         if self.objects == 1:
-            return f"Not checked: {self.first}"
+            return str(self.first)
         return (
-            f"Not checked: {self.objects} objects are in cold storage, {self.first.location} to {self.last.name}: "
+            f"{self.objects} objects are in cold storage, {self.first.location} to {self.last.name}: "
             "thaw them with `aws s3api restore-object`"
         )
 
 
-def _walk_past_cold(
-    catalog: ArchiveCatalog, start: int, step: Callable[[ObjectMetadata], int]
-) -> Iterator[tuple[ObjectMetadata, bytes] | str | _ColdRun]:
-    """Like `walk`, but yield one `_ColdRun` for consecutive objects in cold storage."""
+def walk_past_cold(
+    catalog: ArchiveCatalog, start: int, step: Callable[[ObjectMetadata], int] = _next_entry
+) -> Iterator[tuple[ObjectMetadata, bytes] | str | ColdRun]:
+    """Like `walk`, but yield one `ColdRun` for consecutive objects in cold storage."""
     index, run = catalog.first_from(start), None
     while index is not None:
         try:
@@ -84,7 +86,7 @@ def _walk_past_cold(
                 yield found
             index = None
         except ColdObjectError as cold:
-            run = _ColdRun(cold, cold, 1) if run is None else _ColdRun(run.first, cold, run.objects + 1)
+            run = ColdRun(cold, cold, 1) if run is None else ColdRun(run.first, cold, run.objects + 1)
             index = catalog.first_from(max(index or 0, cold.first) + 1)
     if run is not None:
         yield run
@@ -116,7 +118,7 @@ def abandoned_in(meta: Meta) -> str:
     return str(settings.get("accept_missing") or "") if KEY_SOURCE in metadata and isinstance(settings, dict) else ""
 
 
-def _describe_break(meta: Meta) -> str:
+def describe_break(meta: Meta) -> str:
     """Return what happened if an entry ends a restorable range; else an empty string."""
     key, abandoned = break_key(meta), abandoned_in(meta)
     if key == KEY_RESET:
@@ -177,10 +179,10 @@ class Verification:
         def step(obj: ObjectMetadata) -> int:
             return _next_entry(obj) if self.skip is None or before is None else self.skip(obj, since is not None)
 
-        for found in _walk_past_cold(catalog, start, step):
-            if isinstance(found, _ColdRun):
+        for found in walk_past_cold(catalog, start, step):
+            if isinstance(found, ColdRun):
                 yield from self._end_range(since, until)
-                yield str(found)
+                yield f"Not checked: {found}"
                 self.cold += found.objects
                 before = since = until = None
                 continue
@@ -203,7 +205,7 @@ class Verification:
                     continue
                 end, start = _around_break(since, _point_before(obj, entries, index), meta)
                 yield from self._end_range(since, end)
-                yield f"Break: at {format_time(arrival_time(obj, index))} {_describe_break(meta)}"
+                yield f"Break: at {format_time(arrival_time(obj, index))} {describe_break(meta)}"
                 since = start
             events = [h.index for h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
             if events or before is None or until is None:
@@ -242,7 +244,7 @@ def _boundaries(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, Meta
             return
         if header.kind == Kind.DATA and header.flags & Flag.FILE_START:
             yield header.index, None
-        elif header.kind == Kind.STATE and _describe_break(meta := Meta.decode(entries[at : at + header.meta_len])):
+        elif header.kind == Kind.STATE and describe_break(meta := Meta.decode(entries[at : at + header.meta_len])):
             yield header.index, meta
         at += header.size
 

@@ -8,6 +8,9 @@ There is no I/O, clock, thread or global state here, so tests run in microsecond
 `gtid`          MySQL GTID sets, with tags: text, both binary forms, set operations
 `mariadb`       MariaDB's GTID positions and binlog state
 `event`         decodes single events; `build` creates artificial ones (rotate, heartbeat, ...)
+`stream`        splits the bytes of a file into events, and unpacks compressed ones
+`table_map`     a table's columns; `rows` splits row events into values, and `values` decodes those
+`changed_tables`  the tables that a statement changes; `table_names` has names and patterns
 
 Invalid input raises `errors.BinlogError`, which says what was expected, what was found, and where.
 """

@@ -43,6 +43,51 @@ _FIRST = np.dtype([("first", "u1")])
 _HEAD: Final = len(b"ROLLBACK TO ")
 """The most bytes at the start of a statement that decide its kind."""
 
+_VARIABLE_SIZES: Final = {0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, 17: 8, 18: 2, 19: 1, 20: 1}
+"""The sizes in bytes of a QUERY event's fixed-length status variables ("Query_event" in MySQL's documentation)."""
+_STRINGS: Final = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
+"""For status variables that hold strings: the number of length-prefixed strings, and of trailing bytes."""
+_DATABASES: Final = 12
+_TOO_MANY_DATABASES: Final = 254
+
+
+def status_variables(variables: bytes, until: int) -> dict[int, bytes]:
+    """Return a QUERY event's fixed-length status variables by code, up to the code `until` or an unknown one."""
+    found: dict[int, bytes] = {}
+    at = 0
+    while at < len(variables) and until not in found:
+        code = variables[at]
+        at += 1
+        if code in _VARIABLE_SIZES:
+            start, at = at, at + _VARIABLE_SIZES[code]
+            if at <= len(variables):
+                found[code] = variables[start:at]
+        elif code in _STRINGS:
+            count, trailing = _STRINGS[code]
+            for _ in range(count):
+                at += 1 + (variables[at] if at < len(variables) else 0)
+            at += trailing
+        elif code == _DATABASES:
+            count = variables[at] if at < len(variables) else 0
+            at += 1
+            for _ in range(0 if count == _TOO_MANY_DATABASES else count):
+                end = variables.find(b"\0", at)
+                at = len(variables) if end < 0 else end + 1
+        else:
+            break
+    return found
+
+
+def is_begin_or_commit(buf: Buffer, start: Ints, end: Ints) -> Bools:
+    """Return which QUERY events, given by their offsets without the checksum, are exactly BEGIN or COMMIT."""
+    kinds = np.full(len(start), STATEMENT, dtype=np.uint8)
+    if (end - start >= HEADER_LENGTH + QUERY_HEADER).all():
+        post = gather(buf, start + HEADER_LENGTH, _POST_HEADER)
+        at = start + (HEADER_LENGTH + QUERY_HEADER + 1) + post["status"] + post["schema"]
+        _mark_equal(buf, kinds, at, end - at == 5, _FIVE, b"BEGIN", BEGIN)
+        _mark_equal(buf, kinds, at, end - at == 6, _SIX, b"COMMIT", COMMIT)
+    return np.not_equal(kinds, STATEMENT)
+
 
 def statement_kinds(
     buf: Buffer, events: Events, rows: Ints, checksummed: Bools, flavor: Flavor

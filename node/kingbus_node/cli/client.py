@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
+from urllib.parse import quote
 
 import click
 from click.core import ParameterSource
@@ -113,9 +114,9 @@ class AdminClient:
         return json.loads(data) if data else None
 
     @contextlib.contextmanager
-    def stream(self, path: str) -> Iterator[Callable[[int], bytes]]:
+    def stream(self, path: str, seconds: float | None = None) -> Iterator[Callable[[int], bytes]]:
         """Request ``GET path``, and yield a function that reads up to n bytes of the response, or b"" at its end."""
-        with self._open("GET", path, None, None) as response:
+        with self._open("GET", path, None, seconds) as response:
 
             def read(count: int) -> bytes:
                 try:
@@ -249,6 +250,11 @@ class AdminClient:
             )
         hint = "" if len(self._urls) > 1 else " To try another node of the cluster, use --admin URL"
         return NoResponseError(f"{self.skipped}: is the node running, and is --admin its address?{hint}")
+
+
+def binlog_path(file: str, start: int = 4) -> str:
+    """Return the path that downloads a binlog file's header, and its events from the position `start` on."""
+    return f"/v1/binlogs/{quote(file, safe='')}" + ("" if start == 4 else f"?from={start}")
 
 
 def _error_detail(response: http.client.HTTPResponse) -> str:

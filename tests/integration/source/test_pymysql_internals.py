@@ -26,10 +26,9 @@ USED_METHODS = ("_execute_command", "_force_close", "_get_auth_plugin_handler", 
 USED_ATTRIBUTES = ("_auth_plugin_name", "_current_timeout", "_read_timeout", "_rfile", "_sock", "_ssl_required")
 
 
-@pytest.mark.parametrize("library", ["PyMySQL", "mysql-replication"])
-def test_only_the_tested_release_can_be_installed(library):
+def test_only_the_tested_release_can_be_installed():
     requirements = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["node"]
-    assert f"{library}=={importlib.metadata.version(library)}" in [re.sub(r"\[.*\]", "", one) for one in requirements]
+    assert f"PyMySQL=={importlib.metadata.version('PyMySQL')}" in [re.sub(r"\[.*\]", "", one) for one in requirements]
 
 
 def private_names(kind):

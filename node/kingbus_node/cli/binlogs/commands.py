@@ -6,12 +6,12 @@ import re
 import sys
 import time
 from functools import partial
-from urllib.parse import quote
 
 import click
 
 from kingbus_node.cli.binlogs.find import find
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.cli.binlogs.search import search
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, binlog_path, with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import (
     Format,
@@ -38,6 +38,7 @@ def binlogs() -> None:
 
 
 binlogs.add_command(find)
+binlogs.add_command(search)
 
 
 @binlogs.command("list")
@@ -96,7 +97,7 @@ def events(client: AdminClient, form: str, file: str, start: int, limit: int | N
     """Decode and print the events of the binlog file FILE."""
     with needs_node_extra():
         from kingbus_node.cli.binlogs import decode
-    with client.stream(_path(file, start)) as read:
+    with client.stream(binlog_path(file, start)) as read:
         if form == "table":
             click.echo(decode.HEADING)
         for number, event in enumerate(decode.events(read, start), 1):
@@ -263,14 +264,10 @@ def export(
     sizes = {name: field(known[name], "size") for name in (known if every else files)}
     wanted = {name: length if isinstance(length, int) else 0 for name, length in sizes.items()}
     if target == "-":
-        binlogs_export.to_stream(client, wanted, sys.stdout.buffer, _path)
+        binlogs_export.to_stream(client, wanted, sys.stdout.buffer, binlog_path)
     else:
-        copied = binlogs_export.to_directory(client, wanted, target, _path, overwrite=overwrite)
+        copied = binlogs_export.to_directory(client, wanted, target, binlog_path, overwrite=overwrite)
         response = {"folder": target, "files": list(wanted), "bytes": copied}
         print_result(response, form, f"{len(wanted)} files, {size(copied)}, in {target}")
     if client.stale:
         raise click.ClickException(client.stale)
-
-
-def _path(file: str, start: int = 4) -> str:
-    return f"/v1/binlogs/{quote(file, safe='')}" + ("" if start == 4 else f"?from={start}")

@@ -29,6 +29,7 @@ from kingbus_node.binlog.event import (
 )
 from kingbus_node.binlog.gtid import format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.statements import status_variables
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.view import LogEvent
 from kingbus_node.store.catalogue import FileInfo
@@ -56,40 +57,12 @@ _NAMES: Final = {
 
 _ROWS_FLAGS: Final = {0x01: "STMT_END_F", 0x10: "USE_SQL_FOREIGN_KEY_F"}
 _DDL_XID: Final = 17  # Q_DDL_LOGGED_WITH_XID
-_VARIABLE_SIZES: Final = {
-    0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3, 16: 1, _DDL_XID: 8, 18: 2, 19: 1, 20: 1,
-}  # fmt: skip
-"""The sizes in bytes of a QUERY event's fixed-length status variables ("Query_event" in MySQL's documentation)."""
-_STRINGS: Final = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
-"""For status variables that hold strings: the number of length-prefixed strings, and of trailing bytes."""
-_DATABASES: Final = 12
-_TOO_MANY_DATABASES: Final = 254
 
 
 def ddl_xid(variables: bytes) -> int | None:
     """Return the XID of a DDL statement from its QUERY event's status `variables`, or None if none is found."""
-    at = 0
-    while at < len(variables):
-        code = variables[at]
-        at += 1
-        if code == _DDL_XID:
-            return int.from_bytes(variables[at : at + 8], "little") if at + 8 <= len(variables) else None
-        if code in _VARIABLE_SIZES:
-            at += _VARIABLE_SIZES[code]
-        elif code in _STRINGS:
-            count, trailing = _STRINGS[code]
-            for _ in range(count):
-                at += 1 + (variables[at] if at < len(variables) else 0)
-            at += trailing
-        elif code == _DATABASES:
-            count = variables[at] if at < len(variables) else 0
-            at += 1
-            for _ in range(0 if count == _TOO_MANY_DATABASES else count):
-                end = variables.find(b"\0", at)
-                at = len(variables) if end < 0 else end + 1
-        else:
-            return None
-    return None
+    xid = status_variables(variables, until=_DDL_XID).get(_DDL_XID)
+    return None if xid is None else int.from_bytes(xid, "little")
 
 
 def file_checksum(reader: LogReader, info: FileInfo) -> bool:

@@ -1,0 +1,68 @@
+"""Table names, the kinds of change to a table, and the patterns with which users select tables."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+_PART: Final = r"`(?:[^`]|``)+`|[^`.]+"
+_PATTERN: Final = re.compile(rf"(?:({_PART})\.)?({_PART})")
+_NEEDS_QUOTES: Final = re.compile(r"[.`*\s]")
+
+
+class ChangeKind(StrEnum):
+    INSERT = "insert"
+    UPDATE = "update"
+    DELETE = "delete"
+    DDL = "ddl"
+
+
+class TableName(NamedTuple):
+    """A table. Without `table`, it stands for any table of the database; without `database`, of any database."""
+
+    database: str | None
+    table: str | None
+
+    def __str__(self) -> str:
+        """Return the name as a pattern that matches it."""
+        return ".".join(map(_quoted, self))
+
+
+ANY_TABLE: Final = TableName(None, None)
+
+
+def _quoted(name: str | None) -> str:
+    if name is None:
+        return "*"
+    return f"`{name.replace('`', '``')}`" if _NEEDS_QUOTES.search(name) else name
+
+
+@dataclass(frozen=True, slots=True)
+class TablePattern:
+    """A pattern ``database.table``, in which ``*`` is the only wildcard. In backticks, every character is literal."""
+
+    database: re.Pattern[str]
+    table: re.Pattern[str]
+
+    @classmethod
+    def parse(cls, text: str, *, ignore_case: bool) -> TablePattern:
+        """Parse a pattern. One without a database matches that table in every database. Raises ValueError."""
+        match = _PATTERN.fullmatch(text)
+        if match is None:
+            raise ValueError(f"{text!r}: expected DATABASE.TABLE, with backticks around a name that has a dot")
+        flags = re.DOTALL | (re.IGNORECASE if ignore_case else re.NOFLAG)
+        return cls(re.compile(_regex(match[1] or "*"), flags), re.compile(_regex(match[2]), flags))
+
+    def may_match(self, name: TableName) -> bool:
+        """Return whether the table matches, or one of the tables that `name` stands for may."""
+        return (name.database is None or bool(self.database.fullmatch(name.database))) and (
+            name.table is None or bool(self.table.fullmatch(name.table))
+        )
+
+
+def _regex(part: str) -> str:
+    if part.startswith("`"):
+        return re.escape(part[1:-1].replace("``", "`"))
+    return ".*".join(map(re.escape, re.split(r"\*+", part)))

@@ -1,0 +1,269 @@
+"""Decode the values of row events for display, as data that JSON can hold.
+
+Numbers stay numbers, but a DECIMAL is a string, to keep its digits. Times are strings as the server prints them, and a
+TIMESTAMP is in UTC. Bytes that are not text become ``base64:…``. An integer is signed unless the table map says that it
+is not. Formats: "Data Type Storage Requirements" in MySQL's manual, and sql-common/json_binary.h and mysys/my_time.cc
+in its source documentation.
+"""
+
+from __future__ import annotations
+
+import base64
+import codecs
+import math
+import struct
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final, TypeAlias
+
+from kingbus_node.binlog.collations import codec_of
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.rows import Cell, Row
+from kingbus_node.binlog.stream import MAX_BUFFERED, Reader, unpack_zlib
+from kingbus_node.binlog.table_map import DECIMAL_BYTES, INTEGERS, Column, ColumnType, TableMap, decimal_size
+
+Value: TypeAlias = "str | int | float | bool | list[Value] | dict[str, Value] | None"
+
+_T = ColumnType
+_OPERATIONS: Final = ("replace", "insert", "remove")
+_LITERALS: Final = (None, True, False)
+_LITERAL, _STRING, _OPAQUE = 0x04, 0x0C, 0x0F  # types in binary JSON; 0 to 3 are small and large objects and arrays
+_NUMBERS: Final = {5: "<h", 6: "<H", 7: "<i", 8: "<I", 9: "<q", 10: "<Q", 11: "<d"}
+
+
+def decode_row(table: TableMap, row: Row) -> dict[str, Value]:
+    """Return ``values``, or for an update ``before_values`` and ``after_values``. Raises BinlogError.
+
+    Each has the columns of its image, by name, or as @1, @2 … if the table map has no names.
+    """
+    if row.before is not None and row.after is not None:
+        return {"before_values": _decode_image(table, row.before), "after_values": _decode_image(table, row.after)}
+    return {"values": _decode_image(table, row.before or row.after or ())}
+
+
+def _decode_image(table: TableMap, cells: Sequence[Cell]) -> dict[str, Value]:
+    out: dict[str, Value] = {}
+    for cell in cells:
+        column = table.columns[cell.column]
+        name = column.name or f"@{cell.column + 1}"
+        try:
+            out[name] = _decode_cell(column, cell)
+        except (ValueError, LookupError, OverflowError, RecursionError, struct.error) as error:
+            raise BinlogError(f"expected a {column.type.name} value in {name} of {table.name}: {error}") from error
+    return out
+
+
+def _decode_cell(column: Column, cell: Cell) -> Value:
+    data = cell.data
+    if data is None:
+        return None
+    if len(data) < cell.size:
+        return _truncated(data, cell.size, column)
+    if cell.partial:
+        return {"json_changes": _json_changes(data)}
+    if column.type in (_T.BLOB_COMPRESSED, _T.VARCHAR_COMPRESSED) and data[:1] > b"\0":
+        size = int.from_bytes(data[1 : 1 + (data[0] & 7)], "big")
+        text = Reader(unpack_zlib(Reader([data]))).read_up_to(MAX_BUFFERED)
+        return _text(text, column.collation) if len(text) == size else _truncated(text, size, column)
+    return _decode(column, data)
+
+
+def _truncated(start: bytes, size: int, column: Column) -> Value:
+    return {"truncated": _text(start, column.collation, final=False), "bytes": size}
+
+
+def _decode(column: Column, data: bytes) -> Value:
+    kind = column.type
+    if kind in INTEGERS:
+        return int.from_bytes(data, "little", signed=not column.unsigned)
+    match kind:
+        case _T.VARCHAR | _T.VAR_STRING | _T.STRING | _T.BLOB:
+            return _text(data, column.collation)
+        case _T.BLOB_COMPRESSED | _T.VARCHAR_COMPRESSED:  # a first byte of 0: too short to compress
+            return _text(data[1:], column.collation)
+        case _T.DECIMAL:
+            return _decimal(data, column.precision, column.scale)
+        case _T.FLOAT:
+            return _float(data)
+        case _T.DOUBLE:
+            return _finite(struct.unpack("<d", data)[0])
+        case _T.VECTOR:
+            return [_float(data[at : at + 4]) for at in range(0, len(data), 4)]
+        case _T.BIT:
+            return f"{int.from_bytes(data, 'big'):0{column.precision}b}"
+        case _T.ENUM | _T.SET:
+            return _members(column, int.from_bytes(data, "little"))
+        case _T.JSON | _T.TYPED_ARRAY:
+            return _json(data)
+        case _T.GEOMETRY:
+            return _base64(data)
+        case _T.NULL:
+            return None
+        case _T.YEAR:
+            return data[0] and 1900 + data[0]
+        case _:
+            return _temporal(column, data)
+
+
+def _text(data: bytes, collation: int | None, *, final: bool = True) -> str:
+    codec = codec_of(collation)
+    try:
+        return data.decode(codec) if final else codecs.getincrementaldecoder(codec)().decode(data)
+    except UnicodeDecodeError:
+        return _base64(data)
+
+
+def _base64(data: bytes) -> str:
+    return "base64:" + base64.b64encode(data).decode()
+
+
+def _finite(number: float) -> float | str:
+    return number if math.isfinite(number) else str(number)
+
+
+def _float(data: bytes) -> float | str:
+    """Return the shortest decimal number that is stored as these four bytes."""
+    (number,) = struct.unpack("<f", data)
+    for digits in (6, 7, 8):
+        short = float(f"{number:.{digits}g}")
+        if abs(short) < 3.4e38 and struct.pack("<f", short) == data:  # rounding up may leave the range of a FLOAT
+            return short
+    return _finite(float(f"{number:.9g}"))
+
+
+def _members(column: Column, number: int) -> Value:
+    if not column.members:
+        return number
+    if column.type is _T.ENUM:
+        return _text(column.members[number - 1], column.collation) if number else ""
+    return [_text(member, column.collation) for bit, member in enumerate(column.members) if number >> bit & 1]
+
+
+def _decimal(data: bytes, precision: int, scale: int) -> str:
+    """Decode groups of nine digits, big endian. The first bit is inverted, and all bits if the number is negative."""
+    negative = not data[0] & 0x80
+    groups = Reader([bytes(byte ^ 0xFF * negative for byte in (data[0] ^ 0x80, *data[1:]))])
+
+    def digits(*counts: int) -> str:
+        return "".join(f"{int.from_bytes(groups.read(DECIMAL_BYTES[n]), 'big'):0{n}}" for n in counts if n)
+
+    whole = digits((precision - scale) % 9, *[9] * ((precision - scale) // 9)).lstrip("0") or "0"
+    fraction = digits(*[9] * (scale // 9), scale % 9)
+    return "-" * negative + whole + (f".{fraction}" if scale else "")
+
+
+def _temporal(column: Column, data: bytes) -> str:
+    kind = column.type
+    if kind in (_T.DATE, _T.NEWDATE):
+        number = int.from_bytes(data, "little")
+        return f"{number >> 9:04}-{number >> 5 & 15:02}-{number & 31:02}"
+    if kind is _T.TIMESTAMP:
+        return _timestamp(int.from_bytes(data, "little"))
+    if kind is _T.DATETIME:  # the old formats are decimal numbers: YYYYMMDDhhmmss and hhmmss
+        d = f"{int.from_bytes(data, 'little'):014}"
+        return f"{d[:4]}-{d[4:6]}-{d[6:8]} {d[8:10]}:{d[10:12]}:{d[12:]}"
+    if kind is _T.TIME:
+        number = int.from_bytes(data, "little", signed=True)
+        return f"{'-' * (number < 0)}{abs(number) // 10000:02}:{abs(number) // 100 % 100:02}:{abs(number) % 100:02}"
+    # The current formats are big endian, and end with one byte for every two digits of the fraction.
+    width = (column.scale + 1) // 2
+    number = int.from_bytes(data, "big") - (0 if kind is _T.TIMESTAMP2 else 1 << 8 * len(data) - 1)
+    whole, part = divmod(abs(number), 1 << 8 * width)
+    fraction = f".{part:0{2 * width}}"[: 1 + column.scale] if width else ""
+    if kind is _T.TIMESTAMP2:
+        return _timestamp(whole) + fraction
+    return (_datetime(whole) if kind is _T.DATETIME2 else "-" * (number < 0) + _time(whole)) + fraction
+
+
+def _timestamp(seconds: int) -> str:
+    return f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%d %H:%M:%S}" if seconds else "0000-00-00 00:00:00"
+
+
+def _datetime(packed: int) -> str:
+    year, month = divmod(packed >> 22, 13)
+    return f"{year:04}-{month:02}-{packed >> 17 & 31:02} {_time(packed & 0x1FFFF)}"
+
+
+def _time(packed: int) -> str:
+    return f"{packed >> 12:02}:{packed >> 6 & 63:02}:{packed & 63:02}"
+
+
+def _json_changes(data: bytes) -> list[Value]:
+    """Decode a partial update: each change is an operation, a path, and except for a removal a document."""
+    changes: list[Value] = []
+    reader = Reader([data])
+    while not reader.at_end():
+        operation = _OPERATIONS[reader.integer(1)]
+        change: dict[str, Value] = {"operation": operation, "path": reader.lenenc_bytes().decode()}
+        changes.append(change if operation == "remove" else change | {"value": _json(reader.lenenc_bytes())})
+    return changes
+
+
+def _json(data: bytes) -> Value:
+    return _JsonDocument(data).value(data[0], 1) if data else None
+
+
+class _JsonDocument:
+    """A decoder of MySQL's binary JSON."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._budget = len(data)  # in a corrupt document, offsets could lead to the same values over and over
+
+    def value(self, kind: int, at: int) -> Value:
+        """Decode the value of type `kind` at an offset."""
+        self._budget -= 1
+        if self._budget < 0:
+            raise ValueError("the document has more values than bytes")
+        if kind < _LITERAL:
+            return self._container(at, 4 if kind & 1 else 2, has_keys=kind < 2)
+        if kind == _LITERAL:
+            return _LITERALS[self._data[at]]
+        if kind == _STRING:
+            return _text(self._bytes(at), None)
+        if kind == _OPAQUE:
+            return _json_opaque(self._data[at], self._bytes(at + 1))
+        number: float = struct.unpack_from(_NUMBERS[kind], self._data, at)[0]
+        return _finite(number)
+
+    def _container(self, start: int, width: int, *, has_keys: bool) -> Value:
+        """Decode: the count, the size, an (offset, u16 length) for each key, and a (type, offset) for each value."""
+        count, keys = self._integer(start, width), start + 2 * width
+        entries = keys + count * (width + 2) * has_keys
+        values = []
+        for at in range(entries, entries + count * (1 + width), 1 + width):
+            kind = self._data[at]
+            inlined = kind == _LITERAL or (kind in _NUMBERS and struct.calcsize(_NUMBERS[kind]) <= width)
+            values.append(self.value(kind, at + 1 if inlined else start + self._integer(at + 1, width)))
+        if not has_keys:
+            return values
+        spans = (
+            (start + self._integer(at, width), self._integer(at + width, 2)) for at in range(keys, entries, width + 2)
+        )
+        return dict(zip((_text(self._data[at : at + length], None) for at, length in spans), values, strict=True))
+
+    def _integer(self, at: int, width: int) -> int:
+        return int.from_bytes(self._data[at : at + width], "little")
+
+    def _bytes(self, at: int) -> bytes:
+        """Return the bytes after a length that has seven bits in each byte, the lowest first."""
+        length = 0
+        for number, byte in enumerate(self._data[at : at + 5]):
+            length |= (byte & 0x7F) << 7 * number
+            if byte < 0x80:
+                self._budget -= length
+                return self._data[at + number + 1 : at + number + 1 + length]
+        raise ValueError("a length in the document does not end")
+
+
+def _json_opaque(kind: int, data: bytes) -> str:
+    """Decode a value of an SQL type that JSON lacks."""
+    if kind == _T.DECIMAL:
+        return _decimal(data[2 : 2 + decimal_size(data[0], data[1])], data[0], data[1])
+    if kind not in (_T.DATE, _T.DATETIME, _T.TIMESTAMP, _T.TIME):
+        return _base64(data)
+    number = int.from_bytes(data, "little", signed=True)
+    whole, microseconds = divmod(abs(number), 1 << 24)
+    if kind == _T.DATE:
+        return _datetime(whole)[:10]
+    return f"{'-' * (number < 0) + _time(whole) if kind == _T.TIME else _datetime(whole)}.{microseconds:06}"

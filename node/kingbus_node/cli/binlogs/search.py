@@ -1,0 +1,170 @@
+"""``kingbus binlogs search``: lists the transactions that changed a table, from a cluster or from an archive."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+from click.core import ParameterSource
+
+from kingbus_node.binlog.table_names import ChangeKind, TablePattern
+from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.output import printable, size, utc
+from kingbus_node.cli.times import parse_time
+
+if TYPE_CHECKING:
+    from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
+    from kingbus_node.search.archive import ArchivedBinlogs
+    from kingbus_node.search.model import Criteria
+    from kingbus_node.search.search import Search
+
+_SECOND: Final = 1_000_000
+
+
+@click.command()
+@click.option(
+    "--table", "tables", metavar="PATTERN", multiple=True,
+    help="Only this table: shop.orders, 'shop.*', or orders in any database. * is the only wildcard. Repeatable.",
+)  # fmt: skip
+@click.option(
+    "--type", "kinds", type=click.Choice([kind.value for kind in ChangeKind], case_sensitive=False), multiple=True,
+    help="Only this kind of change. TRUNCATE and DROP are ddl. Repeatable.",
+)  # fmt: skip
+@click.option(
+    "--time", "when", metavar="TIME",
+    help="Only commits at or after TIME: 2026-12-22T14:03, 14:03, 'yesterday 14:03', or an age such as 2h.",
+)  # fmt: skip
+@click.option("--until", metavar="TIME", help="Only commits before TIME, as in --time 'Tuesday 14:00' --until 14:05.")
+@click.option(
+    "--min-rows", type=click.IntRange(min=0), default=0, metavar="N",
+    help="Only changes of at least N rows, and those whose number of rows is unknown.",
+)  # fmt: skip
+@click.option("--rows", is_flag=True, help="Also print the values of the rows, and whole statements.")
+@click.option(
+    "--config", "path", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path),
+    help="Search the archive instead of a cluster: a node's configuration file, or only its `archive` section.",
+)  # fmt: skip
+@click.option("--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters.")
+@click.option(
+    "-o", "--output", "form", type=click.Choice(["table", "json"]), default="table", show_default=True,
+    help="The output format.",
+)  # fmt: skip
+@with_client
+def search(
+    client: AdminClient,
+    form: str,
+    tables: Sequence[str],
+    kinds: Sequence[str],
+    when: str | None,
+    until: str | None,
+    min_rows: int,
+    rows: bool,
+    path: Path | None,
+    archive: str | None,
+) -> None:
+    """List the transactions that changed a table, oldest first, with the GTID for kingbus restore --before-gtid.
+
+    A time without a zone is in this machine's time zone. The output shows all times in UTC. ROWS is ? if the binlog has
+    the statement instead of its rows. The command exits with 1 if part of the range could not be searched.
+    """
+    if archive is not None and path is None:
+        raise click.UsageError("--archive requires --config")
+    context = click.get_current_context()
+    typed = (
+        each.get_parameter_source("url") is ParameterSource.COMMANDLINE for each in (context, context.parent or context)
+    )
+    if path is not None and any(typed):
+        raise click.UsageError("give only one of --admin, to search a cluster, and --config, to search its archive")
+    patterns = [_pattern(table) for table in tables]
+    since, end = _time_range(when, until)
+    with needs_node_extra():
+        from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
+        from kingbus_node.search.model import Criteria, Gap, Match
+        from kingbus_node.search.search import Search
+        from kingbus_node.search.spool import Spool
+    criteria = Criteria(patterns, frozenset(map(ChangeKind, kinds or ChangeKind)), since, end, min_rows)
+    matches = gaps = 0
+    with _binlogs(client, path, archive) as binlogs, closing(Spool()) if rows else nullcontext() as spool:
+        searching = Search(criteria, spool)
+        with closing((JsonPrinter if form == "json" else TablePrinter)(sys.stdout, spool)) as printer:
+            for found in searching.run(binlogs.read(since)):
+                if isinstance(found, Match):
+                    printer.print(found)
+                    matches += 1
+                elif isinstance(found, Gap):
+                    _tell(f"Gap: {found.reason}")
+                    gaps += 1
+                else:
+                    _tell(f"Note: {found.text}")
+    for line in _summary(searching, criteria, matches, oldest=binlogs.starts_at_oldest, archived=path is not None):
+        _tell(line)
+    if any("%" in table for table in tables) and not matches:
+        _tell("In --table, % is an ordinary character. The wildcard is *.")
+    if gaps:
+        raise click.ClickException("the list may be incomplete, because part of the range could not be searched")
+
+
+def _pattern(table: str) -> TablePattern:
+    try:
+        return TablePattern.parse(table, ignore_case=True)  # the binlog does not have lower_case_table_names
+    except ValueError as error:
+        raise click.BadParameter(str(error), param_hint="--table") from error
+
+
+def _time_range(when: str | None, until: str | None) -> tuple[int | None, int | None]:
+    """Return the range's start and end in Unix microseconds."""
+    since = None if when is None else parse_time(when, "--time")
+    end = None if until is None else parse_time(until, "--until", since)
+    if since is not None and end is not None and end <= since:
+        raise click.BadParameter(f"{utc(end)} is not after {utc(since)}", param_hint="--until")
+    return None if since is None else round(since * _SECOND), None if end is None else round(end * _SECOND)
+
+
+@contextmanager
+def _binlogs(client: AdminClient, path: Path | None, name: str | None) -> Iterator[ClusterBinlogs | ArchivedBinlogs]:
+    """Yield the binlogs to search, and turn the errors of reading them into messages."""
+    errors: tuple[type[Exception], ...] = (OSError,)
+    try:
+        if path is None:
+            from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
+
+            yield ClusterBinlogs(client)
+            return
+        with needs_node_extra():
+            from kingbus_node.config.loader import ConfigError, load_archive_config
+            from kingbus_node.restore.select_archive import open_archive
+            from kingbus_node.search.archive import ArchivedBinlogs
+            from kingbus_node.store.errors import StoreError
+        errors = (ConfigError, StoreError, OSError)
+        yield ArchivedBinlogs(open_archive(load_archive_config(path).archive, name))
+    except BrokenPipeError:
+        raise  # click ends quietly
+    except errors as error:
+        raise click.ClickException(str(error)) from error
+
+
+def _summary(searched: Search, criteria: Criteria, matches: int, *, oldest: bool, archived: bool) -> Iterator[str]:
+    """Yield what was found and what was read, and where the binlogs do not cover the range."""
+    place = "the archive" if archived else "the cluster"
+    if searched.first is None or searched.last is None:
+        yield f"No transaction matches: {place} has none{'' if criteria.since is None else ' from that time on'}."
+    else:
+        first, last = utc(searched.first / _SECOND), utc(searched.last / _SECOND)
+        found = {0: "No transaction matches", 1: "1 transaction matches"}.get(matches, f"{matches} transactions match")
+        yield f"{found}, in {size(searched.scanned)} of binlogs from {first} to {last}."
+        if oldest and criteria.since is not None and criteria.since < searched.first:
+            hint = "" if archived else " If it has an archive, --config also searches files that were purged."
+            yield f"The range starts before the oldest binlog: {place} has no transaction before {first}.{hint}"
+    if archived and (criteria.until is None or (searched.last or 0) < criteria.until):
+        yield "Later commits may not be archived yet. Without --config, the search reads them from the cluster."
+    if not matches and ChangeKind.DELETE in criteria.kinds and ChangeKind.DDL not in criteria.kinds:
+        yield "For TRUNCATE and DROP, add --type ddl."
+
+
+def _tell(message: str) -> None:
+    click.echo(printable(message), err=True)

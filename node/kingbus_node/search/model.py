@@ -1,0 +1,76 @@
+"""The input, the criteria and the results of a search."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from kingbus_node.binlog.commit_time import CommitTime
+from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
+
+
+class Run(NamedTuple):
+    """Consecutive events of one binlog file, from the start of a transaction or of the file."""
+
+    file: str
+    position: int  # of the first event; the events' own positions correct a small error
+    chunks: Iterator[bytes]  # raises IncompleteError; must be read to its end before the next run
+
+
+class Gap(NamedTuple):
+    """A place in the binlogs at which transactions are missing, or cannot be read."""
+
+    reason: str
+    is_placed: bool = True  # it ends before the next transaction; otherwise it may be anywhere in the next run
+
+
+class IncompleteError(Exception):
+    """A run ends within a transaction. If that is a fault, a `Gap` follows."""
+
+
+@dataclass(frozen=True, slots=True)
+class Criteria:
+    """What to search for. Times are Unix microseconds."""
+
+    tables: Sequence[TablePattern] = ()  # none: all tables
+    kinds: frozenset[ChangeKind] = frozenset(ChangeKind)
+    since: int | None = None
+    until: int | None = None  # exclusive
+    min_rows: int = 0
+
+    def wants_table(self, name: TableName) -> bool:
+        return not self.tables or any(pattern.may_match(name) for pattern in self.tables)
+
+    def wants_time(self, commit: CommitTime) -> bool:
+        return (self.since is None or commit.reaches(self.since)) and (self.until is None or commit.time < self.until)
+
+
+@dataclass(slots=True)
+class Change:
+    """What one transaction did to one table, of one kind."""
+
+    table: TableName
+    kind: ChangeKind
+    rows: int | None = 0  # None if the binlog does not tell
+    statement: str | None = None  # the start of the first statement, if statements were logged instead of rows
+    note: str | None = None  # why `rows` is unknown, if not for that reason
+    kept: array[int] = field(default_factory=lambda: array("Q"))  # its events in a `spool.Spool`
+
+
+class Match(NamedTuple):
+    """A transaction with changes that meet the criteria."""
+
+    commit: CommitTime
+    gtid: str | None
+    file: str
+    position: int
+    changes: Sequence[Change]
+    prepared: bool  # it is the XA PREPARE of its changes, and another GTID commits them or rolls them back
+
+
+class Note(NamedTuple):
+    """Something that the user should know about the matches."""
+
+    text: str

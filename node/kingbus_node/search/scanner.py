@@ -1,0 +1,287 @@
+"""Finds the matching transactions in a run of events.
+
+`Scanner._handle` reads one event, and would find everything if it were given them all. For speed, `_interesting` uses
+numpy to pass on only the events of a block that can matter.
+"""
+
+from __future__ import annotations
+
+import functools
+import re
+from collections.abc import Generator, Iterable, Iterator
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Final
+
+import numpy as np
+
+from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, changed_tables
+from kingbus_node.binlog.checksum import has_valid_crc
+from kingbus_node.binlog.commit_time import CommitTime, application_commit_time
+from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventType, Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.event import Incident, XaPrepare, gtid_text
+from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
+from kingbus_node.binlog.scan import Bools, Ints, gather
+from kingbus_node.binlog.statements import is_begin_or_commit
+from kingbus_node.binlog.stream import EventBlock, LargeEvent, Reader, end_position, split_events, unpack_payload
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap, mapped_name
+from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
+from kingbus_node.search.model import Change, Criteria, Gap, IncompleteError, Match, Note, Run
+from kingbus_node.search.spool import Spool
+
+_TABLE_MAP: Final = int(EventType.TABLE_MAP)
+_PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
+_XA_PREPARE: Final = int(EventType.XA_PREPARE)
+_INCIDENT: Final = int(EventType.INCIDENT)
+_MARIADB_GTID: Final = int(EventType.MARIADB_GTID)
+_GTIDS: Final = frozenset(GTID_EVENTS)
+_STATEMENTS: Final = frozenset(STATEMENT_EVENTS)
+
+_SKIP, _GTID, _MAP, _ROWS, _STATEMENT, _OTHER = range(6)
+_ID: Final = np.dtype([("id", "<u8")])
+_ID_MASK: Final = np.uint64((1 << 48) - 1)
+_FEW_EVENTS: Final = 48  # up to this many in a block, a loop is faster than numpy
+_CACHED_TABLES: Final = 256
+_SUMMARY: Final = 1024  # the characters of a statement that a change keeps
+_XA_END: Final = re.compile(rb"XA (COMMIT|ROLLBACK) X'([0-9a-fA-F]*)',X'([0-9a-fA-F]*)',(\d+)")
+
+
+@dataclass(slots=True)
+class _Table:
+    """A table that meets the criteria."""
+
+    name: TableName
+    definition: bytes
+    counter: RowCounter | None = None
+
+
+@dataclass(slots=True)
+class _Transaction:
+    event: bytes  # its GTID event
+    position: int
+    tables: dict[bytes, _Table] = field(default_factory=dict)  # by table id
+    changes: dict[tuple[TableName, ChangeKind], Change] = field(default_factory=dict)
+    xid: tuple[str, str, int] | None = None  # if it is an XA PREPARE
+
+
+class Scanner:
+    """Scans runs in the order of the log. A match's events are in `spool` until the next result is requested."""
+
+    def __init__(self, criteria: Criteria, spool: Spool | None) -> None:
+        self.scanned = 0  # bytes
+        self._criteria = criteria
+        self._spool = spool
+        self._roles = np.full(256, _SKIP, np.uint8)
+        self._roles[list(GTID_EVENTS)] = _GTID
+        self._roles[_TABLE_MAP] = _MAP
+        self._roles[[code for code, kind in ROW_EVENTS.items() if kind in criteria.kinds]] = _ROWS
+        self._roles[list(STATEMENT_EVENTS)] = _STATEMENT
+        self._roles[[_PAYLOAD, _XA_PREPARE, _INCIDENT]] = _OTHER
+        self._table = functools.lru_cache(_CACHED_TABLES)(self._wanted_table)
+        self._wants = functools.lru_cache(16 * _CACHED_TABLES)(criteria.wants_table)
+        self._prepared: dict[tuple[str, str, int], str | None] = {}  # open XA transactions; the GTID if it matched
+        self._file = ""
+        self._flavor = Flavor.MYSQL
+        self._trailer: int | None = None  # the bytes of checksum in this run's events; None before its first GTID
+        self._txn: _Transaction | None = None
+        self._results: list[Gap | Note] = []
+
+    def scan(self, run: Run) -> Iterator[Match | Gap | Note | CommitTime]:
+        """Yield the matches of a run. In between, yield the times of the first and last transactions of each block."""
+        self._file, self._trailer, self._txn = run.file, None, None
+        position = run.position
+        try:
+            for item in split_events(run.chunks):
+                if isinstance(item, LargeEvent):
+                    self._handle_large(item, self._trailer or 0)
+                    size = item.size
+                else:
+                    position = yield from self._scan_block(item, position)
+                    size = item.bounds[-1]
+                position += size
+                self.scanned += size
+            yield from self._finish()
+        except IncompleteError:
+            pass
+        except BinlogError as error:
+            yield Gap(f"cannot decode {run.file} after position {position}: {error}")
+        yield from self._take_results()
+
+    def _scan_block(self, block: EventBlock, position: int) -> Generator[Match | Gap | Note | CommitTime, None, int]:
+        """Scan a block that starts at about `position`, and return that position as the events have corrected it."""
+        data, first, last = block.data, True, None
+        for start, end in self._interesting(block, self._trailer):
+            if data[start + 4] not in _GTIDS:
+                self._handle(data[start : end - (self._trailer or 0)])
+                continue
+            if self._txn is not None and (self._txn.changes or self._txn.xid or self._results):
+                yield from self._finish()
+            if self._spool is not None:
+                self._spool.clear()
+            last = data[start:end]
+            position = end_position(last, position + end) - end
+            self._txn = _Transaction(last, position + start)
+            if self._trailer is None:  # a run in the archive need not have the file's header
+                self._trailer = CHECKSUM_LENGTH * has_valid_crc(last)
+                self._flavor = Flavor.MARIADB if last[4] == _MARIADB_GTID else Flavor.MYSQL
+            if first:
+                first = False
+                yield application_commit_time(last, bool(self._trailer))
+        if last is not None:
+            yield application_commit_time(last, bool(self._trailer))
+        return position
+
+    def _interesting(self, block: EventBlock, trailer: int | None) -> Iterable[tuple[int, int]]:
+        """Return the start and end of each event of a block that `_handle` must see, and of some GTID events."""
+        if len(block.bounds) <= _FEW_EVENTS:
+            return pairwise(block.bounds)
+        bounds = np.array(block.bounds, np.int64)
+        starts, ends = bounds[:-1], bounds[1:]
+        roles = self._roles[np.frombuffer(block.data, np.uint8)[starts + 4]]
+        gtids = np.flatnonzero(roles == _GTID)
+        if trailer is None:
+            trailer = CHECKSUM_LENGTH * any(has_valid_crc(block.data[starts[row] : ends[row]]) for row in gtids[:1])
+        statements = np.flatnonzero(roles == _STATEMENT)
+        roles[statements[is_begin_or_commit(block.data, starts[statements], ends[statements] - trailer)]] = _SKIP
+        tabled = np.flatnonzero((roles == _MAP) | (roles == _ROWS))
+        roles[tabled[~self._of_wanted_tables(block.data, starts[tabled], ends[tabled] - trailer)]] = _SKIP
+        # Keep the transactions that still have more than table maps, and those that extend beyond the block.
+        owners = np.cumsum(roles == _GTID)
+        kept = np.zeros(len(gtids) + 1, np.bool_)
+        kept[owners[roles > _MAP]] = kept[:2] = kept[-1] = True
+        rows = np.flatnonzero(kept[owners] & (roles != _SKIP))
+        return zip(starts[rows].tolist(), ends[rows].tolist(), strict=True)
+
+    def _of_wanted_tables(self, data: bytes, starts: Ints, ends: Ints) -> Bools:
+        """Return which of these TABLE_MAP and row events may belong to a table that meets the criteria."""
+        if not self._criteria.tables or not len(starts):
+            return np.ones(len(starts), np.bool_)
+        if (ends - starts < DEFINITION_AT).any():
+            raise BinlogError("expected a table id in each TABLE_MAP and row event")
+        ids = gather(data, starts + HEADER_LENGTH, _ID)["id"] & _ID_MASK
+        # A server gives an id to only one table while it runs, and a restart begins a new file.
+        _, firsts, inverse = np.unique(ids, return_index=True, return_inverse=True)
+        wanted = [
+            data[start + 4] != _TABLE_MAP or self._table(data[start + DEFINITION_AT : end]) is not None
+            for start, end in zip(starts[firsts].tolist(), ends[firsts].tolist(), strict=True)
+        ]
+        return np.array(wanted, np.bool_)[inverse]
+
+    def _wanted_table(self, definition: bytes) -> _Table | None:
+        name = mapped_name(definition)
+        return _Table(name, definition) if self._wants(name) else None
+
+    def _handle(self, event: bytes) -> None:
+        """Take in an event without its checksum, other than a GTID event."""
+        code, txn = event[4], self._txn
+        if code == _INCIDENT:
+            reason = Incident.parse(_resized(event), False).message
+            self._results.append(Gap(f"the source could not log some changes, and wrote an incident: {reason}"))
+        elif txn is None:
+            return
+        elif code == _TABLE_MAP:
+            if table := self._table(event[DEFINITION_AT:]):
+                txn.tables[event[TABLE_ID]] = table
+        elif code in ROW_EVENTS:
+            self._handle_rows(txn, event, len(event), None)
+        elif code in _STATEMENTS:
+            self._handle_statement(txn, len(event), Reader([event]))
+        elif code == _PAYLOAD:
+            self._handle_payload(Reader([event]))
+        elif code == _XA_PREPARE and not (prepare := XaPrepare.parse(_resized(event), False)).one_phase:
+            txn.xid = (prepare.gtrid.hex(), prepare.bqual.hex(), prepare.format_id)
+
+    def _handle_large(self, event: LargeEvent, trailer: int) -> None:
+        code, size = event.head[4], event.size - trailer
+        reader = Reader(event.reader.chunks(size))
+        if self._txn is None:
+            return
+        if code in ROW_EVENTS:
+            self._handle_rows(self._txn, event.head, size, reader)
+        elif code in _STATEMENTS:
+            self._handle_statement(self._txn, size, reader)
+        elif code == _PAYLOAD:
+            self._handle_payload(reader)
+
+    def _handle_payload(self, event: Reader) -> None:
+        for item in split_events(unpack_payload(event)):
+            if isinstance(item, LargeEvent):
+                if item.head[4] != _PAYLOAD:
+                    self._handle_large(item, 0)
+                continue
+            for start, end in self._interesting(item, 0):
+                if item.data[start + 4] != _PAYLOAD:  # servers do not nest them, and memory would have no bound
+                    self._handle(item.data[start:end])
+
+    def _handle_rows(self, txn: _Transaction, event: bytes, size: int, large: Reader | None) -> None:
+        """Count a row event. If it is `large`, `event` is only its start."""
+        table, kind = txn.tables.get(event[TABLE_ID]), ROW_EVENTS[event[4]]
+        if table is None or kind not in self._criteria.kinds:
+            return
+        change = self._change(txn, table.name, kind)
+        if self._spool is not None:
+            key = self._spool.add(table.definition, self._flavor, size, [event] if large is None else large.rest())
+            change.kept.append(key)
+            large = None if large is None else self._spool.event(key)[2]
+        try:
+            counter = table.counter = table.counter or RowCounter(TableMap.parse(table.definition, self._flavor))
+            rows = counter.count(event) if large is None else counter.count_stream(large)
+        except BinlogError as error:
+            change.rows, change.note = None, f"cannot count the rows: {error}"
+        else:
+            change.rows = None if change.rows is None else change.rows + rows
+
+    def _handle_statement(self, txn: _Transaction, size: int, event: Reader) -> None:
+        key = None
+        if self._spool is not None:
+            key = self._spool.add(b"", self._flavor, size, event.rest())
+            event = self._spool.event(key)[2]
+        statement = Statement.read(event)
+        if ended := _XA_END.match(statement.data):
+            self._end_xa(txn, ended, statement)
+        for table, kinds in changed_tables(statement):
+            kind = next((kind for kind in kinds if kind in self._criteria.kinds), None)
+            if kind is not None and self._wants(table):
+                change = self._change(txn, table, kind)
+                change.rows, change.statement = None, change.statement or statement.text[:_SUMMARY]
+                if key is not None and key not in change.kept[-1:]:
+                    change.kept.append(key)
+
+    def _end_xa(self, txn: _Transaction, ended: re.Match[bytes], statement: Statement) -> None:
+        """Report the rollback of a match, and the commit of changes that were prepared before the searched range."""
+        xid = (ended[2].decode().lower(), ended[3].decode().lower(), int(ended[4]))
+        if xid in self._prepared:
+            if (matched := self._prepared.pop(xid)) and ended[1] == b"ROLLBACK":
+                gtid = gtid_text(txn.event, bool(self._trailer))
+                self._results.append(Note(f"{matched} was prepared, and then rolled back by {gtid}"))
+        elif ended[1] == b"COMMIT" and (kinds := self._criteria.kinds - {ChangeKind.DDL}):
+            change = self._change(txn, ANY_TABLE, max(kinds))
+            change.rows, change.statement = None, statement.text
+            change.note = "its changes were prepared before the searched range"
+
+    def _change(self, txn: _Transaction, table: TableName, kind: ChangeKind) -> Change:
+        return txn.changes.get((table, kind)) or txn.changes.setdefault((table, kind), Change(table, kind))
+
+    def _finish(self) -> Iterator[Match | Gap | Note]:
+        """End the current transaction."""
+        txn, self._txn, least = self._txn, None, self._criteria.min_rows
+        if txn is not None:
+            gtid = None
+            changes = [change for change in txn.changes.values() if change.rows is None or change.rows >= least]
+            checksum = bool(self._trailer)
+            if changes and self._criteria.wants_time(commit := application_commit_time(txn.event, checksum)):
+                gtid = gtid_text(txn.event, checksum)
+                yield Match(commit, gtid, self._file, txn.position, changes, txn.xid is not None)
+            if txn.xid is not None and (gtid or not changes):
+                self._prepared[txn.xid] = gtid
+        yield from self._take_results()
+
+    def _take_results(self) -> list[Gap | Note]:
+        results, self._results = self._results, []
+        return results
+
+
+def _resized(event: bytes) -> bytes:
+    """Return an event whose checksum was cut off, with a size field that says so."""
+    return event[:9] + len(event).to_bytes(4, "little") + event[13:]

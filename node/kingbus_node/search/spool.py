@@ -1,0 +1,65 @@
+"""Keeps the matching events of one transaction, whose rows are shown only after they have been counted."""
+
+from __future__ import annotations
+
+import struct
+import tempfile
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from kingbus_node.binlog.changed_tables import Statement
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.rows import read_rows
+from kingbus_node.binlog.stream import CHUNK, Reader
+from kingbus_node.binlog.table_map import TableMap
+from kingbus_node.binlog.values import Value, decode_row
+
+_IN_MEMORY: Final = 16 << 20  # bytes; the rest goes to a temporary file without a name
+_MAX_VALUE: Final = 1 << 20  # the bytes of a value that are shown
+_RECORD: Final = struct.Struct("<I?Q")  # bytes of the table's definition (0 for a statement), is MariaDB, of the event
+
+
+class Spool:
+    """A store of events without their checksums. Methods raise OSError."""
+
+    def __init__(self) -> None:
+        self._file = tempfile.SpooledTemporaryFile(_IN_MEMORY, prefix="kingbus-search-")  # noqa: SIM115
+        self._end = 0
+
+    def close(self) -> None:
+        self._file.close()
+
+    def clear(self) -> None:
+        self._end = 0
+
+    def add(self, definition: bytes, flavor: Flavor, size: int, event: Iterable[bytes]) -> int:
+        """Store a row event with its table's `definition`, or a statement's event without one. Return its key."""
+        key = self._file.seek(self._end)
+        self._file.write(_RECORD.pack(len(definition), flavor is Flavor.MARIADB, size) + definition)
+        for chunk in event:
+            self._file.write(chunk)
+        self._end = self._file.tell()
+        return key
+
+    def event(self, key: int) -> tuple[bytes, Flavor, Reader]:
+        """Return what `add` stored. The reader is valid until the next call."""
+        self._file.seek(key)
+        length, mariadb, size = _RECORD.unpack(self._file.read(_RECORD.size))
+        definition = self._file.read(length)
+        chunks = (self._file.read(min(CHUNK, size - at)) for at in range(0, size, CHUNK))
+        return definition, Flavor.MARIADB if mariadb else Flavor.MYSQL, Reader(chunks)
+
+    def rows(self, keys: Iterable[int]) -> Iterator[dict[str, Value]]:
+        """Yield the decoded rows of events. A statement becomes ``statement``, and a failure to decode ``error``."""
+        for key in keys:
+            definition, flavor, event = self.event(key)
+            try:
+                if definition:
+                    table = TableMap.parse(definition, flavor)
+                    yield from (decode_row(table, row) for row in read_rows(table, event, _MAX_VALUE))
+                else:
+                    statement = Statement.read(event)
+                    yield {"statement": statement.text + "…" * statement.truncated}
+            except BinlogError as error:
+                yield {"error": str(error)}
