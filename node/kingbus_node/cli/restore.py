@@ -1,4 +1,4 @@
-"""``kingbus restore``: point-in-time recovery from the archive, for a server that was restored from a backup."""
+"""``kingbus restore``: point-in-time recovery from the archive."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import errno
 import os
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -14,26 +14,42 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from kingbus_node.cli.config_option import config_option
+from kingbus_node.cli.defaults_file_option import defaults_file_option
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.times import parse_time
 
 if TYPE_CHECKING:
+    from kingbus_node.config.schema import ServeSettings
     from kingbus_node.restore.server import Restore
+    from kingbus_node.restore.target import RestoreTarget
     from kingbus_node.serve.connections import ReplicaReport
+    from kingbus_node.util.addresses import Address
+    from kingbus_node.util.signals import ShutdownSignal
 
 _POLL_INTERVAL: Final = 1.0
 _PORT: Final = 3307
 
 
 @click.command()
+@click.option("--into", metavar="HOST:PORT", help="The server to restore: an empty one, or one that has a backup.")
 @click.option(
     "--until", metavar="TIME", help="Stop after the last commit at or before TIME: 2026-12-15 14:03:07, 14:03, or 2h."
 )
 @click.option("--until-gtid", metavar="GTID", help="Stop after this transaction.")
 @click.option("--before-gtid", metavar="GTID", help="Stop before this transaction, such as a mistaken DROP TABLE.")
-@config_option("A node's configuration file, or a file with only its `archive` section.")
+@click.option("--skip-gtid", metavar="GTID", multiple=True, help="Leave this transaction out. Can be repeated.")
 @click.option(
-    "--listen", default=f"0.0.0.0:{_PORT}", show_default=True, metavar="HOST:PORT", help="The address to serve on."
+    "--backup",
+    metavar="ID|FILE",
+    help="The backup to load: an id, a dump file (also .gz or .zst), or `none`. By default, the newest that fits.",
+)
+@click.option("--dry-run", is_flag=True, help="Check the server and print the plan, but change nothing.")
+@config_option("A node's configuration file, or a file with only its `archive` section.")
+@defaults_file_option
+@click.option(
+    "--listen",
+    metavar="HOST:PORT",
+    help=f"The address to serve on. By default 0.0.0.0:{_PORT}, or with --into a free port that the server can reach.",
 )
 @click.option("--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters.")
 @click.option(
@@ -50,91 +66,147 @@ _PORT: Final = 3307
     help="Write the SQL for the server to FILE, with a one-time account. The file is deleted when this command ends.",
 )
 def restore(
+    into: str | None,
     until: str | None,
     until_gtid: str | None,
     before_gtid: str | None,
+    skip_gtid: tuple[str, ...],
+    backup: str | None,
+    dry_run: bool,
     path: Path,
-    listen: str,
+    defaults_file: Path | None,
+    listen: str | None,
     archive: str | None,
     cache_dir: Path | None,
     old_dir: Path | None,
     sql: Path | None,
 ) -> None:
-    """Serve archived binlogs up to a time or a GTID, for point-in-time recovery.
+    """Restore a server to a time or a GTID, from the archive.
 
-    A server that was restored from a backup replicates from this command, with parallel workers, and stops at the
-    target by itself. No running cluster is needed. Without a target, the whole archive is served.
+    With --into, load the newest backup from before the target into an empty server, and replay the binlogs. A server
+    that has a backup already is replayed from its own GTIDs. After an interruption, the same command continues.
+
+    Without --into, only serve the binlogs up to the target, and print the SQL with which a server replays them.
+
+    No running cluster is needed. Without a target, the restore ends where the archive does.
     """
-    if sum(value is not None for value in (until, until_gtid, before_gtid)) > 1:
-        raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
-    cache_dir = cache_dir or old_dir
-    with needs_node_extra():
-        from kingbus_node.config.loader import ConfigError, load_archive_config
-        from kingbus_node.restore.select_archive import open_archive
-        from kingbus_node.restore.server import Restore, start_serving
-        from kingbus_node.restore.target import RestoreTarget
-        from kingbus_node.serve.tls import TlsError
-        from kingbus_node.serve.users import UsersError
-        from kingbus_node.store.errors import StoreError
-        from kingbus_node.util import logging_setup
-        from kingbus_node.util.addresses import Address
-        from kingbus_node.util.signals import catch_shutdown_signals
-    if "" in (until_gtid, before_gtid):
-        raise click.UsageError("expected a GTID")
+    if into is None and (skip_gtid or backup is not None or dry_run or defaults_file):
+        raise click.UsageError("--skip-gtid, --backup, --dry-run and --defaults-file need --into")
+    if into is not None and sql is not None:
+        raise click.UsageError("give only one of --into and --sql")
     if sql is not None and os.path.lexists(sql):
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
-    until_time = None if until is None else parse_time(until, "--until")
-    if until_time is not None:
-        local = datetime.fromtimestamp(until_time).astimezone()
-        in_utc = f" ({local.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC)" if local.utcoffset() else ""
-        click.echo(f"Target time: {local.isoformat(' ')}{in_utc}", err=True)
-    target = RestoreTarget(
-        timestamp=None if until_time is None else round(until_time * 1_000_000),
-        gtid=until_gtid or before_gtid or "",
-        before=before_gtid is not None,
-    )
+    with needs_node_extra():
+        from kingbus_node.cli import restore_into
+        from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
+        from kingbus_node.provision.errors import ProvisionError
+        from kingbus_node.provision.login import Login
+        from kingbus_node.restore.plan import Request
+        from kingbus_node.restore.select_archive import open_archive
+        from kingbus_node.restore.server import Restore
+        from kingbus_node.serve.tls import TlsError
+        from kingbus_node.serve.users import UsersError
+        from kingbus_node.source.errors import SourceError
+        from kingbus_node.store.errors import StoreError
+        from kingbus_node.util import logging_setup
+        from kingbus_node.util.addresses import MYSQL_PORT, Address
+        from kingbus_node.util.signals import catch_shutdown_signals
+    target = _target(until, until_gtid, before_gtid)
     try:
-        config, address = load_archive_config(path), Address.parse(listen, _PORT)
+        config = load_archive_config(path)
+        address = None if listen is None else Address.parse(listen, _PORT)
         logging_setup.configure("warning", "text")
         if config.archive.url is None:
             raise click.ClickException(f"{path} does not set archive.url")
         with (
             catch_shutdown_signals() as stop_signal,
-            tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir) as temp,
+            tempfile.TemporaryDirectory(prefix="kingbus-restore-", dir=cache_dir or old_dir) as temp,
         ):
+
+            def find_target() -> Restore:
+                catalog = open_archive(config.archive, archive)
+                return Restore(catalog, Path(temp) / "binlogs", config.archive.cache, target)
+
             click.echo(f"Searching for the stop position in {config.archive.url} …", err=True)
-            recovery = Restore(
-                open_archive(config.archive, archive), Path(temp) / "binlogs", config.archive.cache, target
-            )
-            with ExitStack() as stack:
-                stack.callback(recovery.close)
-                statements = start_serving(recovery, config.serve, address, Path(temp), one_time_user=sql is not None)
-                if recovery.end is None:
-                    note = f"The archive ends at {recovery.describe_end()}, and all of it is served."
-                    if until_time is not None:
-                        note += " Later commits, if any, are not archived yet: see kingbus archive status."
-                        statements += f"  SELECT '{note}' AS 'Note';\n"  # for a user who sees only the SQL client
-                    click.echo(note, err=True)
-                if recovery.cold is not None:
-                    click.echo(
-                        f"The backup must contain {recovery.state.purged}. For an older one, start again after this: "
-                        f"{recovery.cold}, and so any older cold objects back to the time of the backup.",
-                        err=True,
-                    )
-                if sql is not None:
-                    _write_private_file(sql, statements)
-                    stack.callback(sql.unlink, missing_ok=True)
-                    # the client's `source` command would continue after an error
-                    statements = f"  {recovery.state.flavor} < {sql}\n"
-                click.echo(f"The restore ends at {recovery.state.executed}. Load the backup, then run on the server:\n")
-                click.echo(f"{statements}\nPress Ctrl-C when all servers have finished.")
-                reporter = _ProgressReporter(recovery)
-                while not stop_signal.wait(_POLL_INTERVAL):
-                    reporter.poll()
-    except (ConfigError, StoreError, UsersError, TlsError, OSError, ValueError) as error:
+            if into is None:
+                with closing(find_target()) as recovery:
+                    address = address or Address("0.0.0.0", _PORT)
+                    _serve(recovery, target, config.serve, address, Path(temp), sql, stop_signal)
+                return
+            server, login = Address.parse(into, MYSQL_PORT), Login.read(defaults_file)
+            request = Request(backup, skip_gtid, configured_servers(path))
+            observer = restore_into.Progress(stop_signal)
+            with (
+                closing(restore_into.await_target(find_target, target, config.archive.interval, observer)) as recovery,
+                closing(restore_into.log_in(login, server)) as session,
+            ):
+                restore_into.run(
+                    recovery, session, request, observer, config.serve, address, Path(temp), dry_run=dry_run
+                )
+    except SourceError as error:
+        raise click.ClickException(f"{into}: {error}") from error
+    except (ConfigError, StoreError, UsersError, TlsError, ProvisionError, OSError, ValueError) as error:
         if isinstance(error, OSError) and error.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL):
-            raise click.ClickException(f"cannot listen on {listen}: {error.strerror}. Change --listen") from error
+            where = listen or f"0.0.0.0:{_PORT}"
+            raise click.ClickException(f"cannot listen on {where}: {error.strerror}. Change --listen") from error
         raise click.ClickException(str(error)) from error
+
+
+def _target(until: str | None, until_gtid: str | None, before_gtid: str | None) -> RestoreTarget:
+    from kingbus_node.restore.target import RestoreTarget
+
+    if sum(value is not None for value in (until, until_gtid, before_gtid)) > 1:
+        raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
+    if "" in (until_gtid, before_gtid):
+        raise click.UsageError("expected a GTID")
+    until_time = None if until is None else parse_time(until, "--until")
+    if until_time is not None:
+        local = datetime.fromtimestamp(until_time).astimezone()
+        in_utc = f" ({local.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC)" if local.utcoffset() else ""
+        click.echo(f"Target time: {local.isoformat(' ')}{in_utc}", err=True)
+    return RestoreTarget(
+        timestamp=None if until_time is None else round(until_time * 1_000_000),
+        gtid=until_gtid or before_gtid or "",
+        before=before_gtid is not None,
+    )
+
+
+def _serve(
+    recovery: Restore,
+    target: RestoreTarget,
+    serve: ServeSettings,
+    address: Address,
+    directory: Path,
+    sql: Path | None,
+    stop_signal: ShutdownSignal,
+) -> None:
+    """Print or write the SQL script, and serve the binlogs until Ctrl-C."""
+    from kingbus_node.restore.server import start_serving
+
+    statements = start_serving(recovery, serve, address, directory, one_time_user=sql is not None)
+    if recovery.end is None:
+        note = f"The archive ends at {recovery.describe_end()}, and all of it is served."
+        if target.timestamp is not None:
+            note += " Later commits, if any, are not archived yet: see kingbus archive status."
+            statements += f"  SELECT '{note}' AS 'Note';\n"  # for a user who sees only the SQL client
+        click.echo(note, err=True)
+    if recovery.cold is not None:
+        click.echo(
+            f"The backup must contain {recovery.state.purged}. For an older one, start again after this: "
+            f"{recovery.cold}, and so any older cold objects back to the time of the backup.",
+            err=True,
+        )
+    with ExitStack() as stack:
+        if sql is not None:
+            _write_private_file(sql, statements)
+            stack.callback(sql.unlink, missing_ok=True)
+            # the client's `source` command would continue after an error
+            statements = f"  {recovery.state.flavor} < {sql}\n"
+        click.echo(f"The restore ends at {recovery.state.executed}. Load the backup, then run on the server:\n")
+        click.echo(f"{statements}\nPress Ctrl-C when all servers have finished.")
+        reporter = _ProgressReporter(recovery)
+        while not stop_signal.wait(_POLL_INTERVAL):
+            reporter.poll()
 
 
 def _write_private_file(path: Path, text: str) -> None:

@@ -70,6 +70,16 @@ def load_archive_config(path: Path) -> ArchiveReaderConfig:
     return config
 
 
+def configured_servers(path: Path) -> tuple[Address, ...]:
+    """Return the sources and candidates in a file that need not have a valid ``source``. Raises ``ConfigError``."""
+    document = read_document(path)
+    try:
+        source = document.get("source") if isinstance(document, dict) else None
+        return SourceSettings.model_validate(source, context={"base": path.absolute().parent}).servers
+    except ValidationError:
+        return ()
+
+
 def read_document(path: Path) -> object:
     """Return the file's YAML, not yet validated. Raises ``ConfigError``."""
     try:

@@ -2,6 +2,29 @@
 
 from __future__ import annotations
 
+from enum import StrEnum, auto
+
+
+class Reason(StrEnum):
+    """The kinds of refusal and failure."""
+
+    OTHER = auto()
+    PRIVILEGES = auto()
+    BUSY = auto()  # another command is working on the server
+    IN_USE = auto()  # it is a source, a replica or a candidate
+    SETTINGS = auto()  # it has a setting that only a restart can change
+    NOT_EMPTY = auto()
+    BACKUP = auto()  # there is no backup that can be loaded
+    POSITION = auto()  # its GTIDs do not lead to the target, or do not describe its data
+    SKIP = auto()  # a transaction cannot be left out
+    LOAD = auto()
+    REPLICATION = auto()
+    INTERRUPTED = auto()
+
 
 class ProvisionError(Exception):
     """A refusal or a failure. The message is shown to users, and never contains a password."""
+
+    def __init__(self, message: str, reason: Reason = Reason.OTHER) -> None:
+        super().__init__(message)
+        self.reason = reason

@@ -221,8 +221,8 @@ def _tls(options: dict[str, str | None], file: Path) -> SourceTls:
     if mode == "disabled":
         return SourceTls(mode="disabled")
     if mode.startswith("verify") and ca is None:
-        system = ssl.get_default_verify_paths().cafile
-        if system is None or mode == "verify-ca":  # anybody can get a certificate from a public authority
+        system = ssl.get_default_verify_paths().cafile or ""
+        if not system or mode == "verify-ca":  # anybody can get a certificate from a public authority
             raise ProvisionError(f"{file}: the server's certificate cannot be verified without ssl-ca. Add it")
         ca = Path(system)
     return SourceTls.model_validate({"mode": mode, "ca": ca, "cert": cert, "key": key})

@@ -27,7 +27,7 @@ from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.restore.script import restore_script
-from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPosition, TargetResolver
+from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPosition, TargetResolver, imports_at
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writer_uuids
 from kingbus_node.serve.settings import ServeOptions
@@ -35,7 +35,7 @@ from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import replication_user
 from kingbus_node.source.gtid_gaps import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
-from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
+from kingbus_node.store.entry import Entry, Json, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, PurgedError, RetryLaterError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -222,7 +222,11 @@ class Restore:
         try:
             if rest is not None:
                 _append(log, rest)
-            _append(log, Entry(Kind.STATE, meta=Meta(json={KEY_WRITERS: [*sorted(writer_uuids(state))]})))
+            known: dict[str, Json] = {
+                KEY_WRITERS: [*sorted(writer_uuids(state))],
+                **imports_at(target, log.state, state),
+            }
+            _append(log, Entry(Kind.STATE, meta=Meta(json=known)))
             self._choose_start(log)
         except BaseException:
             log.close()
@@ -277,7 +281,7 @@ def start_serving(
         one_time_account(directory, "restore") if user is None else ReplicationAccount(user, "…", serve.users_file)
     )
     host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = restore_script(restore, host, address.port, account.user, account.password)
+    text = restore_script(restore, host, address.port, account.user, account.password, own_id=serve.server_id)
     restore.serve(serve_options(serve, address, directory, account))
     return text
 

@@ -16,7 +16,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover import blockers
-from kingbus_node.failover.server.channel import Row, channel_rows, parse_upstream, quote
+from kingbus_node.failover.server.channel import Row, channel_rows, parse_upstream
+from kingbus_node.failover.server.events import REPLICATED, list_events, set_enabled
 from kingbus_node.failover.server.status import FILTERED, AccessMode, Options, ServerStatus, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connection import QueryError, SourceConnection, read_user
@@ -55,16 +56,6 @@ _STATUS_VARIABLES: Final = (
     "Threads_connected",
     *(f"Rpl_semi_sync_{word}_{name}" for word in ("source", "master") for name in ("status", "wait_sessions", "no_tx")),
 )
-
-
-@dataclass(frozen=True, slots=True)
-class _Event:
-    """A scheduled event. `name` and `definer` are quoted for SQL."""
-
-    name: str
-    definer: str
-    character_set: str
-    collation: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,7 +193,8 @@ class ManagedServer(ABC):
         upstream, waits = self._upstream(has_list), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
         disabled = None
         with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
-            disabled = tuple(sorted(event.name for event in self._events("STATUS <> 'ENABLED'", self._short_timeout)))
+            events = list_events(self._statements, "STATUS <> 'ENABLED'", self._short_timeout)
+            disabled = tuple(sorted(event.name for event in events))
         # Read the GTIDs last, so that they include every commit made before the semi-sync state was read.
         committing, executed, applied = self._read_gtids()
         return ServerStatus(
@@ -302,7 +294,7 @@ class ManagedServer(ABC):
         return [s.user for s in self._sessions() if s.command.startswith(_DUMP)]
 
     def _missing_privileges(self) -> Iterable[str]:
-        granted = _privileges(self._statements)
+        granted = global_privileges(self._statements)
         if "ALL PRIVILEGES" in granted:
             return
         if missing := [name for name in self.privileges if name not in granted]:
@@ -320,7 +312,7 @@ class ManagedServer(ABC):
         with contextlib.closing(
             SourceConnection.open(endpoint, settings, Wakeup(), None, RESPONSE_TIMEOUT)
         ) as connection:
-            granted = _privileges(connection)
+            granted = global_privileges(connection)
         super_admits = self.flavor is Flavor.MYSQL or version_number(self.version) < (11, 0, 1)
         if granted & {self.fence_privilege, "ALL PRIVILEGES"} or (super_admits and "SUPER" in granted):
             return None
@@ -503,39 +495,14 @@ class ManagedServer(ABC):
         `disabled` names the events that were disabled there: a replica gives all events the same status.
         """
         enabled, errors = [], []
-        for event in self._events("STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"):
+        for event in list_events(self._statements, REPLICATED):
             if event.name not in disabled:
                 try:
-                    self._enable(event)
+                    set_enabled(self._statements, event, enabled=True)
                     enabled.append(event.name)
                 except (QueryError, Refused) as error:
                     errors.append(f"{event.name}: {error}")
         return enabled, errors
-
-    def _enable(self, event: _Event) -> None:
-        """Enable a scheduled event with its own definer, character set and collation, which ALTER EVENT overwrites."""
-        statement = f"ALTER DEFINER = {event.definer} EVENT {event.name} ENABLE".encode().hex()
-        converted = self._query_value(
-            f"SELECT HEX(CONVERT(_utf8mb4 X'{statement}' USING {_quote_name(event.character_set)}))"
-        )
-        session = (
-            f"character_set_client = {quote(event.character_set)}, collation_connection = {quote(event.collation)}"
-        )
-        try:
-            self.execute(None, f"SET SESSION {session}")
-            self.execute(None, bytes.fromhex(converted).decode(errors="surrogateescape"))
-        finally:
-            self.execute(None, "SET NAMES utf8mb4")
-
-    def _events(self, condition: str, prefix: str = "") -> list[_Event]:
-        columns = "EVENT_SCHEMA, EVENT_NAME, DEFINER, CHARACTER_SET_CLIENT, COLLATION_CONNECTION"
-        events = []
-        for row in self._statements.table(f"{prefix}SELECT {columns} FROM information_schema.EVENTS WHERE {condition}"):
-            schema, name, definer, character_set, collation = (value or "" for value in row.values())
-            user, _, host = definer.rpartition("@")
-            quoted = f"{_quote_name(schema)}.{_quote_name(name)}", f"{_quote_name(user)}@{_quote_name(host)}"
-            events.append(_Event(*quoted, character_set, collation))
-        return events
 
     # Differences between MySQL and MariaDB
 
@@ -579,7 +546,7 @@ class ManagedServer(ABC):
     def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]: ...
 
 
-def _privileges(statements: Statements) -> set[str]:
+def global_privileges(statements: Statements) -> set[str]:
     granted: set[str] = set()
     for row in statements.table("SHOW GRANTS"):
         match = _GRANT.match(next(iter(row.values())) or "")
@@ -602,10 +569,6 @@ def is_read_only(variables: Mapping[str, str]) -> bool:
 
 def definer_privilege(version: str) -> str:
     return _DEFINER_PRIVILEGES[version_number(version) >= (8, 2)]
-
-
-def _quote_name(name: str) -> str:
-    return "`" + name.replace("`", "``") + "`"
 
 
 def admin_settings(settings: SourceSettings) -> SourceSettings:

@@ -35,6 +35,10 @@ def quote(value: str) -> str:
     return "'" + value.replace("\\", "\\\\").replace("'", "''") + "'"
 
 
+def quote_name(name: str) -> str:
+    return "`" + name.replace("`", "``") + "`"
+
+
 def channel_rows(rows: Iterable[Mapping[str, str | None]]) -> list[Row]:
     """Return the rows of SHOW REPLICA STATUS in the terms that both flavors share, without Kingbus's own probe."""
     renamed = [

@@ -31,6 +31,7 @@ from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.mariadb_filter import MariadbFilter, Position, missing_gtid_error
 from kingbus_node.serve.dump.refusals import duplicate_domain, malformed_gtid_position, state_not_found
 from kingbus_node.serve.dump.start import MaybeLateError, Start
+from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import KEY_UNLOGGED, accepted_purged
@@ -51,10 +52,7 @@ def start_by_gtid_position(
         forgotten,
         ignore_duplicates=bool(info.int_variable("slave_gtid_ignore_duplicates")),
     )
-    file = reader.newest_file_where(lambda before: has_all_before(start, _as_state(before)))
-    gaps = accepted_purged(Flavor.MARIADB, reader.metadata()).values()
-    if file is None or not all(_is_past(start, _as_state(gap).position().values()) for gap in gaps):  # rule 6
-        raise state_not_found()
+    file = start_file(reader, start)
     drop_reached_domains(start, until, _as_state(reader.executed_at_file_start(file.id)))
     filter_ = MariadbFilter(
         artificial,
@@ -67,6 +65,15 @@ def start_by_gtid_position(
         executed=lambda: _as_state(reader.state().executed),
     )
     return Start(file, FIRST_POSITION, filter_)
+
+
+def start_file(reader: LogReader, start: Position) -> FileInfo:
+    """Return the file in which a dump from `start` begins (rules 2 and 6). Raises `MySQLError`."""
+    file = reader.newest_file_where(lambda before: has_all_before(start, _as_state(before)))
+    gaps = accepted_purged(Flavor.MARIADB, reader.metadata()).values()
+    if file is None or not all(_is_past(start, _as_state(gap).position().values()) for gap in gaps):  # rule 6
+        raise state_not_found()
+    return file
 
 
 def _as_state(executed: ExecutedSet | None) -> MariadbState:

@@ -1,0 +1,164 @@
+"""What ``kingbus restore --into`` prints: its plan, its progress and its result. Needs the ``node`` extra."""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final
+
+import click
+from pymysql.constants import ER
+
+from kingbus_node.cli import output
+from kingbus_node.config.schema import ServeSettings
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.session import Session
+from kingbus_node.restore.into import RestoreInto
+from kingbus_node.restore.plan import Plan, Request
+from kingbus_node.restore.server import NotArchivedError, Restore
+from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.source.errors import Disconnected, Refused
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.signals import ShutdownSignal
+
+_AGAIN: Final = "Run the same command again to continue"
+_MAX_ARCHIVE_WAIT: Final = 120.0
+_LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go to a terminal
+
+
+class Progress:
+    """Prints how far a step is and the time left, and turns Ctrl-C into an error."""
+
+    def __init__(self, stop_signal: ShutdownSignal) -> None:
+        self._signal = stop_signal
+        self._is_terminal = sys.stderr.isatty()
+        self._what = ""
+        self._first = (0.0, 0)  # when the step had first done something, and how much
+        self._printed = 0.0
+
+    def check_interrupt(self, seconds: float = 0.0) -> None:
+        if self._signal.wait(seconds):
+            raise ProvisionError(f"interrupted. {_AGAIN}", Reason.INTERRUPTED)
+
+    def progress(self, what: str, done: int, total: int) -> None:
+        self.check_interrupt()
+        now = time.monotonic()
+        if what != self._what:
+            self._what, self._first, self._printed = what, (now, 0), 0.0
+        if not self._first[1]:
+            self._first = (now, done)
+        if now - self._printed < (0.5 if self._is_terminal else _LOG_INTERVAL):
+            return
+        self._printed, (began, base) = now, self._first
+        line = f"{what}: {100 * done // max(total, 1)} % of {output.size(total)}"
+        if done > base:
+            line += f", {output.seconds((now - began) * (total - done) / (done - base))} left"
+        click.echo(f"\r{line}\x1b[K" if self._is_terminal else line, nl=not self._is_terminal, err=True)
+
+    def clear(self) -> None:
+        if self._is_terminal:
+            click.echo("\r\x1b[K", nl=False, err=True)
+
+
+def await_target(find: Callable[[], Restore], target: RestoreTarget, interval: float, observer: Progress) -> Restore:
+    """Return the restore, after waiting for the cluster's next uploads if the target is not archived yet. `interval`
+    is ``archive.interval``. Raises StoreError.
+    """
+    patience = min(2 * interval + 3, _MAX_ARCHIVE_WAIT)
+    deadline, is_told = time.monotonic() + patience, False
+    if target.timestamp is not None:  # what was committed by then is archived by now, if it ever will be
+        deadline += min(0.0, target.timestamp / 1e6 - time.time())
+    while True:
+        try:
+            return _if_complete(find(), target)
+        except NotArchivedError:
+            if time.monotonic() > deadline:
+                raise
+        if not is_told:
+            click.echo("The target is not archived yet. Waiting for the next upload …", err=True)
+            is_told = True
+        observer.check_interrupt(1.0)
+
+
+def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
+    """Return the restore, unless commits before its target time may be missing from the archive."""
+    if target.timestamp is None or restore.end is not None or restore.state.timestamp * 1_000_000 > target.timestamp:
+        return restore
+    try:
+        raise NotArchivedError(
+            f"the archive ends at {restore.describe_end()}, before the target, and the source may have committed more. "
+            "See `kingbus archive status`, or to restore all that is archived, leave out --until"
+        )
+    finally:
+        restore.close()
+
+
+def log_in(login: Login, server: Address) -> Session:
+    try:
+        return Session(login, server)
+    except Refused as error:
+        if error.code not in (ER.ACCESS_DENIED_ERROR, ER.HOST_NOT_PRIVILEGED):
+            raise
+        raise ProvisionError(
+            f"{error}. If a restore has already loaded a backup there, the server has the source's accounts: give "
+            "--defaults-file the login of one of its administrators",
+            Reason.PRIVILEGES,
+        ) from error
+
+
+def run(
+    restore: Restore,
+    session: Session,
+    request: Request,
+    observer: Progress,
+    serve: ServeSettings,
+    listen: Address | None,
+    directory: Path,
+    *,
+    dry_run: bool,
+) -> None:
+    """Print the plan, and unless `dry_run`, carry it out."""
+    into = RestoreInto(restore, session, observer)
+    plan = into.plan(request, dry_run=dry_run)
+    if restore.end is None:
+        click.echo(f"The archive ends at {restore.describe_end()}, and all of it is restored.")
+    for line in _describe(plan, session.address):
+        click.echo(output.printable(line))
+    if dry_run:
+        click.echo("This was a dry run: nothing was changed.")
+        return
+    try:
+        notes = into.run(plan, serve, listen, directory)
+    except Disconnected as error:
+        raise ProvisionError(f"lost the connection to {session.address}: {error}. {_AGAIN}") from error
+    finally:
+        observer.clear()
+    for note in notes:
+        click.echo(output.printable(note))
+    click.echo(f"Restored {session.address} up to {str(plan.end) or 'before the first transaction'}.")
+
+
+def _describe(plan: Plan, server: Address) -> Iterator[str]:
+    if plan.is_done:
+        yield f"{server} is already at the target."
+        return
+    yield f"Plan for {server}:"
+    if plan.journal is not None:
+        yield (
+            "  Continue the unfinished restore."
+            if plan.dump is None
+            else "  Delete the data of the unfinished restore."
+        )
+    if plan.variables.get("event_scheduler") == "ON":
+        yield "  Turn event_scheduler off, and leave it off."
+    changes = ", ".join(f"{name}={value or repr('')}" for name, value in plan.settings.items())
+    yield f"  Until the end, lift all replication filters, and set another server_id{', ' * bool(changes)}{changes}."
+    if plan.dump is not None:
+        taken = "" if plan.dump.taken is None else f"{output.utc(plan.dump.taken)}, "
+        yield f"  Load backup {plan.dump.name} ({taken}{output.size(plan.dump.size)}). It replaces the accounts."
+    yield f"  Replay from {str(plan.start.position) or 'the first transaction'} to {plan.end}."
+    if plan.skipped:
+        yield f"  Leave out {', '.join(plan.skipped)}."

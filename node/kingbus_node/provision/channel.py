@@ -1,0 +1,132 @@
+"""A temporary replication channel without filters, through which a server applies a log."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.failover.server.channel import Row, assignments, channel_rows, quote, quote_name
+from kingbus_node.failover.server.status import Options
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.session import Session
+from kingbus_node.util.addresses import Address
+
+NAME: Final = "kingbus_restore"
+"""The channel's name and its user. MySQL 5.7 may not have named channels, so the user is what identifies it."""
+
+FILTERS: Final = (
+    *("Do_DB", "Ignore_DB", "Do_Table", "Ignore_Table"),
+    *("Wild_Do_Table", "Wild_Ignore_Table", "Rewrite_DB"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ChannelStatus:
+    """What SHOW REPLICA STATUS says. `received` and `applied` are a file and position in the source's log."""
+
+    connected: bool
+    running: bool  # neither thread has stopped
+    received: tuple[str, int]
+    applied: tuple[str, int]
+    receiver_error: tuple[int, str]
+    applier_error: tuple[int, str]
+
+
+class Channel:
+    """Kingbus's channel on a server, which need not exist yet. Methods raise SourceError."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        modern = not session.is_mariadb and session.version >= (8, 0, 23)
+        self.replica, self._source = ("REPLICA", "SOURCE") if modern else ("SLAVE", "MASTER")
+        self.has_own_filters = session.is_mariadb or session.version >= (8,)
+        self._name = f" '{NAME}'" if session.is_mariadb else ""
+        self._for = f" FOR CHANNEL '{NAME}'" if self.has_own_filters and not session.is_mariadb else ""
+
+    def others(self) -> list[Row]:
+        """Return the status of the server's other channels."""
+        return [row for row in self._rows() if row["Master_User"] != NAME and row["Master_Host"]]
+
+    def status(self) -> ChannelStatus | None:
+        """Return the status, or None if the channel does not exist."""
+        row = self._row()
+        if row is None:
+            return None
+        return ChannelStatus(
+            connected=row["Slave_IO_Running"] == "Yes",
+            running="No" not in (row["Slave_IO_Running"], row["Slave_SQL_Running"]),
+            received=(row["Master_Log_File"], int(row["Read_Master_Log_Pos"] or 0)),
+            applied=(row["Relay_Master_Log_File"], int(row["Exec_Master_Log_Pos"] or 0)),
+            receiver_error=(int(row["Last_IO_Errno"] or 0), row["Last_IO_Error"]),
+            applier_error=(int(row["Last_SQL_Errno"] or 0), row["Last_SQL_Error"]),
+        )
+
+    def point_at(self, source: Address, password: str) -> None:
+        """Create the channel or change its source. It must be stopped, and keeps its temporary tables."""
+        options: Options = {"HOST": source.host, "PORT": source.port, "USER": NAME, "PASSWORD": password}
+        options = {**options, "SSL": 1, "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
+        position = "MASTER_USE_GTID = slave_pos" if self._session.is_mariadb else f"{self._source}_AUTO_POSITION = 1"
+        change = "CHANGE REPLICATION SOURCE" if self._source == "SOURCE" else "CHANGE MASTER"
+        self._session.run(f"{change}{self._name} TO {assignments(self._source, options)}, {position}{self._for}")
+
+    def filters(self) -> dict[str, str]:
+        """Return the filters that the channel has got from the server's options."""
+        row = self._row() or {}
+        return {name: value for name in FILTERS if (value := row.get(f"Replicate_{name}"))}
+
+    def set_filters(self, filters: dict[str, str]) -> None:
+        """Set filters in the form of `filters`; '' lifts one. Unless `has_own_filters`, they are the whole server's."""
+        if not filters:
+            return
+        if self._session.is_mariadb:
+            changes = (f"SET GLOBAL replicate_{name} = {quote(value)}" for name, value in filters.items())
+            self._session.run(
+                f"SET default_master_connection = '{NAME}'", *changes, "SET default_master_connection = ''"
+            )
+        else:
+            lists = ", ".join(f"REPLICATE_{name} = ({_filter_list(name, value)})" for name, value in filters.items())
+            self._session.run(f"CHANGE REPLICATION FILTER {lists}{self._for}")
+
+    def start(self, until: MariadbState | None = None) -> None:
+        """Start replicating; on MariaDB, up to the position `until`. Raises ProvisionError if a filter is left."""
+        if left := self.filters():
+            raise ProvisionError(
+                f"cannot lift replicate_{', replicate_'.join(left).lower()} on {self._session.address}. Restart the "
+                "server without replication filters",
+                Reason.SETTINGS,
+            )
+        end = "" if until is None else f" UNTIL master_gtid_pos = '{until}'"
+        self._session.run(f"START {self.replica}{self._name}{end}{self._for}")
+
+    def stop(self) -> None:
+        if self._row() is not None:
+            self._session.run(f"STOP {self.replica}{self._name}{self._for}")
+
+    def remove(self) -> None:
+        """Stop and delete the channel, with its relay logs and temporary tables."""
+        if self._row() is not None:
+            self.stop()
+            self._session.run(f"RESET {self.replica}{self._name} ALL{self._for}")
+
+    def remove_default(self) -> None:
+        """Delete the default channel, which a dump that was taken with ``--master-data`` sets up."""
+        self._session.run(f"RESET {self.replica} ALL")
+
+    def has_temporary_tables(self) -> bool:
+        return self._session.status("Replica_open_temp_tables", "Slave_open_temp_tables") > 0
+
+    def _row(self) -> Row | None:
+        return next((row for row in self._rows() if row["Master_User"] == NAME), None)
+
+    def _rows(self) -> list[Row]:
+        show = "SHOW ALL SLAVES STATUS" if self._session.is_mariadb else f"SHOW {self.replica} STATUS"
+        return channel_rows(self._session.connection.table(show))
+
+
+def _filter_list(name: str, shown: str) -> str:
+    """Convert a filter from the form of SHOW REPLICA STATUS to that of CHANGE REPLICATION FILTER."""
+    if name.startswith("Wild"):
+        return re.sub(r"[^,]+", lambda pattern: quote(pattern[0]), shown)
+    return re.sub(r"[^,.]+" if name.endswith("Table") else r"[^,()]+", lambda part: quote_name(part[0]), shown)

@@ -1,0 +1,86 @@
+"""Reads a file that mysqldump or mariadb-dump wrote, plain or compressed with gzip or zstd."""
+
+from __future__ import annotations
+
+import gzip
+import re
+import sys
+import zlib
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Self
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
+from kingbus_node.provision.errors import ProvisionError, Reason
+
+if sys.version_info >= (3, 14):
+    from compression import zstd
+else:
+    from backports import zstd
+
+_CHUNK: Final = 4 << 20  # also how much of each end is searched: the GTIDs are near one of them
+_POSITIONS: Final = {
+    Flavor.MYSQL: re.compile(rb"^(?:/\* )?SET @@GLOBAL\.GTID_PURGED=(?:/\*!80000 '\+'\*/ )?'\+?([^']*)'", re.MULTILINE),
+    Flavor.MARIADB: re.compile(rb"^(?:-- )?SET GLOBAL gtid_slave_pos='([^']*)'", re.MULTILINE),
+}
+_OPTIONS: Final = {Flavor.MYSQL: "mysqldump --set-gtid-purged=ON", Flavor.MARIADB: "mariadb-dump --master-data --gtid"}
+_END: Final = re.compile(rb"^(-- Dump completed.*|/\*M?!\d+ SET (SQL_NOTES|NOTE_VERBOSITY)=@OLD_\w+ \*/;)\s*\Z", re.M)
+"""The last line of a dump, with comments and without."""
+_STARTS_REPLICATION: Final = re.compile(rb"^START (SLAVE|REPLICA)\b", re.MULTILINE)
+
+
+@dataclass(frozen=True, slots=True)
+class DumpFile:
+    """A complete dump. `size` is its length without compression."""
+
+    path: Path
+    gtids: ExecutedSet
+    size: int
+
+    @classmethod
+    def inspect(cls, path: Path, flavor: Flavor, tick: Callable[[], None]) -> Self:
+        """Read the whole file, calling `tick` often. Raises ProvisionError unless it is complete and has its GTIDs."""
+        head, tail, size = b"", b"", 0
+        for chunk in _read(path):
+            head, tail, size = head or chunk, tail[-_CHUNK:] + chunk, size + len(chunk)
+            tick()
+        if not _END.search(tail[-200:]):
+            raise _refusal(path, "is cut short, or is not an SQL dump: it lacks a dump's last line. Use another backup")
+        found = _POSITIONS[flavor].search(head) or _POSITIONS[flavor].search(tail)
+        if found is None:
+            raise _refusal(path, f"records no {flavor} GTIDs. Use a dump that was taken with {_OPTIONS[flavor]}")
+        if _STARTS_REPLICATION.search(tail):
+            raise _refusal(path, "starts replication from another server. Remove its START statement")
+        try:
+            return cls(path, executed_from_json(flavor, found[1].decode(errors="replace")), size)
+        except BinlogError as error:
+            raise _refusal(path, f"has invalid GTIDs: {error}") from error
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the SQL. It is whole only if this ends without a ProvisionError."""
+        size = 0
+        for chunk in _read(self.path):
+            size += len(chunk)
+            yield chunk
+        if size != self.size:
+            raise _refusal(self.path, "changed while it was being loaded. Run the command again")
+
+
+def _read(path: Path) -> Iterator[bytes]:
+    if not path.is_file():  # a pipe could be read only once
+        raise _refusal(path, "is neither a file nor the id of a backup: see `kingbus backup list`")
+    try:
+        with path.open("rb") as raw:
+            magic = raw.peek(4)[:4]
+            decompress = gzip.open if magic[:2] == b"\x1f\x8b" else zstd.open if magic == b"(\xb5/\xfd" else None
+            file = raw if decompress is None else decompress(raw, "rb")
+            yield from iter(lambda: file.read(_CHUNK), b"")
+    except (OSError, EOFError, zlib.error, zstd.ZstdError) as error:
+        raise _refusal(path, f"cannot be read to its end: {error}") from error
+
+
+def _refusal(path: Path, problem: str) -> ProvisionError:
+    return ProvisionError(f"{path} {problem}", Reason.BACKUP)

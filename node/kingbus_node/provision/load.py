@@ -1,0 +1,98 @@
+"""Loads an SQL dump into a server, with the server's own client program."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import subprocess
+import tempfile
+from collections.abc import Callable, Iterable
+from typing import Final
+
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import ClientProgram
+from kingbus_node.provision.session import LOCK, LOCK_WAIT_TIMEOUT, Session
+from kingbus_node.source.connection import QueryError
+
+_LOAD_LOCK: Final = "kingbus_load"
+_ARGUMENTS: Final = (
+    "--binary-mode",  # also keeps a dump from running the client's own commands, such as `system`
+    "--comments",  # those inside stored programs
+    "--skip-reconnect",
+    "--default-character-set=utf8mb4",
+    "--max-allowed-packet=1073741824",
+)
+_POLL_INTERVAL: Final = 0.2
+_ERROR_BYTES: Final = 1000
+
+
+def find_client(session: Session) -> ClientProgram:
+    """Return the client program for this server. Raises ProvisionError."""
+    return ClientProgram.find(*(("mariadb", "mysql") if session.is_mariadb else ("mysql",)))
+
+
+def end_earlier_load(session: Session, tick: Callable[[], None]) -> None:
+    """End a load that a killed command has left running, and wait until its last statement is undone."""
+    while holder := session.value(f"SELECT IS_USED_LOCK('{_LOAD_LOCK}')"):
+        with contextlib.suppress(QueryError):  # it has just ended
+            session.run(f"KILL {int(holder)}")
+        session.run(f"DO GET_LOCK('{_LOAD_LOCK}', 1), RELEASE_LOCK('{_LOAD_LOCK}')")
+        tick()
+
+
+def load_dump(
+    session: Session, client: ClientProgram, chunks: Iterable[bytes], taken: float | None, tick: Callable[[int], None]
+) -> None:
+    """Load a dump outside the binlog. `session` must hold its lock. Raises ProvisionError, and what `chunks` raises.
+
+    `taken`: the dump's Unix time, if known. Without it, the server drops the scheduled events that have expired since.
+    `tick` is called often, with the number of bytes sent, and may raise an exception to end the load.
+    """
+    # A client that connects only after its command was killed must not run what is left in its pipe.
+    is_wanted = f"GET_LOCK('{_LOAD_LOCK}', 0) AND IS_USED_LOCK('{LOCK}') = {session.id}"
+    preamble = (
+        f"SET sql_mode = IF({is_wanted}, '', 'superseded'), sql_log_bin = 0, autocommit = 1, {session.no_time_limit}, "
+        f"lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = 86400, timestamp = {int(taken or 0) or 'DEFAULT'}; "
+    )
+    with tempfile.TemporaryFile() as errors:
+        process = session.login.start(
+            client, session.address, _ARGUMENTS, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=errors
+        )
+        with process:
+            try:
+                is_sent = _feed(process, f"{preamble}\n".encode(), chunks, tick)
+            finally:
+                process.kill()
+        if process.returncode or not is_sent:
+            errors.seek(max(0, errors.seek(0, os.SEEK_END) - _ERROR_BYTES))
+            # The client may quote the statement before its error, and that may have a password's hash.
+            lines = errors.read().decode(errors="replace").strip().splitlines() or [f"exit code {process.returncode}"]
+            error = next((line for line in reversed(lines) if line.startswith("ERROR")), lines[-1])
+            raise ProvisionError(
+                f"{client.path} could not load the backup into {session.address}: {error}", Reason.LOAD
+            )
+
+
+def _feed(process: subprocess.Popen[bytes], first: bytes, chunks: Iterable[bytes], tick: Callable[[int], None]) -> bool:
+    """Write to the process and wait for its end. Return whether it read everything."""
+    assert process.stdin is not None
+    pipe, sent, is_sent = process.stdin.fileno(), 0, True
+    try:
+        os.write(pipe, first)
+        os.set_blocking(pipe, False)
+        for chunk in chunks:
+            rest = memoryview(chunk)
+            while rest:
+                if select.select([], [pipe], [], _POLL_INTERVAL)[1]:
+                    written = os.write(pipe, rest)
+                    rest, sent = rest[written:], sent + written
+                tick(sent)
+    except BrokenPipeError:
+        is_sent = False
+    process.stdin.close()
+    while process.poll() is None:
+        tick(sent)
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            process.wait(_POLL_INTERVAL)
+    return is_sent

@@ -1,0 +1,181 @@
+"""The DBA's session on a server that is being filled. Nothing that it does enters the server's binlog."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping
+from typing import Final
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.failover.server.base import global_privileges, old_variable
+from kingbus_node.failover.server.channel import quote, quote_name
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import Login
+from kingbus_node.source.checks import flavor_of, version_number
+from kingbus_node.source.connection import QUERY_TIMEOUT
+from kingbus_node.util.addresses import Address
+
+LOCK: Final = "kingbus_provision"
+JOURNAL_SCHEMA: Final = "kingbus_restore"
+LOCK_WAIT_TIMEOUT: Final = 60
+"""Seconds that a statement waits for another session's lock. The default is a year, or a day."""
+
+_PRIVILEGES: Final = ("SELECT", "INSERT", "CREATE", "DROP", "EVENT", "PROCESS", "RELOAD")
+_SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA)
+_IDLE_TIMEOUT: Final = 300  # seconds after which the server frees the lock of a machine that has vanished
+_PING_INTERVAL: Final = 2.0
+_DROP_TIMEOUT: Final = 3600.0
+_SHOWN_LENGTH: Final = 1024  # SHOW VARIABLES cuts longer values
+
+
+class Session:
+    """A connection with the DBA's account. Methods raise SourceError. Not thread-safe. Call `close` once."""
+
+    def __init__(self, login: Login, address: Address) -> None:
+        """Log in. Also raises ProvisionError, for an account that could not see or change the whole server."""
+        self.login, self.address = login, address
+        self.connection = login.connect(address)
+        self.flavor, version = flavor_of(self.connection.server_version)
+        self.version = version_number(version)
+        self._pinged = time.monotonic()
+        try:
+            granted = global_privileges(self.connection)
+            missing = [name for name in _PRIVILEGES if name not in granted]
+            missing += ["SUPER"] * granted.isdisjoint(("SUPER", "SYSTEM_VARIABLES_ADMIN"))
+            if missing and "ALL PRIVILEGES" not in granted:
+                raise ProvisionError(
+                    f"{login.user} lacks {', '.join(missing)} on {address}. Use an account with all privileges",
+                    Reason.PRIVILEGES,
+                )
+            self.connection.enable_multi_statements()
+            self.run(
+                "SET SESSION autocommit = 1, sql_mode = '', sql_safe_updates = 0, time_zone = 'SYSTEM'",
+                f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, sql_log_bin = 0",
+                f"SET SESSION lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = {_IDLE_TIMEOUT}",
+                f"SET SESSION {self.no_time_limit}",
+                "SET SESSION TRANSACTION READ WRITE",
+            )
+            self.id = int(self.value("SELECT CONNECTION_ID()"))
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        self.connection.close()
+
+    @property
+    def is_mariadb(self) -> bool:
+        return self.flavor is Flavor.MARIADB
+
+    @property
+    def no_time_limit(self) -> str:
+        """The assignment that lifts a session's limit on the duration of statements."""
+        return "max_statement_time = 0" if self.is_mariadb else "max_execution_time = 0"
+
+    def run(self, *statements: str) -> None:
+        """Run the statements as one batch, which the server finishes even if this process is killed."""
+        if statements:
+            self.connection.run(statements)
+
+    def value(self, query: str) -> str:
+        """Return the first value of a query's result; '' for NULL, or if there is no row."""
+        rows = self.connection.query(query)
+        return (rows[0][0] or "") if rows else ""
+
+    def keep_alive(self) -> None:
+        """Keep the connection and its lock, and notice a lost server. Call this often during other work."""
+        if time.monotonic() - self._pinged > _PING_INTERVAL:
+            self.run("DO 0")
+            self._pinged = time.monotonic()
+
+    def lock(self, seconds: int = 5) -> None:
+        """Become the only Kingbus command that works on this server. Raises ProvisionError."""
+        if self.value(f"SELECT GET_LOCK('{LOCK}', {seconds})") != "1":
+            holder = self.value(f"SELECT IS_USED_LOCK('{LOCK}')")
+            raise ProvisionError(
+                f"another Kingbus command is working on {self.address}, as connection {holder}. Wait for it, or if "
+                f"its machine is gone, run KILL {holder}",
+                Reason.BUSY,
+            )
+
+    def variables(self) -> dict[str, str]:
+        """Return the global variables."""
+        shown = {str(name).lower(): value or "" for name, value in self.connection.query("SHOW GLOBAL VARIABLES")}
+        long = (name for name, value in shown.items() if len(value) >= _SHOWN_LENGTH and name.startswith("init_"))
+        return shown | {name: self.value(f"SELECT @@GLOBAL.{name}") for name in long}
+
+    def status(self, *names: str) -> int:
+        """Return the first of these status variables that the server has, or 0."""
+        rows = self.connection.query(f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(quote, names))})")
+        return int(rows[0][1] or 0) if rows else 0
+
+    # GTIDs
+
+    def position(self) -> ExecutedSet:
+        """Return the GTIDs after which replication would start."""
+        name = "gtid_slave_pos" if self.is_mariadb else "gtid_executed"
+        return executed_from_json(self.flavor, self.value(f"SELECT @@GLOBAL.{name}"))
+
+    def binlog_state(self) -> MariadbState:
+        """Return the GTIDs in a MariaDB server's own binlog. MySQL has them in its `position`."""
+        return MariadbState.parse(self.value("SELECT @@GLOBAL.gtid_binlog_state") if self.is_mariadb else "")
+
+    @property
+    def reset_statement(self) -> str:
+        return "RESET BINARY LOGS AND GTIDS" if not self.is_mariadb and self.version >= (8, 2) else "RESET MASTER"
+
+    def reset_gtids(self, position: ExecutedSet | None = None) -> None:
+        """Delete the server's binlogs and GTIDs, and then give it `position`."""
+        if self.value("SELECT @@GLOBAL.log_bin") == "1" or not self.is_mariadb:
+            self.run(self.reset_statement)
+        if position is not None:
+            self.run(f"SET GLOBAL {'gtid_slave_pos' if self.is_mariadb else 'gtid_purged'} = '{position}'")
+
+    # Data
+
+    def databases(self) -> list[str]:
+        """Return the databases other than the server's own. A directory such as lost+found is none."""
+        names = (str(name) for (name,) in self.connection.query("SHOW DATABASES"))
+        return [name for name in names if name not in _SYSTEM_SCHEMAS and not name.startswith("#mysql50#")]
+
+    def is_empty(self) -> bool:
+        """Return whether `databases` have no table, view, routine or event."""
+        names = ", ".join(map(quote, self.databases()))
+        return not names or not any(
+            self.value(f"SELECT 1 FROM information_schema.{kind}S WHERE {kind}_SCHEMA IN ({names}) LIMIT 1")
+            for kind in ("TABLE", "ROUTINE", "EVENT")
+        )
+
+    def drop_databases(self) -> None:
+        """Drop all `databases`, after rolling back the prepared XA transactions that would block that."""
+        self.connection.set_timeout(_DROP_TIMEOUT)
+        try:
+            self.run(
+                *(f"XA ROLLBACK {xid}" for xid in self.prepared_xa()),
+                "SET SESSION foreign_key_checks = 0",
+                *(f"DROP DATABASE {quote_name(name)}" for name in self.databases()),
+            )
+        finally:
+            self.connection.set_timeout(QUERY_TIMEOUT)
+
+    def prepared_xa(self) -> list[str]:
+        """Return the ids of the prepared XA transactions, as XA COMMIT takes them."""
+        if self.is_mariadb:
+            return [str(row["data"]) for row in self.connection.table("XA RECOVER FORMAT = 'SQL'")]
+        return [_xid(row) for row in self.connection.table("XA RECOVER CONVERT XID")]
+
+
+def variable_name(variables: Mapping[str, object], name: str) -> str:
+    """Return a variable's name on a server that may still say MASTER and SLAVE."""
+    return name if name in variables else old_variable(name)
+
+
+def _xid(row: Mapping[str, str | None]) -> str:
+    data, length = bytes.fromhex(str(row["data"]).removeprefix("0x")), int(row["gtrid_length"] or 0)
+    parts = (
+        quote(part.decode()) if part.isascii() and part.decode().isprintable() else f"X'{part.hex()}'"
+        for part in (data[:length], data[length:])
+    )
+    return f"{','.join(parts)},{row['formatID']}"

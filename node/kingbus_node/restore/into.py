@@ -1,0 +1,197 @@
+"""Carries out the plan of ``restore --into``: loads the backup, replays the binlogs, and checks the result.
+
+Each step is first recorded in the server's `Journal`, so that the command can be killed at any point and run again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import secrets
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final, Protocol
+
+from kingbus_node.archive.usable_backups import gtids_beyond
+from kingbus_node.config.schema import ServeSettings
+from kingbus_node.provision import channel
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.load import end_earlier_load, load_dump
+from kingbus_node.provision.session import Session
+from kingbus_node.provision.settings import set_statements
+from kingbus_node.restore import journal
+from kingbus_node.restore.journal import Journal, Phase
+from kingbus_node.restore.plan import Plan, Planner, Request
+from kingbus_node.restore.replay import Replay
+from kingbus_node.restore.scheduled_events import disable_events, read_events, restore_events
+from kingbus_node.restore.server import Restore, one_time_account, serve_options
+from kingbus_node.restore.start import has_reached
+from kingbus_node.source.errors import SourceError
+from kingbus_node.util.addresses import Address
+
+_ANY: Final = ("0.0.0.0", "::")
+_LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
+
+
+class Observer(Protocol):
+    """The user's view of a restore. Both methods may raise ProvisionError to interrupt it."""
+
+    def progress(self, what: str, done: int, total: int) -> None:
+        """Report how many bytes of a step are done."""
+
+    def check_interrupt(self) -> None: ...
+
+
+class RestoreInto:
+    """The restore of one server. Methods raise ProvisionError, SourceError, StoreError and OSError."""
+
+    def __init__(self, restore: Restore, session: Session, observer: Observer) -> None:
+        self._restore, self._session, self._observer = restore, session, observer
+        self._channel = channel.Channel(session)
+
+    def plan(self, request: Request, *, dry_run: bool) -> Plan:
+        """Check the server and the archive. The only change is to stop what a killed restore has left running."""
+        self._session.lock()
+        if not dry_run:
+            end_earlier_load(self._session, self._tick)
+            self._channel.stop()
+        return Planner(self._restore, self._session, request, self._tick).plan()
+
+    def run(self, plan: Plan, serve: ServeSettings, listen: Address | None, directory: Path) -> list[str]:
+        """Take the server to the target, and return notes for the user."""
+        if plan.is_done:
+            return [*self._notes(plan)]
+        listener, password = self._listen(serve, listen, directory)
+        record = self._begin(plan)
+        try:
+            if plan.dump is not None:
+                self._load(plan, record)
+            self._replay(plan, record, listener, password)
+            self._verify(plan)
+            notes = [*restore_events(self._restore, self._session, record, self._tick), *self._notes(plan)]
+            journal.record_skipped(self._session, plan.skipped)
+            self._change_back(record, finished=True)
+        except BaseException:
+            with contextlib.suppress(SourceError):  # the next run will do it
+                self._channel.stop()
+                if not self._channel.has_temporary_tables():
+                    self._change_back(record, finished=False)
+            raise
+        return notes
+
+    def _tick(self) -> None:
+        self._observer.check_interrupt()
+        self._session.keep_alive()
+
+    def _listen(self, serve: ServeSettings, listen: Address | None, directory: Path) -> tuple[Address, str]:
+        """Start serving the log. Return the address that the server is to connect to, and the password."""
+        account, local = one_time_account(directory, channel.NAME), self._session.connection.local_host
+        listen = listen or Address(local, 0)
+        options = serve_options(serve, listen, directory, account)
+        try:
+            supervisor = self._restore.serve(options)
+        except OSError as error:
+            if error.errno != errno.EADDRNOTAVAIL:
+                raise
+            supervisor = self._restore.serve(replace(options, host=local))  # the address is forwarded to this machine
+        return Address(local if listen.host in _ANY else listen.host, supervisor.address[1]), account.password
+
+    def _begin(self, plan: Plan) -> Journal:
+        """Write the journal, and change the settings."""
+        earlier, variables = plan.journal, plan.variables
+        record = earlier or Journal(Phase.LOADED, str(plan.start.position))
+        if plan.dump is not None:
+            record = replace(record, phase=Phase.LOADING, start=str(plan.start.position), backup=plan.dump.name)
+            record.events, record.fragile = None, record.fragile and bool(record.server_id)
+        # A server ignores events with its own server_id, which a source or this command may have too.
+        server_id = record.server_id or str(2**31 + secrets.randbelow(2**31 - 1))
+        wanted = plan.settings | {"server_id": server_id}
+        record = replace(record, skipped=plan.skipped, server_id=server_id, fragile=record.fragile or plan.fragile)
+        record.settings = {name: variables[name] for name in wanted} | record.settings
+        first = {_LAST: wanted.pop(_LAST)} if _LAST in wanted else {}
+        if variables.get("event_scheduler") == "ON":
+            first["event_scheduler"] = "OFF"
+        first["server_id"] = wanted.pop("server_id")
+        # The journal must not have the new server_id before the server does: that would look like a restart.
+        self._session.run(
+            *set_statements(variables, first), *journal.CREATE, record.statement(), *set_statements(variables, wanted)
+        )
+        return record
+
+    def _load(self, plan: Plan, record: Journal) -> None:
+        session, dump = self._session, plan.dump
+        assert dump is not None
+        assert plan.client is not None
+
+        def tick(sent: int) -> None:
+            self._observer.progress("Loading", sent, dump.size)
+            session.keep_alive()
+
+        self._channel.remove()
+        session.drop_databases()
+        session.run(journal.FORGET_SKIPPED)
+        session.reset_gtids()
+        load_dump(session, plan.client, dump.chunks(), dump.taken, tick)
+        self._channel.remove_default()
+        session.reset_gtids(plan.start.position)
+        record.phase = Phase.LOADED
+        session.run(record.statement())
+
+    def _replay(self, plan: Plan, record: Journal, listener: Address, password: str) -> None:
+        session = self._session
+        if record.events is None:
+            record.events = read_events(session)
+            session.run(record.statement())
+        disable_events(session)
+        if session.is_mariadb and session.position() != plan.start.position:
+            session.run(f"SET GLOBAL gtid_slave_pos = '{plan.start.position}'")
+        # The dump's accounts take effect only now; without them, a replayed GRANT would fail.
+        session.run("FLUSH LOCAL PRIVILEGES")
+        record.phase = Phase.REPLAYING
+        session.run(record.statement())
+        self._channel.point_at(listener, password)
+        if filters := self._channel.filters():
+            record.fragile = True
+            record.filters = {} if self._channel.has_own_filters else filters | record.filters
+            session.run(record.statement())
+            self._channel.set_filters(dict.fromkeys(filters, ""))
+        Replay(
+            self._restore,
+            session,
+            plan,
+            listener,
+            lambda done, total: self._observer.progress("Replaying", done, total),
+        ).run()
+
+    def _verify(self, plan: Plan) -> None:
+        session, state = self._session, self._restore.state
+        position = session.position()
+        beyond = gtids_beyond(state, position) or (session.is_mariadb and gtids_beyond(state, session.binlog_state()))
+        if beyond or not has_reached(position, plan.end):
+            raise ProvisionError(
+                f"{session.address} is not at the target: somebody else wrote {beyond or position} on it. Keep all "
+                "clients away, and restore into a new server",
+                Reason.POSITION,
+            )
+
+    def _notes(self, plan: Plan) -> Iterator[str]:
+        for xid in self._session.prepared_xa():
+            yield f"The XA transaction {xid} was prepared at the target, and still is: run XA COMMIT or XA ROLLBACK."
+        for gtid in sorted(journal.skipped_earlier(self._session).union(plan.skipped)):
+            yield f"The transaction {gtid} is left out."
+
+    def _change_back(self, record: Journal, *, finished: bool) -> None:
+        """Delete the channel and restore the settings. If `finished`, delete the journal too."""
+        session = self._session
+        self._channel.remove()
+        self._channel.set_filters(record.filters)
+        variables, originals = session.variables(), dict(record.settings)
+        last: dict[str, str] = {name: originals.pop(name) for name in (_LAST, "server_id") if name in originals}
+        phase = Phase.LOADED if record.phase is Phase.REPLAYING else record.phase
+        left = replace(record, phase=phase, server_id="", settings={}, filters={}, fragile=False)
+        session.run(
+            *set_statements(variables, originals),
+            journal.DROP if finished else left.statement(),
+            *set_statements(variables, last),
+        )

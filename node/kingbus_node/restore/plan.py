@@ -1,0 +1,271 @@
+"""Inspects a server for ``restore --into``, and decides what to do with it or refuses it. Nothing here changes it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, replace
+from itertools import islice
+from typing import Final
+
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.failover.server.events import list_events
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.load import find_client
+from kingbus_node.provision.login import ClientProgram
+from kingbus_node.provision.roles import refuse_if_in_use
+from kingbus_node.provision.session import Session
+from kingbus_node.provision.settings import Settings, check_fixed_settings, exact_settings, working_settings
+from kingbus_node.restore.choose_backup import Dump, choose_dump
+from kingbus_node.restore.journal import Journal, Phase, skipped_earlier
+from kingbus_node.restore.schema_changes import schema_changes
+from kingbus_node.restore.server import Restore
+from kingbus_node.restore.start import Start, find_replay_start, has_gtid, has_passed, has_reached, state_before
+from kingbus_node.serve.dump.mysql_start import writer_uuids
+from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.util.addresses import Address
+
+NO_BACKUP: Final = "none"
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The user's choices. `backup` is an id, a file or `NO_BACKUP`; `managed`, the cluster's own servers."""
+
+    backup: str | None = None
+    skip: Sequence[str] = ()
+    managed: Collection[Address] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a restore will do to a server."""
+
+    start: Start
+    end: ExecutedSet
+    skipped: list[str]  # in MariaDB's case, in the order of the log
+    dump: Dump | None  # to load after emptying the server
+    client: ClientProgram | None  # loads it
+    journal: Journal | None  # of an unfinished restore
+    variables: Settings  # as they are now
+    settings: Settings  # to change
+    fragile: bool  # see `Journal.fragile`
+    is_done: bool  # the server is at the target, and nothing is left to do
+
+
+class Planner:
+    """Makes the plan for one server. `tick` is called during long steps."""
+
+    def __init__(self, restore: Restore, session: Session, request: Request, tick: Callable[[], None]) -> None:
+        self._restore, self._session, self._request, self._tick = restore, session, request, tick
+        self._name = str(session.address)
+        self._variables = session.variables()
+        self._journal = Journal.read(session)
+        if self._journal is not None and self._journal.server_id not in ("", self._variables["server_id"]):
+            # It has restarted, and so has its own settings again.
+            self._journal = replace(self._journal, server_id="", settings={}, filters={})
+
+    def plan(self) -> Plan:
+        """Raises ProvisionError, SourceError and StoreError."""
+        session, state, variables = self._session, self._restore.state, self._variables
+        end = state.executed
+        if end is None or session.flavor is not state.flavor:
+            raise ProvisionError(
+                f"{self._name} is a {session.flavor} server, but the binlogs are from {state.flavor}", Reason.SETTINGS
+            )
+        refuse_if_in_use(session, variables, self._request.managed)
+        self._refuse_source()
+        source = stored_variables(state.metadata)
+        check_fixed_settings(session, variables, source, state.timestamp)
+        skipped = self._skipped(end)
+        start = self._continued(skipped)
+        dump = None
+        if start is None:
+            dump = choose_dump(self._restore, session, self._request.backup, skipped, self._tick)
+            start = dump.start
+        exact = exact_settings(variables, source)
+        # MariaDB's workers apply different domains in any order.
+        is_ordered = not isinstance(end, MariadbState) or _advancing_domains(start.position, end) < 2
+        return Plan(
+            start=start,
+            end=end,
+            skipped=skipped,
+            dump=dump,
+            client=None if dump is None else find_client(session),
+            journal=self._journal,
+            variables=variables,
+            settings=working_settings(session, variables, parallel=is_ordered) | exact,
+            fragile=bool(exact),
+            is_done=dump is None and self._journal is None and has_reached(start.position, end),
+        )
+
+    def _refuse_source(self) -> None:
+        """Refuse a source that nobody is reading from, or a copy that cannot be told from one."""
+        session, state = self._session, self._restore.state
+        if (uuid := self._variables.get("server_uuid", "").lower()) in writer_uuids(state):
+            raise ProvisionError(
+                f"{self._name} is a source, or has its server_uuid {uuid}. Use a new server, or if this one is a copy, "
+                "delete its auto.cnf and restart it",
+                Reason.IN_USE,
+            )
+        if isinstance(state.executed, MariadbState) and self._journal is None:
+            own, position = int(self._variables["server_id"]), session.position()
+            wrote = any(gtid.server == own for gtid in _unapplied(session, _as_state(position)))
+            if wrote and any(gtid.server == own for gtid in state.executed):
+                raise ProvisionError(
+                    f"{self._name} is a source, or has written under its server_id {own}. Use a new server, or if this "
+                    "one is a copy, give it another server_id",
+                    Reason.IN_USE,
+                )
+
+    def _skipped(self, end: ExecutedSet) -> list[str]:
+        """Return the GTIDs to leave out."""
+        try:
+            gtids = {parse_single_gtid(end.flavor, text)[0] for text in self._request.skip}
+        except BinlogError as error:
+            raise ProvisionError(f"--skip-gtid {error}", Reason.SKIP) from error
+        places = {}
+        for gtid in sorted(gtids):
+            place = has_gtid(end, gtid) and (
+                ((0, 0),) if isinstance(end, GtidSet) else state_before(self._restore, gtid)
+            )
+            if not place:
+                raise ProvisionError(
+                    f"cannot leave out {gtid}: the archive has no such transaction before the target", Reason.SKIP
+                )
+            places[gtid] = place[0]
+        return sorted(places, key=places.__getitem__)
+
+    def _continued(self, skipped: list[str]) -> Start | None:
+        """Return the start for the data that the server has, or None if a backup is to be loaded."""
+        journal, wanted = self._journal, self._request.backup
+        may_load = wanted != NO_BACKUP
+        if journal is not None and journal.phase is Phase.LOADING:
+            if not may_load:
+                raise ProvisionError(
+                    f"{self._name} has only a part of backup {journal.backup}. Load a backup", Reason.BACKUP
+                )
+            return None
+        if may_load and self._session.is_empty():
+            return None
+        self._refuse_own_writes()
+        is_ours = may_load and journal is not None and bool(journal.backup)
+        if journal is not None and is_ours and wanted is not None and wanted.rpartition("/")[2] != journal.backup:
+            return None
+        try:
+            start = self._start_of_server(skipped)
+        except ProvisionError:
+            if is_ours:
+                return None  # as for an earlier target: the unfinished restore starts over
+            raise
+        end = self._restore.state.executed
+        if may_load and wanted is not None and not is_ours and not (end and has_reached(start.position, end)):
+            raise ProvisionError(
+                f"{self._name} has data, so no backup is loaded into it. Use an empty server, or to replay from its "
+                "own GTIDs, leave out --backup",
+                Reason.NOT_EMPTY,
+            )
+        return start
+
+    def _refuse_own_writes(self) -> None:
+        """Refuse a server with transactions that no source had."""
+        session, state = self._session, self._restore.state
+        position = session.position()
+        if isinstance(position, GtidSet):
+            own: ExecutedSet = position.only(parse_uuid(self._variables["server_uuid"]))
+        else:
+            # What it has replayed beyond the target is not its own, and shows in its position.
+            replayed = {gtid.server for gtid in (*position, *_as_state(state.executed))}
+            own = MariadbState(gtid for gtid in session.binlog_state() if gtid.server not in replayed)
+        if not own:
+            return
+        advice = session.reset_statement
+        if isinstance(position, GtidSet) and isinstance(own, GtidSet):
+            advice += f"; SET GLOBAL gtid_purged = '{position - own}'"
+        raise ProvisionError(
+            f"{self._name} has transactions that the source did not have at the target: {own}. Use an empty server, "
+            f"or if they only set the server up or loaded the backup, run: {advice}",
+            Reason.POSITION,
+        )
+
+    def _start_of_server(self, skipped: list[str]) -> Start:
+        session, journal = self._session, self._journal
+        position = self._position()
+        if not position and journal is None and self._request.backup != NO_BACKUP:
+            variable = "gtid_slave_pos" if session.is_mariadb else "gtid_purged"
+            raise ProvisionError(
+                f"{self._name} has data but no GTIDs. Use an empty server, or set {variable} to the GTIDs of the "
+                "backup that it has. If that backup has none, add --backup none",
+                Reason.NOT_EMPTY,
+            )
+        start = find_replay_start(self._restore, position, self._name, skipped)
+        recorded = set(journal.skipped if journal else ())
+        for gtid in sorted(recorded.symmetric_difference(skipped) - (skipped_earlier(session) - recorded)):
+            is_known = has_gtid(self._restore.state.executed or position, gtid)
+            if is_known and has_passed(self._restore, start.position, gtid):
+                has = f"already has {gtid}, so it cannot be left out" if gtid in skipped else f"has left out {gtid}"
+                raise ProvisionError(f"{self._name} {has}. Start again with an older backup", Reason.SKIP)
+        self._refuse_event_runs()
+        if journal is not None and journal.phase is Phase.REPLAYING and not journal.server_id:
+            self._refuse_after_restart(journal, start)
+        return start
+
+    def _position(self) -> ExecutedSet:
+        """Return the GTIDs that describe the server's data."""
+        position = self._session.position()
+        if not isinstance(position, MariadbState) or not _unapplied(self._session, position):
+            return position
+        logged = MariadbState.parse(str(self._session.binlog_state()))
+        if position:
+            raise ProvisionError(
+                f"the gtid_slave_pos of {self._name}, {position}, is behind its own binlog, {logged}. On a copy of a "
+                "source's files, run SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos; after loading a dump, RESET MASTER",
+                Reason.POSITION,
+            )
+        return logged  # a copy of a source's files
+
+    def _refuse_event_runs(self) -> None:
+        started = f"UTC_TIMESTAMP() - INTERVAL {self._session.status('Uptime') + 1} SECOND"
+        if ran := list_events(self._session.connection, f"CONVERT_TZ(LAST_EXECUTED, TIME_ZONE, '+00:00') >= {started}"):
+            raise ProvisionError(
+                f"{self._name} has run the scheduled event {ran[0].name}, whose writes the replay would repeat. Load "
+                "the backup again, with event_scheduler=OFF",
+                Reason.POSITION,
+            )
+
+    def _refuse_after_restart(self, journal: Journal, start: Start) -> None:
+        """Refuse a server whose restart during the replay may have changed its data."""
+        problem = ""
+        if journal.fragile and not self._session.is_mariadb:  # MariaDB discards its relay logs
+            problem = "may have applied its relay log under its own filters or settings"
+        elif self._creates_temporary_tables(journal, start):
+            problem = "may have lost temporary tables"
+        if problem:
+            raise ProvisionError(
+                f"{self._name} restarted during the replay, and {problem}. Start again from the backup", Reason.POSITION
+            )
+
+    def _creates_temporary_tables(self, journal: Journal, start: Start) -> bool:
+        began = find_replay_start(self._restore, type(start.position).parse(journal.start), self._name, journal.skipped)
+        with self._restore.open_reader() as reader:
+            changes = schema_changes(reader, began.file.start_index, self._tick)
+            return any("TEMPORARY" in map(str.upper, islice(change.tokens(), 4)) for change in changes)
+
+
+def _unapplied(session: Session, position: MariadbState) -> MariadbState:
+    """Return the last GTIDs of a MariaDB server's binlog that it has not applied as a replica."""
+    return MariadbState(
+        gtid
+        for gtid in session.binlog_state()
+        if (applied := position.newest(gtid.domain)) is None or applied.sequence < gtid.sequence
+    )
+
+
+def _advancing_domains(position: ExecutedSet, end: MariadbState) -> int:
+    return sum(_as_state(position).newest(domain) != last for domain, last in end.position().items())
+
+
+def _as_state(gtids: ExecutedSet | None) -> MariadbState:
+    return gtids if isinstance(gtids, MariadbState) else MariadbState()

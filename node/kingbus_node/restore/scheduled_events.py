@@ -1,0 +1,94 @@
+"""Keeps a server's scheduled events from running during a restore, and then gives them the source's status."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from itertools import takewhile
+from typing import Final
+
+from kingbus_node.failover.server.events import REPLICATED, Event, list_events, set_enabled
+from kingbus_node.provision.session import Session
+from kingbus_node.restore.event_states import EventKey, event_states
+from kingbus_node.restore.journal import Journal
+from kingbus_node.restore.schema_changes import SchemaChange, schema_changes
+from kingbus_node.restore.server import Restore
+from kingbus_node.restore.start import find_replay_start, has_gtid
+from kingbus_node.store.errors import RetryLaterError
+
+_LOOK_BACK: Final = 4 << 30
+"""Bytes of binlogs before the backup that are searched for the status of an event, which a replica's dump lacks."""
+
+
+def read_events(session: Session) -> list[tuple[str, str, bool | None]]:
+    """Return the server's events in the form of `Journal.events`."""
+    conditions = {True: "STATUS = 'ENABLED'", False: "STATUS = 'DISABLED'", None: REPLICATED}
+    return [
+        (*_key(event), state)
+        for state, condition in conditions.items()
+        for event in list_events(session.connection, condition)
+    ]
+
+
+def disable_events(session: Session) -> None:
+    """Disable all events: a restart of the server would turn its scheduler on again."""
+    for event in list_events(session.connection, "STATUS = 'ENABLED'"):
+        set_enabled(session.connection, event, enabled=False)
+
+
+def restore_events(restore: Restore, session: Session, journal: Journal, tick: Callable[[], None]) -> Iterator[str]:
+    """Give each event the status that it had at the target. Yield a note for each exception."""
+    connection = session.connection
+    states = {(schema, name): state for schema, name, state in journal.events or ()}
+    replicated = list_events(connection, REPLICATED)
+    if replicated:
+        states = _states_at_target(restore, journal, states, {*map(_key, replicated)}, tick)
+    # The source's scheduler disables an event after its last run, and does not log that.
+    last_run = "UNIX_TIMESTAMP(CONVERT_TZ(IFNULL(EXECUTE_AT, ENDS), TIME_ZONE, 'SYSTEM'))"
+    expired = list_events(connection, f"{last_run} <= {restore.state.timestamp}")
+    for event in list_events(connection, "STATUS <> 'ENABLED'"):
+        state = states.get(_key(event))
+        if state is None and event in replicated:
+            yield f"The status of the event {event.name} on the source is unknown, so it is left disabled."
+        elif state and event in expired:
+            yield f"The event {event.name} was due before the target, so it is left disabled."
+            set_enabled(connection, event, enabled=False)
+        elif state or event in replicated:
+            set_enabled(connection, event, enabled=bool(state))
+
+
+def _states_at_target(
+    restore: Restore,
+    journal: Journal,
+    before: dict[EventKey, bool | None],
+    replicated: set[EventKey],
+    tick: Callable[[], None],
+) -> dict[EventKey, bool | None]:
+    assert restore.state.executed is not None
+    position = type(restore.state.executed).parse(journal.start)
+    first = find_replay_start(restore, position, "the backup", journal.skipped).file
+
+    def is_in_backup(change: SchemaChange) -> bool:
+        return has_gtid(position, change.gtid)
+
+    with restore.open_reader() as reader:
+        earlier: dict[EventKey, bool | None] = {}
+        if None in before.values():
+            size, oldest = 0, first
+            for file in reversed([*takewhile(lambda file: file.id < first.id, reader.files())]):
+                if (size := size + file.size) <= _LOOK_BACK:
+                    oldest = file
+            try:
+                earlier = event_states(takewhile(is_in_backup, schema_changes(reader, oldest.start_index, tick)))
+            except RetryLaterError:
+                earlier = {}  # the restore does not need those binlogs, so they may be missing
+        known = {key: earlier.get(key) if state is None else state for key, state in before.items()}
+        changes = schema_changes(reader, first.start_index, tick)
+        replayed = (change for change in changes if not is_in_backup(change) and change.gtid not in journal.skipped)
+        changed = event_states(replayed, known)
+    # A statement that was not understood must not leave an event with its earlier status.
+    unchanged = {key: state for key, state in known.items() if key not in replicated or before[key] is None}
+    return unchanged | changed
+
+
+def _key(event: Event) -> EventKey:
+    return event.schema, event.event_name.lower()

@@ -1,0 +1,158 @@
+"""Decides whether a replay can take a copy with given GTIDs to the restore target, and where that replay starts."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass
+
+import numpy as np
+
+from kingbus_node.archive.usable_backups import gtids_beyond
+from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.scan import Events, event_of
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.restore.schema_changes import event_gtid
+from kingbus_node.restore.server import Restore
+from kingbus_node.serve.dump.mariadb_filter import Position
+from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
+from kingbus_node.serve.dump.mysql_start import check_discarded, find_start
+from kingbus_node.source.settings import abandoned_gtids, accepted_missing
+from kingbus_node.store.catalogue import FileInfo
+from kingbus_node.store.reader import LogReader
+from kingbus_node.wire.errors import MySQLError
+
+
+@dataclass(frozen=True, slots=True)
+class Start:
+    """Where a replay starts. `position` has the MariaDB domains that the copy has without naming them."""
+
+    position: ExecutedSet
+    file: FileInfo
+
+
+def find_replay_start(restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str] = ()) -> Start:
+    """Return the start for a copy with `gtids`, which messages call `name`. Raises ProvisionError and StoreError."""
+    if beyond := gtids_beyond(restore.state, gtids):
+        raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
+    with restore.open_reader() as reader:
+        try:
+            if isinstance(gtids, GtidSet):
+                return _mysql_start(restore, reader, gtids, name, skipped)
+            return _mariadb_start(restore, reader, gtids, name)
+        except MySQLError as error:
+            if restore.cold is not None:
+                raise _refusal(f"{name} needs older binlogs: {restore.cold}. Or use a newer backup") from error
+            raise _refusal(
+                f"{name} has {str(gtids) or 'no GTIDs'}, and the archive has no unbroken binlogs from there to the "
+                "target. Use a newer backup: `kingbus archive verify` lists what can be restored"
+            ) from error
+
+
+def has_gtid(gtids: ExecutedSet, gtid: str) -> bool:
+    return parse_single_gtid(gtids.flavor, gtid)[1](gtids)
+
+
+def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
+    """Return whether a server at `position` has executed a transaction of the restore's log."""
+    if isinstance(position, GtidSet):
+        return has_gtid(position, gtid)
+    wanted = MariadbGtid.parse(gtid)
+    newest = position.newest(wanted.domain)
+    if newest is None or newest.server == wanted.server:
+        return position.has(wanted)
+    before = state_before(restore, gtid)
+    return before is None or not before[1].has(newest)
+
+
+def state_before(restore: Restore, gtid: str) -> tuple[tuple[int, int], MariadbState] | None:
+    """Return a MariaDB transaction's place in the order of the log, and the GTIDs before it. Return None if the log
+    has no such transaction. Raises StoreError.
+    """
+    wanted = MariadbGtid.parse(gtid)
+    with restore.open_reader() as reader:
+        index = reader.first_entry_where(lambda executed: isinstance(executed, MariadbState) and executed.has(wanted))
+        if index is None:
+            return None
+        earlier = reader.state_after(index - 1)
+        entry, state = reader.entry(earlier.open_index or index), earlier.executed
+    assert entry is not None
+    assert isinstance(state, MariadbState)
+    events = Events.gather(entry.payload, entry.packets)
+    for row in np.flatnonzero(events.type == EventType.MARIADB_GTID).tolist():
+        event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
+        found = MariadbGtid.parse(event_gtid(bytes(event)))
+        if found == wanted:
+            return (index, row), state
+        state.update(*found)
+    return None
+
+
+def has_reached(position: ExecutedSet, goal: ExecutedSet) -> bool:
+    """Return whether a server at `position` has all that the log has at `goal`."""
+    if isinstance(position, GtidSet) or isinstance(goal, GtidSet):
+        return isinstance(position, GtidSet) and isinstance(goal, GtidSet) and position >= goal
+    return all(
+        (own := position.newest(domain)) is not None and (own == last or not goal.has(own))
+        for domain, last in goal.position().items()
+    )
+
+
+def _mysql_start(restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]) -> Start:
+    abandoned = GtidSet.parse(accepted_missing(restore.state.metadata)) - gtids - GtidSet.parse(",".join(skipped))
+    if abandoned:
+        raise _refusal(
+            f"a forced source switch gave up {abandoned}, which {name} lacks and which could overwrite newer rows. "
+            "Leave them out with --skip-gtid, or stop before the switch"
+        )
+    check_discarded(reader, gtids)
+    return Start(gtids, find_start(reader, gtids))
+
+
+def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, name: str) -> Start:
+    own = gtids.position()
+
+    def is_beyond(state: MariadbState) -> bool:
+        return not all(map(state.has, own.values()))
+
+    def is_at(position: Iterable[MariadbGtid]) -> bool:
+        return all(own.get(gtid.domain) == gtid for gtid in position)
+
+    # A position lacks a deleted domain both before the domain's first use and after its deletion.
+    deleted = list(restore.deleted_domains())
+    unnamed = {last.domain for last, _ in deleted}
+    for last, before in deleted:
+        if last.domain in own:
+            continue
+        if is_beyond(before):
+            own[last.domain] = last
+        elif is_at(gtid for gtid in before.position().values() if gtid.domain not in unnamed):
+            raise _refusal(
+                f"cannot tell whether {name} has the transactions of the deleted domain {last.domain}. Use another "
+                f"backup, or if it has them, add {last} to the server's gtid_slave_pos"
+            )
+    # A source that was loaded from a dump has the rows of older domains, but lists a domain only once it writes to it.
+    for domain, then in restore.domain_starts():
+        if domain not in own and is_beyond(then):
+            raise _refusal(
+                f"the position of {name} lacks the older domain {domain}, whose rows would be applied twice. Add its "
+                "last GTID to the server's gtid_slave_pos"
+            )
+    for switch in abandoned_gtids(restore.state.metadata):
+        assert isinstance(switch, list)
+        missing, then = (MariadbState.parse(str(text)) for text in switch)
+        for domain, last in missing.position().items():
+            if own.get(domain) != last and (domain not in own or then.has(own[domain])):
+                raise _refusal(
+                    f"a forced source switch gave up the GTIDs up to {last}, which could overwrite newer rows, and "
+                    f"{name} is from before it. Use a newer backup, or stop before the switch"
+                )
+    position = Position(own)
+    assume_forgotten_domains(reader, position)
+    return Start(MariadbState(position.gtids.values()), start_file(reader, position))
+
+
+def _refusal(message: str) -> ProvisionError:
+    return ProvisionError(message, Reason.POSITION)

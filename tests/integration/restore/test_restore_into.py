@@ -1,0 +1,331 @@
+"""``kingbus restore --into`` on real servers: it ends with exactly the source's data, or with an error."""
+
+from __future__ import annotations
+
+import gzip
+import signal
+import subprocess
+from contextlib import closing
+from datetime import datetime
+
+import pymysql
+import pytest
+from support.commands import run
+from support.servers.archives import last_gtid
+from support.servers.fixtures import Pool
+from support.servers.restoring_into import ArchivedSource
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
+from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.session import LOCK, Session
+from kingbus_node.source.errors import Disconnected
+from kingbus_node.util.addresses import Address
+
+RELEASES = ["mysql-8.4", "mariadb-10.11"]
+RELEASES += [
+    pytest.param(name, marks=pytest.mark.long) for name in ("mysql-5.7", "mysql-8.0", "mysql-9.7", "mariadb-11.8")
+]
+EVENT = "CREATE EVENT shop.{} ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' {} DO DELETE FROM shop.log"
+VOLATILE = (
+    "gtid_executed",
+    "gtid_purged",
+    "gtid_slave_pos",
+    "gtid_binlog_pos",
+    "gtid_binlog_state",
+    "gtid_current_pos",
+)
+
+
+def contents(server: Server):
+    """Return what a restore must reproduce: rows, engines, stored programs, events and accounts."""
+    queries = (
+        "SELECT table_name, engine FROM information_schema.tables WHERE table_schema = 'shop'",
+        "SELECT routine_name, routine_definition FROM information_schema.routines WHERE routine_schema = 'shop'",
+        "SELECT event_name, status, definer, collation_connection FROM information_schema.events",
+        "SELECT user, host FROM mysql.user",
+        "SHOW DATABASES",
+    )
+    return table_sums(server), *(sorted(server.sql(query)) for query in queries)
+
+
+def settings(server: Server):
+    return {name: value for name, value in server.sql("SHOW GLOBAL VARIABLES") if name not in VOLATILE}
+
+
+def channels(server: Server):
+    old = "SHOW SLAVE STATUS" if server.binaries.release.is_mysql_5 else "SHOW REPLICA STATUS"
+    return server.table("SHOW ALL SLAVES STATUS" if server.flavor is Flavor.MARIADB else old)
+
+
+def reason(call, *arguments, **options) -> Reason:
+    with pytest.raises(ProvisionError) as caught:
+        call(*arguments, **options)
+    return caught.value.reason
+
+
+def interrupt_at(step: str, least: int = 0):
+    def on_progress(what: str, done: int, _total: int) -> None:
+        if what == step and done >= least:
+            raise ProvisionError("interrupted", Reason.INTERRUPTED)
+
+    return on_progress
+
+
+class Accident(ArchivedSource):
+    """Two backups, with a DROP TABLE between them that falls into another session's use of a temporary table."""
+
+    def __init__(self, pool: Pool, release: str) -> None:
+        super().__init__(pool, release)
+        source = self.source
+        source.sql(
+            "CREATE DATABASE shop",
+            "CREATE TABLE shop.orders (id SERIAL, note BLOB)",
+            "CREATE TABLE shop.log (id INT)",
+            "CREATE PROCEDURE shop.p() BEGIN /* kept */ SELECT ';'; END",
+            "CREATE USER leaver@localhost",
+            *(EVENT.format(name, status) for name, status in (("same", ""), ("off", "DISABLE"), ("later", "DISABLE"))),
+            *["INSERT INTO shop.orders (note) VALUES (REPEAT(X'00ff275c', 16000))"] * 8,
+        )
+        self.early = last_gtid(source)
+        self.first = self.back_up()
+        self.file = self.directory / "backup.sql"
+        options = ["--master-data", "--gtid"] if source.flavor is Flavor.MARIADB else []
+        options += ["--all-databases", "--single-transaction", "--routines", "--events", f"--result-file={self.file}"]
+        run(source.binaries.dump, "--no-defaults", "-h127.0.0.1", f"-P{source.port}", "-uroot", *options)
+        source.sql(
+            "FLUSH BINARY LOGS",
+            "INSERT INTO shop.orders (note) VALUES ('after')",
+            "CREATE TABLE shop.added (id INT)",
+            "DROP USER leaver@localhost",
+            f"GRANT SELECT ON shop.* TO {REPLICATION_USER}@'%'",
+            "ALTER EVENT shop.later ENABLE",
+            "ALTER EVENT shop.off COMMENT 'ENABLE'",
+            "SET NAMES latin1",
+            EVENT.format("new", ""),
+        )
+        self.blocked = last_gtid(source, 1)
+        source.sql("INSERT INTO shop.log VALUES (1)")
+        with closing(source.connect(database="shop")) as other:
+            other.query("SET binlog_format = STATEMENT")
+            other.query("CREATE TEMPORARY TABLE log (id INT)")  # it hides the real table
+            self.before, self.time = contents(source), str(datetime.now())
+            self.gtids_before = executed_gtids(source)
+            self.archive()
+            source.sql("DROP TABLE shop.orders")
+            self.drop = last_gtid(source)
+            other.query("DELETE FROM log")
+            other.query("DROP TEMPORARY TABLE log")
+        source.sql("INSERT INTO shop.added VALUES (2)")
+        self.last = last_gtid(source)
+        self.second = self.back_up()
+        self.after = contents(source)
+        self.archive()
+        self._server = pool.server(release)
+
+    def empty_server(self) -> Server:
+        """Return a server that the tests share, emptied."""
+        server = self._server.start()
+        for name in ("shop", "kingbus_restore"):
+            server.sql("SET sql_log_bin = 0", f"DROP DATABASE IF EXISTS {name}")
+        return server
+
+    def loaded_server(self) -> Server:
+        """Return the shared server, with the first backup loaded by hand."""
+        server = self.empty_server()
+        with closing(Session(Login("root"), Address("127.0.0.1", server.port))) as session:
+            session.run("DROP TABLE IF EXISTS mysql.kingbus_skipped_gtids")
+            session.reset_gtids()
+        client = [server.binaries.dump.parent / server.flavor, "--no-defaults", "--comments", "-uroot", "-h127.0.0.1"]
+        run(*client, f"-P{server.port}", stdin=b"SET sql_log_bin = 0;\n" + self.file.read_bytes(), text=False)
+        return server
+
+    def block_replay(self, holder) -> None:
+        """Make the replay wait before `blocked`."""
+        holder.query("LOCK TABLES shop.log READ")
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def accident(request: pytest.FixtureRequest, module_pool: Pool):
+    yield Accident(module_pool, request.param)
+    module_pool.close()
+
+
+def test_empty_server_is_restored_to_just_before_the_mistake(accident: Accident) -> None:
+    server = accident.empty_server()
+    before, empty = settings(server), contents(server)
+    plan = accident.cli(server, "--before-gtid", accident.drop, "--dry-run").stdout
+    assert accident.first in plan
+    assert (settings(server), contents(server)) == (before, empty)
+
+    done = accident.cli(server, "--before-gtid", accident.drop)
+    assert accident.gtids_before in done.stdout.splitlines()[-1]
+    assert contents(server) == accident.before
+    assert caught_up(server, accident.gtids_before)
+    assert (settings(server), channels(server)) == (before | {"event_scheduler": "OFF"}, [])
+    assert accident.restore(server, accident.drop, backup=accident.first, dry_run=True).is_done
+
+
+def test_newest_backup_is_chosen_unless_it_has_a_skipped_transaction(accident: Accident) -> None:
+    server = accident.empty_server()
+    assert accident.restore(server, dry_run=True).dump.name == accident.second
+    assert accident.restore(server, skip=[accident.drop], dry_run=True).dump.name == accident.first
+    assert reason(accident.restore, server, accident.drop, backup=accident.second) is Reason.BACKUP
+    assert reason(accident.restore, server, accident.early) is Reason.BACKUP
+    assert reason(accident.restore, server, skip=[accident.drop], backup=accident.second) is Reason.SKIP
+    for gtid in (accident.last, "7", last_gtid(accident.source, 5)):
+        assert reason(accident.restore, server, accident.drop, skip=[gtid]) is Reason.SKIP
+
+
+def test_skipped_transactions_leave_temporary_tables_open(accident: Accident) -> None:
+    server, skip = accident.empty_server(), [accident.last, accident.drop]
+    accident.restore(server, skip=skip)
+    assert table_sums(server) == accident.before[0]
+    assert server.sql("SELECT id FROM shop.log") == [(1,)]
+    assert accident.restore(server, skip=skip, dry_run=True).is_done
+    assert reason(accident.restore, server, skip=[accident.blocked]) is Reason.SKIP
+
+
+def test_filters_and_settings_are_lifted_and_put_back(accident: Accident, pool: Pool) -> None:
+    is_mariadb = accident.source.flavor is Flavor.MARIADB
+    options = {
+        "server-id": accident.source.server_id,
+        "replicate-wild-ignore-table": "mysql.%",
+        "replicate-ignore-table": "shop.log",
+        "replicate-rewrite-db": "shop->other",
+        "default-storage-engine": "MyISAM",
+        "max-allowed-packet": "16K",
+        "event-scheduler": "ON",
+        "init-slave": "SET sql_log_bin = 0",
+    }
+    if is_mariadb:
+        options |= {"rpl-semi-sync-master-enabled": "ON", "rpl-semi-sync-master-timeout": 10**9}
+    else:
+        options |= {"super-read-only": "ON", "gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"}
+    if accident.release.startswith(("mysql-8.4", "mysql-9")):
+        options |= {"sql-generate-invisible-primary-key": "ON", "sql-require-primary-key": "ON"}
+    server = pool.server(accident.release, options)
+    before = settings(server)
+    accident.restore(server, accident.drop)
+    assert settings(server) == before | {"event_scheduler": "OFF"}
+    server.sql("SET GLOBAL max_allowed_packet = 16777216")
+    assert contents(server) == accident.before
+    change = "MASTER TO MASTER" if is_mariadb or server.binaries.release.is_mysql_5 else "REPLICATION SOURCE TO SOURCE"
+    server.sql(f"CHANGE {change}_HOST = '127.0.0.1'")
+    (channel,) = channels(server)
+    assert (channel["Replicate_Wild_Ignore_Table"], channel["Replicate_Ignore_Table"]) == ("mysql.%", "shop.log")
+
+
+def test_server_that_was_loaded_by_hand_is_replayed_from_its_gtids(accident: Accident) -> None:
+    server = accident.loaded_server()
+    assert reason(accident.restore, server, backup=accident.second) is Reason.NOT_EMPTY
+    accident.cli(server, "--until", accident.time)
+    assert contents(server) == accident.before
+    assert reason(accident.restore, server, accident.blocked) is Reason.POSITION
+    server.sql("INSERT INTO shop.log VALUES (9)")
+    assert reason(accident.restore, server) is Reason.POSITION
+
+
+def test_dump_file_is_loaded_only_if_it_is_whole(accident: Accident, tmp_path) -> None:
+    server, whole, file = accident.empty_server(), accident.file.read_bytes(), tmp_path / "backup.sql.gz"
+    for cut in (whole[: whole.rindex(b"UNLOCK TABLES;\n") + 15], gzip.compress(whole, 1)[:-20], b""):
+        file.write_bytes(cut)
+        assert reason(accident.restore, server, backup=str(file)) is Reason.BACKUP
+    file.write_bytes(gzip.compress(whole, 1))
+    accident.restore(server, backup=str(file))
+    assert contents(server) == accident.after
+
+
+def test_half_loaded_backup_is_loaded_again(accident: Accident) -> None:
+    server = accident.empty_server()
+    before = settings(server) | {"event_scheduler": "OFF"}
+    size = accident.restore(server, accident.drop, dry_run=True).dump.size
+    stop = interrupt_at("Loading", size - 300_000)
+    assert reason(accident.restore, server, accident.drop, on_progress=stop) is Reason.INTERRUPTED
+    assert settings(server) == before
+    assert reason(accident.restore, server, accident.drop, backup="none") is Reason.BACKUP
+    with closing(server.connect()) as leftover:  # the client of a killed run
+        leftover.query("DO GET_LOCK('kingbus_load', 5)")
+        accident.restore(server, accident.drop)
+        with pytest.raises(pymysql.err.OperationalError):
+            leftover.query("DO 1")
+    assert contents(server) == accident.before
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, pytest.param(signal.SIGINT, marks=pytest.mark.long)])
+def test_killed_replay_continues(accident: Accident, number: signal.Signals) -> None:
+    server = accident.loaded_server()
+    before = settings(server) | {"event_scheduler": "OFF"}
+    with closing(server.connect()) as holder:
+        accident.block_replay(holder)
+        with subprocess.Popen(
+            accident.command(server, "--skip-gtid", accident.drop), env=accident.environment
+        ) as first:
+            try:
+                wait_until(lambda: is_blocked(server), 90, "the replay to wait for the table")
+                assert server.sql("SELECT 1 FROM information_schema.events WHERE status = 'ENABLED'") == []
+                with closing(Session(Login("root"), Address("127.0.0.1", server.port))) as second:
+                    assert reason(second.lock, 0) is Reason.BUSY
+            finally:
+                first.send_signal(number)
+                holder.query("UNLOCK TABLES")
+    wait_until(lambda: server.value(f"SELECT IS_FREE_LOCK('{LOCK}')") == 1, 60, "the lock to be freed")
+    accident.restore(server, skip=[accident.drop])
+    assert table_sums(server) == accident.before[0] | accident.after[0]
+    assert (contents(server)[2:], settings(server), channels(server)) == (accident.after[2:], before, [])
+
+
+def is_blocked(server: Server) -> bool:
+    return any("metadata lock" in text(row["State"]) for row in server.table("SHOW PROCESSLIST"))
+
+
+def test_restart_that_may_lose_temporary_tables_starts_over(accident: Accident) -> None:
+    server = accident.empty_server()
+
+    def crash(what: str, _done: int, _total: int) -> None:
+        if what == "Replaying":
+            server.kill()
+
+    with pytest.raises(Disconnected):
+        accident.restore(server, accident.drop, on_progress=crash)
+    server.start()
+    assert accident.restore(server, accident.drop, dry_run=True).dump.name == accident.first
+    accident.restore(server, accident.drop)
+    assert (contents(server), channels(server)) == (accident.before, [])
+    assert server.value("SELECT @@server_id") == server.server_id
+
+
+def test_replication_error_ends_the_restore(accident: Accident) -> None:
+    server = accident.loaded_server()
+    server.sql("SET sql_log_bin = 0", "CREATE TABLE shop.added (id INT)")
+    with pytest.raises(ProvisionError, match=r"'added' already exists.*\(error 1050\)") as caught:
+        accident.restore(server)
+    assert (caught.value.reason, channels(server)) == (Reason.REPLICATION, [])
+    server.sql("SET sql_log_bin = 0", "DROP TABLE shop.added")
+    accident.restore(server)
+    assert contents(server) == accident.after
+
+
+def test_servers_in_use_are_refused(accident: Accident) -> None:
+    server, source = accident.loaded_server(), accident.source
+    assert reason(accident.restore, source) is Reason.IN_USE
+    assert reason(accident.restore, server, managed=[Address("localhost", server.port)]) is Reason.IN_USE
+    replicate(server, Upstream(source.port))
+    word = "SLAVE" if server.flavor is Flavor.MARIADB or server.binaries.release.is_mysql_5 else "REPLICA"
+    try:
+        assert reason(accident.restore, server) is Reason.IN_USE
+        server.sql(f"STOP {word}")
+        assert reason(accident.restore, server) is Reason.IN_USE
+    finally:
+        server.sql(f"STOP {word}", f"RESET {word} ALL")
+
+
+def test_time_after_the_end_of_the_archive_is_refused(accident: Accident) -> None:
+    server = accident.empty_server()
+    done = accident.cli(server, "--until", str(datetime.now()), check=False)
+    assert (done.returncode, table_sums(server)) == (1, {})
+    assert "leave out --until" in done.stderr

@@ -1,0 +1,84 @@
+"""A source's history in an archive, and ways to run ``kingbus restore --into`` on it."""
+
+from __future__ import annotations
+
+import json
+import os
+import tempfile
+from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
+from unittest import mock
+
+import yaml
+
+from kingbus_node.config.loader import load_archive_config
+from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.session import Session
+from kingbus_node.restore.into import RestoreInto
+from kingbus_node.restore.plan import Request
+from kingbus_node.restore.select_archive import open_archive
+from kingbus_node.restore.server import Restore
+from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.util.addresses import Address
+from support.commands import KINGBUS, run
+from support.servers.archives import wait_archived, wait_gtids_archived
+from support.servers.fixtures import Pool
+
+
+class Watcher:
+    """An observer that passes each report of progress to a function, which may raise to interrupt the restore."""
+
+    def __init__(self, on_progress: Callable[[str, int, int], None] | None = None) -> None:
+        self.progress = on_progress or (lambda *_: None)
+
+    def check_interrupt(self) -> None:
+        pass
+
+
+class ArchivedSource:
+    """A source, and a node that archives its binlogs in a directory."""
+
+    def __init__(self, pool: Pool, release: str, options: Options | None = None) -> None:
+        self.pool, self.release = pool, release
+        self.directory = Path(tempfile.mkdtemp(dir=pool.directory))
+        self.source = pool.server(release, options)
+        (self.directory / "bucket").mkdir()
+        settings = {"archive": {"url": f"file://{self.directory}/bucket", "interval": "100ms"}}
+        self.config, self.login = self.directory / "kingbus.yaml", self.directory / "my.cnf"
+        self.config.write_text(yaml.safe_dump(settings))
+        self.login.write_text("[client]\nuser = root\n")
+        self.node = pool.node(self.source, settings)
+        self.environment = {**os.environ, "PATH": f"{self.source.binaries.dump.parent}:{os.environ['PATH']}"}
+        wait_archived(self.node)
+
+    def archive(self) -> None:
+        wait_gtids_archived(self.source, self.node)
+
+    def back_up(self, server: Server | None = None) -> str:
+        """Store a backup of the source or of another server, and return its id."""
+        command = ["backup", "create", "--from", f"127.0.0.1:{(server or self.source).port}", "-o", "json"]
+        done = run(*KINGBUS, *command, "--config", self.config, "--defaults-file", self.login, env=self.environment)
+        return json.loads(done.stdout)["id"]
+
+    def command(self, server: Server, *arguments: str) -> list[str]:
+        files = ["--config", str(self.config), "--defaults-file", str(self.login)]
+        return [*KINGBUS, "restore", *files, "--into", f"127.0.0.1:{server.port}", *arguments]
+
+    def cli(self, server: Server, *arguments: str, check: bool = True):
+        return run(*self.command(server, *arguments), check=check, env=self.environment)
+
+    def restore(self, server: Server, before: str = "", *, on_progress=None, listen=None, dry_run=False, **request):
+        """Restore in this process, so that a refusal has its reason. Return the notes, or for `dry_run` the plan."""
+        config = load_archive_config(self.config)
+        target = RestoreTarget(gtid=before, before=bool(before))
+        with (
+            tempfile.TemporaryDirectory(dir=self.directory) as temp,
+            mock.patch.dict(os.environ, PATH=self.environment["PATH"]),
+            closing(Restore(open_archive(config.archive), Path(temp) / "log", config.archive.cache, target)) as restore,
+            closing(Session(Login.read(self.login), Address("127.0.0.1", server.port))) as session,
+        ):
+            into = RestoreInto(restore, session, Watcher(on_progress))
+            plan = into.plan(Request(**request), dry_run=dry_run)
+            return plan if dry_run else into.run(plan, config.serve, listen, Path(temp))
