@@ -99,8 +99,12 @@ class Buildah:
 
     def base(self) -> str:
         """Return the name of the base image, a minimal Debian with Python. Build it if it is missing."""
-        if self.has(_BASE):
-            return _BASE
+        with locked(self._storage.with_suffix(".lock")):  # two builds would share a directory
+            if not self.has(_BASE):
+                self._build_base()
+        return _BASE
+
+    def _build_base(self) -> None:
         directory = self._storage / "base"
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(parents=True)
@@ -127,7 +131,6 @@ class Buildah:
         finally:
             self.run("rm", container)
             shutil.rmtree(directory)
-        return _BASE
 
     def build(self, base: str | None = None, *options: str, sources: Path = ROOT, name: str = NAME) -> str:
         """Build the Dockerfile and return the image's name. `base` is an image in the storage, or one to pull."""
