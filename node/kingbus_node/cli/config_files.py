@@ -132,10 +132,11 @@ def _check_tls(config: Config, findings: Findings) -> None:
 
 def _check_archive(archive: ArchiveSettings, findings: Findings) -> None:
     if archive.credentials_file is not None:
-        from kingbus_node.archive.bucket import BucketError, read_credentials
+        from kingbus_node.archive.store_errors import BucketError
+        from kingbus_node.archive.stores import check_credentials
 
         with findings.checking("archive.credentials_file", BucketError):
-            read_credentials(archive.credentials_file)
+            check_credentials(archive)
     if archive.encryption.key_file is not None:
         from kingbus_node.archive.format import Keys, ObjectError
 

@@ -249,8 +249,9 @@ class ArchiveTls(_Section):
 class ArchiveSettings(_Section):
     """The binlog archive, which is off unless ``url`` is set.
 
-    ``endpoint``: the URL of an object store other than Amazon S3.
-    ``credentials_file``: an AWS credentials file; by default, credentials come from the environment.
+    ``endpoint``: the URL of the object store; by default, that of the cloud which ``url`` names.
+    ``credentials_file``: an AWS credentials file, a Google service account's key or an Azure connection string; by
+    default, credentials come from the environment.
     ``interval``: seconds between uploads.
     ``cache``: bytes of disk on each node for downloaded binlogs.
     """

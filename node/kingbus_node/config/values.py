@@ -16,7 +16,9 @@ from kingbus_node.util.gtid_text import normalize_gtids
 _UUID = r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
 _GTIDS_OF_UUID = rf"{_UUID}(?::(?:[a-z_][a-z0-9_]{{0,31}}|\d+(?:-\d+)?))+"  # after the UUID: tags and intervals
 MYSQL_GTID_SET = re.compile(rf"{_GTIDS_OF_UUID}(?:,{_GTIDS_OF_UUID})*", re.IGNORECASE)
-_ARCHIVE = re.compile(r"s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[^\s?#]*)?|file:///[^\s?#]+")
+_ARCHIVE = re.compile(
+    r"((s3|az)://[a-z0-9][a-z0-9.-]{1,61}|gs://[a-z0-9][a-z0-9._-]{1,220})[a-z0-9](/[^\s?#]*)?|file:///[^\s?#]+"
+)
 MARIADB_POSITION = re.compile(r"\d+-\d+-\d+(?:,\d+-\d+-\d+)*")
 
 
@@ -114,7 +116,10 @@ def _interval(value: object) -> float | None:
 
 def _parse_archive_url(value: str) -> str:
     if not _ARCHIVE.fullmatch(value):
-        raise _expected_error("s3://BUCKET/PREFIX, or file:///DIRECTORY on a file system that all nodes share")
+        raise _expected_error(
+            "s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX, or file:///DIRECTORY on a file system "
+            "that all nodes share"
+        )
     return value.rstrip("/")
 
 

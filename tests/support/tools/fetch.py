@@ -11,9 +11,9 @@ import sys
 from kingbus_node.demo.servers import releases
 from kingbus_node.demo.servers.instance import data_template
 from support.kube import binaries
-from support.servers import minio, object_store
+from support.servers import azurite, minio, object_store
 from support.servers.chain import SOURCE
-from support.tools import ToolMissing, browser, conda_python, haproxy, helm, percona, prometheus
+from support.tools import ToolMissing, browser, conda_python, haproxy, helm, mariadb_backup, percona, prometheus
 
 
 def fetch_quick() -> None:
@@ -29,7 +29,14 @@ def fetch_all() -> None:
     fetch_quick()
     for name in releases.RELEASES:
         data_template(releases.ensure(name, print))
-    for fetch in (minio.program, prometheus.ensure, haproxy.ensure, percona.ensure):
+    for fetch in (
+        minio.program,
+        azurite.command,
+        prometheus.ensure,
+        haproxy.ensure,
+        percona.ensure,
+        mariadb_backup.ensure,
+    ):
         fetch()
     for version in conda_python.VERSIONS:
         conda_python.ensure(version)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from kingbus_node.archive.bucket import BucketError, read_credentials
+from kingbus_node.archive.bucket import BucketError
 from kingbus_node.archive.format import Keys, ObjectError
+from kingbus_node.archive.stores import read_aws_credentials
 
 KEY = bytes(range(32))
 saved_as = pytest.mark.parametrize(
@@ -17,7 +18,7 @@ saved_as = pytest.mark.parametrize(
 def test_credentials_with_bom_crlf_or_utf16(tmp_path, encoding, newline):
     path = tmp_path / "credentials"
     path.write_text("[default]\naws_access_key_id = id\naws_secret_access_key = secret\n", encoding, newline=newline)
-    found = read_credentials(path)
+    found = read_aws_credentials(path)
     assert (found["access_key_id"], found["secret_access_key"], found["token"]) == ("id", "secret", None)
 
 
@@ -33,14 +34,14 @@ def test_an_empty_or_continued_credential_is_refused_without_quoting_it(tmp_path
     path = tmp_path / "credentials"
     path.write_text(f"[default]\naws_access_key_id {values}\n")
     with pytest.raises(BucketError, match="one value for each key") as refusal:
-        read_credentials(path)
+        read_aws_credentials(path)
     assert "hidden" not in str(refusal.value)
 
 
 @pytest.mark.parametrize(("content", "cause"), [(None, "No such file"), (b"\xff\x00", "not text in UTF-8")])
 @pytest.mark.parametrize(
     ("read", "error", "setting"),
-    [(read_credentials, BucketError, "credentials_file"), (Keys.read, ObjectError, "key_file")],
+    [(read_aws_credentials, BucketError, "credentials_file"), (Keys.read, ObjectError, "key_file")],
 )
 def test_an_unreadable_file_names_its_setting(tmp_path, read, error, setting, content, cause):
     path = tmp_path / "file"

@@ -1,4 +1,4 @@
-"""Extracts the cause from the S3 client's errors, which are long XML or debug dumps, and adds what to check."""
+"""Extracts the cause from the store clients' errors, which are long XML or debug dumps, and adds what to check."""
 
 from __future__ import annotations
 
@@ -6,7 +6,10 @@ import html
 import re
 from typing import Final
 
-_XML: Final = re.compile(r"<Code>(?P<code>[^<]*)</Code>(?:.*?<Message>(?P<message>[^<]*)</Message>)?", re.DOTALL)
+from kingbus_node.store.errors import StoreError
+
+_XML: Final = re.compile(r"<Code>(?P<code>[^<]*)</Code>(?:.*?<Message>(?P<message>[^<\n]*)[^<]*</Message>)?", re.DOTALL)
+"""Only the first line of a message: Azure adds the request's id and time."""
 _STATUS: Final = re.compile(r"non-2xx status code: (\d{3}[^:\n]*)")
 _OS_ERROR: Final = re.compile(r'Os \{[^}]*message: "([^"]+)"')
 _CERTIFICATE: Final = re.compile(r"InvalidCertificate\(\s*(?:Other\(\s*OtherError\(\s*)?(\w+)")
@@ -23,10 +26,20 @@ _ADVICE: Final = {
     "SignatureDoesNotMatch": _CREDENTIALS,
     "ExpiredToken": _CREDENTIALS,
     "InvalidToken": _CREDENTIALS,
-    "AccessDenied": "Check the credentials: they need s3:GetObject, s3:PutObject and s3:ListBucket",
+    "AuthenticationRequired": _CREDENTIALS,
+    "ContainerNotFound": "Create the container, or correct archive.url",
+    "AuthenticationFailed": _CREDENTIALS,
+    "AuthorizationFailure": _CREDENTIALS,
+    "InvalidAuthenticationInfo": _CREDENTIALS,
     "AuthorizationHeaderMalformed": _REGION,
     "PermanentRedirect": _REGION,
     "RequestTimeTooSkewed": "Correct this machine's clock",
+}
+_DENIED: Final = ("AccessDenied", "AuthorizationPermissionMismatch")
+_PERMISSIONS: Final = {
+    "s3": "s3:GetObject, s3:PutObject and s3:ListBucket, and s3:DeleteObject to prune backups",
+    "gs": "the role Storage Object User",
+    "az": "the role Storage Blob Data Contributor, or a signature with the permissions rcwdl",
 }
 _CERTIFICATE_FAULTS: Final = {
     "UnknownIssuer": "is signed by an unknown CA. Set archive.tls.ca to that CA's certificate",
@@ -41,25 +54,33 @@ _OTHER_FAULTS: Final = (
     ("InvalidContentType", "{endpoint} does not speak TLS. Check the scheme and port of archive.endpoint"),
     ("redirect without LOCATION", "the bucket is in another region. " + _REGION),
     ("/latest/api/token", "no credentials were found. Set archive.credentials_file"),
+    ("/computeMetadata/", "no credentials were found. Set archive.credentials_file"),
+    ("/metadata/identity/", "no credentials were found. Set archive.credentials_file"),
     ("dns error", "the host name of {endpoint} does not resolve. Check archive.endpoint and DNS"),
     ("TimedOut", "{endpoint} did not answer in time. Check the store and the network"),
     ("kind: Timeout", "{endpoint} did not answer in time. Check the store and the network"),
 )
 
 
+class BucketError(StoreError):
+    """A request to the object store failed."""
+
+
 def error_code(error: BaseException) -> str:
-    """Return the S3 error code, such as ``NoSuchKey``; empty if the store sent none."""
+    """Return the store's error code, such as ``NoSuchKey``; empty if the store sent none."""
     found = _XML.search(str(error))
     return found["code"] if found else ""
 
 
-def describe(error: BaseException, endpoint: str) -> str:
-    """Return the cause of a failed request to `endpoint` in one line."""
+def describe(error: BaseException, endpoint: str, scheme: str) -> str:
+    """Return the cause of a failed request to `endpoint` in one line. `scheme` is that of ``archive.url``."""
     text = str(error)
     if found := _OWN_ERROR.search(text):  # the credentials file is read for each request
         return found[1]
     if found := _XML.search(text):
         response = ": ".join(_one_line(html.unescape(part)).rstrip(".") for part in found.groups() if part)
+        if found["code"] in _DENIED:
+            return f"{response}. Check the credentials: they need {_PERMISSIONS[scheme]}"
         return ". ".join(filter(None, (response, _ADVICE.get(found["code"]))))
     if found := _CERTIFICATE.search(text):
         fault = _CERTIFICATE_FAULTS.get(found[1].removesuffix("Context"), f"is not valid ({found[1]})")
