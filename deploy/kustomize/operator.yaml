@@ -81,6 +81,10 @@ rules:
   - apiGroups: [rbac.authorization.k8s.io]
     resources: [roles, rolebindings]
     verbs: [get, create, patch]
+  # Created and deleted according to spec.archive.backups.
+  - apiGroups: [batch]
+    resources: [cronjobs]
+    verbs: [get, create, patch, delete]
   # Created and deleted according to the spec, if the Prometheus operator or cert-manager is installed.
   - apiGroups: [monitoring.coreos.com]
     resources: [podmonitors, prometheusrules]
@@ -455,6 +459,13 @@ spec:
       expression: object.spec.?archive.?encryption.?keySecretRef.?name.orValue('')
     - name: archiveTls
       expression: object.spec.?archive.?tls.?secretRef.?name.orValue('')
+    - name: backups
+      expression: object.spec.?archive.?backups.?credentialsSecretRef.?name.orValue('')
+    # The programs of the tool image run with the pod settings too.
+    - name: otherTools
+      expression: >-
+        oldObject != null && variables.backups != ''
+        && object.spec.?archive.?backups.?toolImage != oldObject.spec.?archive.?backups.?toolImage
     - name: issued
       expression: "object.spec.?access.?tls.?issuerRef.hasValue() ? object.metadata.name + '-certificate' : ''"
     - name: nodeKey
@@ -465,7 +476,7 @@ spec:
       expression: >-
         ['podTemplate', 'podSecurityContext', 'securityContext', 'imagePullSecrets', 'podLabels', 'podAnnotations', 'tolerations', 'priorityClassName', 'serviceAccountAnnotations'].filter(key,
         oldObject == null ? key in object.spec
-        : object.spec[?key] != oldObject.spec[?key] || (variables.another && key in object.spec))
+        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools) && key in object.spec))
   # One validation per Secret: the cost limit of an expression allows only two permission checks.
   validations:
     - expression: >-
@@ -508,6 +519,11 @@ spec:
         .name(variables.archiveTls).check('get').allowed()
       messageExpression: >-
         'this change requires permission to get Secret ' + variables.archiveTls + ', whose data it could expose: ask an administrator'
+    - expression: >-
+        variables.backups == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
+        .name(variables.backups).check('get').allowed()
+      messageExpression: >-
+        'this change requires permission to get Secret ' + variables.backups + ', whose data it could expose: ask an administrator'
     - expression: >-
         variables.issued == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.issued).check('get').allowed()

@@ -65,6 +65,11 @@ spec:
       jsonPath: .status.currentImage
       description: The image that the pods run
       priority: 1
+    - name: Backup
+      type: date
+      jsonPath: .status.lastBackup.time
+      description: Age of the newest backup in the archive
+      priority: 1
     - name: Phase
       type: string
       jsonPath: .status.phase
@@ -654,18 +659,20 @@ spec:
                 type: object
                 properties:
                   url:
-                    description: s3://BUCKET/PREFIX, used by this cluster only, or file:///DIRECTORY on a shared volume that
-                      podTemplate mounts. Before you change it, copy the archive to the new location.
+                    description: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, used by this cluster only,
+                      or file:///DIRECTORY on a shared volume that podTemplate mounts. Before you change it, copy the archive
+                      to the new location.
                     type: string
-                    pattern: ^(s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[^\s?#]*)?|file:///[^\s?#]+)$
+                    pattern: ^(((s3|az)://[a-z0-9][a-z0-9.-]{1,61}|gs://[a-z0-9][a-z0-9._-]{1,220})[a-z0-9](/[^\s?#]*)?|file:///[^\s?#]+)$
                     maxLength: 1000
                   endpoint:
-                    description: URL of an S3-compatible store other than Amazon's, such as https://minio.minio:9000.
+                    description: 'URL of the store, such as https://minio.minio:9000 or https://ACCOUNT.blob.core.windows.net.
+                      Default: that of the cloud.'
                     type: string
                     pattern: ^https?://[^\s@]+$
                     maxLength: 300
                   region:
-                    description: 'Region of the bucket. Default: AWS_REGION in the pods'' environment, or else us-east-1.'
+                    description: 'Region of an S3 bucket. Default: AWS_REGION in the pods'' environment, or else us-east-1.'
                     type: string
                     pattern: ^[a-z0-9-]{1,40}$
                   tls:
@@ -689,8 +696,9 @@ spec:
                     - secretRef
                     nullable: true
                   credentialsSecretRef:
-                    description: 'Secret with the key credentials: an AWS credentials file with a [default] section. Changes
-                      apply without a restart. Default: the pods'' cloud role; see serviceAccountAnnotations.'
+                    description: 'Secret with the key credentials: an AWS credentials file with a [default] section, the JSON
+                      key of a Google service account, or an Azure connection string. Changes apply without a restart. Default:
+                      the pods'' cloud role; see serviceAccountAnnotations.'
                     type: object
                     properties:
                       name:
@@ -728,6 +736,83 @@ spec:
                         - name
                     required:
                     - keySecretRef
+                    nullable: true
+                  backups:
+                    description: Store backups of the database in the archive, with the CronJob <name>-backup. Changes restart
+                      no pod.
+                    type: object
+                    properties:
+                      schedule:
+                        description: A cron schedule in UTC, such as 0 3 * * * or @daily.
+                        type: string
+                        pattern: ^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|[-0-9A-Za-z*?/,]+( +[-0-9A-Za-z*?/,]+){4})$
+                        maxLength: 200
+                      keep:
+                        description: How many backups to keep. Older ones are deleted after each backup.
+                        type: integer
+                        minimum: 1
+                        maximum: 10000
+                        format: int64
+                        default: 7
+                      credentialsSecretRef:
+                        description: 'Secret with the key my.cnf: a MySQL option file with the account that dumps, in a [client]
+                          section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup.'
+                        type: object
+                        properties:
+                          name:
+                            description: Name of the Secret.
+                            type: string
+                            pattern: ^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$
+                            minLength: 1
+                            maxLength: 253
+                        required:
+                        - name
+                      toolImage:
+                        description: An image with the server's mysqldump or mariadb-dump, such as mysql:8.4 or mariadb:11.8.
+                        type: string
+                        pattern: ^\S+$
+                        minLength: 1
+                        maxLength: 512
+                      from:
+                        description: 'The server to dump, such as a replica. Default: the Service <name>-source with failover,
+                          or else the first of source.endpoints.'
+                        type: object
+                        properties:
+                          host:
+                            description: Host name or IP address, without a port.
+                            type: string
+                            pattern: ^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$
+                            minLength: 1
+                            maxLength: 253
+                          port:
+                            description: TCP port.
+                            type: integer
+                            minimum: 1
+                            maximum: 65535
+                            format: int64
+                            default: 3306
+                        required:
+                        - host
+                        x-kubernetes-validations:
+                        - rule: '!self.host.matches(''\\.\\.|[^.:]{64}'')'
+                          message: 'host is not a valid host name: each part between dots must have 1 to 63 characters'
+                          fieldPath: .host
+                        - rule: '!self.host.matches(''^[^:]+:[0-9]+$'')'
+                          message: 'host must not include a port: set the field port instead'
+                          fieldPath: .host
+                        nullable: true
+                      resources:
+                        description: 'Resource requests and limits of a backup''s containers. Default: 100m CPU and 256Mi
+                          requested.'
+                        properties: {claims: {items: {properties: {name: {type: string}, request: {type: string}}, type: object},
+                            type: array}, limits: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object},
+                          requests: {additionalProperties: {x-kubernetes-int-or-string: true}, type: object}}
+                        type: object
+                        nullable: true
+                    required:
+                    - schedule
+                    - credentialsSecretRef
+                    - toolImage
                     nullable: true
                 required:
                 - url
@@ -1647,6 +1732,20 @@ spec:
                 description: 'With an archive: the latest time that point-in-time recovery can reach. Updated once a minute.'
                 type: string
                 format: date-time
+              lastBackup:
+                description: The newest backup in the archive, whether archive.backups or a person took it.
+                type: object
+                properties:
+                  id:
+                    description: Its id, as `kingbus backup list` shows it.
+                    type: string
+                  time:
+                    description: When it began.
+                    type: string
+                    format: date-time
+                required:
+                - time
+                nullable: true
               conditions:
                 description: Ready, QuorumHealthy, SourceConnected, Progressing and Degraded. With source.failover also Protected
                   and SourceRoutable, and with an archive also Archived.

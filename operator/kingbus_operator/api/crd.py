@@ -35,6 +35,7 @@ _COLUMNS = (
     ("Verdict", "string", ".status.verdict", "Health summary", 0),
     ("Endpoint", "string", ".status.source.endpoint", "The source's address", 1),
     ("Image", "string", ".status.currentImage", "The image that the pods run", 1),
+    ("Backup", "date", ".status.lastBackup.time", "Age of the newest backup in the archive", 1),
     ("Phase", "string", ".status.phase", "The cluster's phase", 1),
 )
 _SCHEMA_KEYWORDS = (

@@ -46,6 +46,13 @@ class GtidStatus(Model):
     purged: str | None = Field(default=None, description="Transactions that the cluster has purged.")
 
 
+class BackupStatus(Model):
+    """A complete backup in the archive."""
+
+    id: str | None = Field(default=None, description="Its id, as `kingbus backup list` shows it.")
+    time: str = Field(description="When it began.", json_schema_extra={"format": "date-time"})
+
+
 class MemberStatus(Model):
     """One member."""
 
@@ -94,6 +101,9 @@ class Status(Model):
         default=None,
         description="With an archive: the latest time that point-in-time recovery can reach. Updated once a minute.",
         json_schema_extra={"format": "date-time"},
+    )
+    last_backup: BackupStatus | None = Field(
+        default=None, description="The newest backup in the archive, whether archive.backups or a person took it."
     )
     conditions: list[Condition] | None = Field(
         default=None,

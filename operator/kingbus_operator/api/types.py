@@ -24,10 +24,15 @@ NAME_PATTERN = r"^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)
 """A valid Kubernetes object name."""
 DNS_NAME_PATTERN = r"^(\*\.)?[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$"
 RANGE_PATTERN = r"^([0-9]{1,3}(\.[0-9]{1,3}){3}/[0-9]{1,2}|[0-9a-fA-F:]+/[0-9]{1,3})$"
-ARCHIVE_PATTERN = r"^(s3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[^\s?#]*)?|file:///[^\s?#]+)$"
+ARCHIVE_PATTERN = (
+    r"^(((s3|az)://[a-z0-9][a-z0-9.-]{1,61}|gs://[a-z0-9][a-z0-9._-]{1,220})[a-z0-9](/[^\s?#]*)?|file:///[^\s?#]+)$"
+)
 """The archive patterns match the node's own checks, so that no pod starts with a value that the node rejects."""
 ADDRESS_PATTERN = r"^https?://[^\s@]+$"
 REGION_PATTERN = r"^[a-z0-9-]{1,40}$"
+SCHEDULE_PATTERN = (
+    r"^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|[-0-9A-Za-z*?/,]+( +[-0-9A-Za-z*?/,]+){4})$"
+)
 HOST_PATTERN = r"^([a-zA-Z0-9_]([-a-zA-Z0-9_.]*[a-zA-Z0-9_])?\.?|[0-9a-fA-F]*:[0-9a-fA-F.]*:[0-9a-fA-F:.]*)$"
 
 _UUID = "[0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}"
@@ -590,6 +595,37 @@ class ArchiveTls(Model):
     )
 
 
+class Backups(Model):
+    """Scheduled backups of the database."""
+
+    schedule: str = Field(
+        max_length=200, pattern=SCHEDULE_PATTERN, description="A cron schedule in UTC, such as 0 3 * * * or @daily."
+    )
+    keep: int = Field(
+        default=7, ge=1, le=10000, description="How many backups to keep. Older ones are deleted after each backup."
+    )
+    credentials_secret_ref: SecretRef = Field(
+        description="Secret with the key my.cnf: a MySQL option file with the account that dumps, in a [client] "
+        "section. Its other keys, such as a CA certificate, are files in /etc/kingbus/backup."
+    )
+    tool_image: str = Field(
+        min_length=1,
+        max_length=512,
+        pattern=r"^\S+$",
+        description="An image with the server's mysqldump or mariadb-dump, such as mysql:8.4 or mariadb:11.8.",
+    )
+    from_: Endpoint | None = Field(
+        default=None,
+        alias="from",
+        description="The server to dump, such as a replica. Default: the Service <name>-source with failover, or "
+        "else the first of source.endpoints.",
+    )
+    resources: Resources | None = Field(
+        default=None,
+        description="Resource requests and limits of a backup's containers. Default: 100m CPU and 256Mi requested.",
+    )
+
+
 class Archive(Model):
     """Binlogs in object storage."""
 
@@ -605,33 +641,41 @@ class Archive(Model):
     url: str = Field(
         max_length=1000,
         pattern=ARCHIVE_PATTERN,
-        description="s3://BUCKET/PREFIX, used by this cluster only, or file:///DIRECTORY on a shared volume that "
-        "podTemplate mounts. Before you change it, copy the archive to the new location.",
+        description="s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX, used by this cluster only, or "
+        "file:///DIRECTORY on a shared volume that podTemplate mounts. Before you change it, copy the archive to the "
+        "new location.",
     )
     endpoint: str | None = Field(
         default=None,
         max_length=300,
         pattern=ADDRESS_PATTERN,
-        description="URL of an S3-compatible store other than Amazon's, such as https://minio.minio:9000.",
+        description="URL of the store, such as https://minio.minio:9000 or https://ACCOUNT.blob.core.windows.net. "
+        "Default: that of the cloud.",
     )
     region: str | None = Field(
         default=None,
         pattern=REGION_PATTERN,
-        description="Region of the bucket. Default: AWS_REGION in the pods' environment, or else us-east-1.",
+        description="Region of an S3 bucket. Default: AWS_REGION in the pods' environment, or else us-east-1.",
     )
     tls: ArchiveTls | None = Field(
         default=None, description="The CA of a store with a private certificate. Default: the public CAs."
     )
     credentials_secret_ref: SecretRef | None = Field(
         default=None,
-        description="Secret with the key credentials: an AWS credentials file with a [default] section. Changes apply "
-        "without a restart. Default: the pods' cloud role; see serviceAccountAnnotations.",
+        description="Secret with the key credentials: an AWS credentials file with a [default] section, the JSON key "
+        "of a Google service account, or an Azure connection string. Changes apply without a restart. Default: the "
+        "pods' cloud role; see serviceAccountAnnotations.",
     )
     interval: Duration = Field(
         default="10s",
         description="How often new binlog data is uploaded. An upload starts earlier once 16 MiB are waiting.",
     )
     encryption: Encryption | None = Field(default=None, description="Encrypt archive objects. Off by default.")
+    backups: Backups | None = Field(
+        default=None,
+        description="Store backups of the database in the archive, with the CronJob <name>-backup. Changes restart "
+        "no pod.",
+    )
 
 
 class FromArchive(Model):
@@ -908,6 +952,10 @@ class Spec(Model):
         description="If true, the operator only reports status and changes nothing. The nodes keep running and "
         "electing leaders.",
     )
+
+    @property
+    def backups(self) -> Backups | None:
+        return None if self.archive is None else self.archive.backups
 
 
 @dataclass(frozen=True, slots=True)

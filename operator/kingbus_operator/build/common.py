@@ -108,6 +108,11 @@ class Names:
         return f"{self.cluster}-config"
 
     @property
+    def backup(self) -> str:
+        """The name of the CronJob that takes backups."""
+        return f"{self.cluster}-backup"
+
+    @property
     def ca_secret(self) -> str:
         """The name of the Secret with the CA's private keys; no pod mounts it."""
         return f"{self.cluster}-ca"

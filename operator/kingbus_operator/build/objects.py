@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from kingbus_operator.api.types import Json
 from kingbus_operator.build import certmanager, monitoring
+from kingbus_operator.build.backups import backup_cron_job
 from kingbus_operator.build.common import Inputs
 from kingbus_operator.build.configmap import configmap
 from kingbus_operator.build.networkpolicy import network_policy
@@ -33,7 +34,7 @@ def objects(inputs: Inputs) -> list[Json]:
     spec = inputs.cluster.spec
     if spec.access.tls.issuer_ref is not None and "Certificate" in inputs.optional_kinds:
         result.append(certmanager.certificate(inputs))
-    result += [configmap(inputs), statefulset(inputs)]
+    result += [configmap(inputs), statefulset(inputs), *backup_cron_job(inputs)]
     if spec.monitoring.pod_monitor and "PodMonitor" in inputs.optional_kinds:
         result.append(monitoring.pod_monitor(inputs))
     if spec.monitoring.prometheus_rule and "PrometheusRule" in inputs.optional_kinds:

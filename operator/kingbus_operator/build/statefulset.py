@@ -50,6 +50,7 @@ _NO_RESTART_FIELDS: Final[dict[str, bool | set[str] | dict[str, bool | set[str]]
     "source": {"endpoints", "flavor", "server_id", "semi_sync", "compression", "start"},
     "access": {"users": True, "tls": {"dns_names"}},
     "storage": {"reclaim"},
+    "archive": {"backups"},
 }
 _MERGE_KEYS = {"volumeMounts": "mountPath", "hostAliases": "ip", "topologySpreadConstraints": "topologyKey"}
 
@@ -132,6 +133,8 @@ def merge_additions(base: object, additions: object, key: str = "") -> object:
         }
     if not isinstance(base, list) or not isinstance(additions, list):
         return base
+    if not all(isinstance(item, dict) for item in base):  # such as the container's args
+        return base
     field = _MERGE_KEYS.get(key, "name")
     added = {str(item.get(field)) if isinstance(item, dict) else str(item): item for item in additions}
     extra = [added.pop(str(item.get(field)), None) for item in base]
@@ -158,16 +161,7 @@ def _pod(inputs: Inputs) -> Json:
         "automountServiceAccountToken": True,  # the leader points the leader Service at itself
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": _GRACE_SECONDS,
-        "securityContext": {
-            "runAsNonRoot": True,
-            "runAsUser": USER_ID,
-            "runAsGroup": USER_ID,
-            "fsGroup": USER_ID,
-            "fsGroupChangePolicy": "OnRootMismatch",
-            "seccompProfile": {"type": "RuntimeDefault"},
-        }
-        if spec.pod_security_context is None
-        else spec.pod_security_context,
+        "securityContext": pod_security(inputs),
         "affinity": spec.affinity or _spread_over_nodes(inputs),
         "containers": [_container(inputs)],
         "volumes": _volumes(inputs),
@@ -195,15 +189,7 @@ def _container(inputs: Inputs) -> Json:
             {"name": "raft", "containerPort": RAFT_PORT, "protocol": "TCP"},
             {"name": "admin", "containerPort": ADMIN_PORT, "protocol": "TCP"},
         ],
-        "securityContext": {
-            "allowPrivilegeEscalation": False,
-            "capabilities": {"drop": ["ALL"]},
-            "privileged": False,
-            "readOnlyRootFilesystem": True,
-            "runAsNonRoot": True,
-        }
-        if spec.security_context is None
-        else spec.security_context,
+        "securityContext": container_security(inputs),
         # Allow ten minutes to recover a large log after a crash: the probe passes once the log is open.
         "startupProbe": _probe("/livez", period=2, failures=300, timeout=5),
         "livenessProbe": _probe("/livez", period=10, failures=6, timeout=5),
@@ -215,6 +201,31 @@ def _container(inputs: Inputs) -> Json:
         container["imagePullPolicy"] = spec.image_pull_policy
     resources = _REQUESTS if spec.resources is None else spec.resources
     return container | ({"resources": resources} if resources else {})
+
+
+def pod_security(inputs: Inputs) -> Json:
+    default: Json = {
+        "runAsNonRoot": True,
+        "runAsUser": USER_ID,
+        "runAsGroup": USER_ID,
+        "fsGroup": USER_ID,
+        "fsGroupChangePolicy": "OnRootMismatch",
+        "seccompProfile": {"type": "RuntimeDefault"},
+    }
+    given = inputs.cluster.spec.pod_security_context
+    return default if given is None else given
+
+
+def container_security(inputs: Inputs) -> Json:
+    default: Json = {
+        "allowPrivilegeEscalation": False,
+        "capabilities": {"drop": ["ALL"]},
+        "privileged": False,
+        "readOnlyRootFilesystem": True,
+        "runAsNonRoot": True,
+    }
+    given = inputs.cluster.spec.security_context
+    return default if given is None else given
 
 
 def _probe(path: str, *, period: int, failures: int, timeout: int) -> Json:
@@ -262,24 +273,16 @@ def _volumes(inputs: Inputs) -> list[Json]:
     spec, names = inputs.cluster.spec, inputs.names
     volumes: list[Json] = [
         {"name": "tmp", "emptyDir": {"sizeLimit": "64Mi"}},
-        {"name": "config", "configMap": {"name": names.config, "defaultMode": _SECRET_MODE}},
-        _secret("tls", names.tls_secret),
-        _secret("admin", names.admin_secret),
-        _secret("source", spec.source.credentials_secret_ref.name),
+        config_volume(inputs),
+        secret_volume("tls", names.tls_secret),
+        secret_volume("admin", names.admin_secret),
+        secret_volume("source", spec.source.credentials_secret_ref.name),
     ]
     if spec.source.tls.secret_ref is not None:
-        volumes.append(_secret("source-tls", spec.source.tls.secret_ref.name))
+        volumes.append(secret_volume("source-tls", spec.source.tls.secret_ref.name))
     if spec.source.has_failover and spec.source.failover.admin_secret_ref is not None:
-        volumes.append(_secret("source-admin", spec.source.failover.admin_secret_ref.name))
-    if spec.archive is not None:
-        # Optional, because replicas can be served without the archive. Nothing is purged in the meantime.
-        if spec.archive.credentials_secret_ref is not None:
-            volumes.append(_secret("archive", spec.archive.credentials_secret_ref.name, optional=True))
-        if spec.archive.tls is not None:
-            # This may be the store's own Secret, with its private key in it.
-            volumes.append(_secret("archive-tls", spec.archive.tls.secret_ref.name, optional=True, only="ca.crt"))
-        if spec.archive.encryption is not None:
-            volumes.append(_secret("archive-keys", spec.archive.encryption.key_secret_ref.name, optional=True))
+        volumes.append(secret_volume("source-admin", spec.source.failover.admin_secret_ref.name))
+    volumes += archive_volumes(inputs)
     if spec.access.users_secret_ref is not None and spec.access.users:
         # A users file in the passwords Secret overrides ours, because it comes later. Unlisted users have all
         # privileges, so ours is not optional: pods then keep it if its Secret is deleted.
@@ -289,12 +292,32 @@ def _volumes(inputs: Inputs) -> list[Json]:
         volumes.append({"name": "users", "projected": {"sources": sources, "defaultMode": _SECRET_MODE}})
     elif spec.access.users_secret_ref is not None:
         # Optional: without it no client can log in, but the node can start, and loads it once it exists.
-        volumes.append(_secret("users", spec.access.users_secret_ref.name, optional=True))
+        volumes.append(secret_volume("users", spec.access.users_secret_ref.name, optional=True))
     else:
         volumes.append({"name": "users", "emptyDir": {"sizeLimit": "1Mi"}})
     if uses_access_certificate(inputs):
         given = spec.access.tls.secret_ref
-        volumes.append(_secret("access-tls", given.name if given is not None else names.access_tls_secret))
+        volumes.append(secret_volume("access-tls", given.name if given is not None else names.access_tls_secret))
+    return volumes
+
+
+def config_volume(inputs: Inputs) -> Json:
+    return {"name": "config", "configMap": {"name": inputs.names.config, "defaultMode": _SECRET_MODE}}
+
+
+def archive_volumes(inputs: Inputs) -> list[Json]:
+    """Return the archive's Secrets. They are optional: without them, replicas are served and nothing is purged."""
+    archive = inputs.cluster.spec.archive
+    if archive is None:
+        return []
+    volumes = []
+    if archive.credentials_secret_ref is not None:
+        volumes.append(secret_volume("archive", archive.credentials_secret_ref.name, optional=True))
+    if archive.tls is not None:
+        # This may be the store's own Secret, with its private key in it.
+        volumes.append(secret_volume("archive-tls", archive.tls.secret_ref.name, optional=True, only="ca.crt"))
+    if archive.encryption is not None:
+        volumes.append(secret_volume("archive-keys", archive.encryption.key_secret_ref.name, optional=True))
     return volumes
 
 
@@ -310,7 +333,7 @@ def _query_passwords(inputs: Inputs) -> list[Json]:
     ]
 
 
-def _secret(volume: str, name: str, *, optional: bool = False, only: str | None = None) -> Json:
+def secret_volume(volume: str, name: str, *, optional: bool = False, only: str | None = None) -> Json:
     source: Json = {"secretName": name, "defaultMode": _SECRET_MODE}
     if only is not None:
         source["items"] = [{"key": only, "path": only}]

@@ -240,10 +240,19 @@ def _parse_protection(status: object) -> tuple[str, str] | None:
 def _archive(status: object) -> ArchiveView | None:
     if not isinstance(status, Mapping):
         return None
-    until, recoverable = status.get("recoverable"), None
-    if isinstance(until, int | float) and 0 < until < _MAX_TIMESTAMP:
-        recoverable = datetime.fromtimestamp(int(until), UTC)
-    return ArchiveView(_text(status.get("url")), recoverable, _text(status.get("trouble")) or _text(status.get("hole")))
+    return ArchiveView(
+        url=_text(status.get("url")),
+        recoverable=_moment(status.get("recoverable")),
+        error=_text(status.get("trouble")) or _text(status.get("hole")),
+        last_backup=_moment(status.get("last_backup")),
+        last_backup_id=_text(status.get("last_backup_id")),
+    )
+
+
+def _moment(seconds: object) -> datetime | None:
+    if isinstance(seconds, int | float) and 0 < seconds < _MAX_TIMESTAMP:
+        return datetime.fromtimestamp(int(seconds), UTC)
+    return None
 
 
 def _member(member: Mapping[str, object], host: str) -> MemberView:

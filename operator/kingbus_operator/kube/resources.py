@@ -10,6 +10,7 @@ RESOURCES = {
     "BinlogCluster": f"{API_VERSION}/{PLURAL}",
     "Certificate": "cert-manager.io/v1/certificates",
     "ConfigMap": "v1/configmaps",
+    "CronJob": "batch/v1/cronjobs",
     "EndpointSlice": "discovery.k8s.io/v1/endpointslices",
     "Event": "v1/events",
     "Lease": "coordination.k8s.io/v1/leases",

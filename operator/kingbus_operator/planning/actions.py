@@ -17,7 +17,7 @@ class Apply:
     @property
     def is_independent(self) -> bool:
         """Return whether the rest of a plan may run if this fails. A load balancer quota must not block the pods."""
-        return self.kind in ("Service", "PodDisruptionBudget", "PodMonitor", "PrometheusRule")
+        return self.kind in ("Service", "PodDisruptionBudget", "PodMonitor", "PrometheusRule", "CronJob")
 
     @property
     def kind(self) -> str:

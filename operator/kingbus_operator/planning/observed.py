@@ -46,6 +46,8 @@ class ArchiveView:
     url: str | None = None  # None if the leader has no archive configured yet
     recoverable: datetime | None = None  # latest recoverable time; None if not known yet
     error: str | None = None  # why uploads fail, or a description of a recent gap
+    last_backup: datetime | None = None  # when the newest backup began
+    last_backup_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

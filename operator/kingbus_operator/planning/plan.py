@@ -320,6 +320,7 @@ def _delete_unused(desired: Desired, observed: Observed, manifests: list[Json]) 
         "PodMonitor": f"{monitoring.GROUP}/v1",
         "PrometheusRule": f"{monitoring.GROUP}/v1",
         "Certificate": f"{certmanager.GROUP}/v1",
+        "CronJob": "batch/v1",
     }
     for (kind, name), live in observed.objects.items():
         owner = dig(live, "metadata", "ownerReferences", 0, "uid")

@@ -88,6 +88,7 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
         # Keep the last value while no leader reports one: archived data stays recoverable.
         until = current.get("lastRecoverableTime") if known is None else f"{known:%Y-%m-%dT%H:%M:%SZ}"
         result["lastRecoverableTime"] = until
+        result["lastBackup"] = _last_backup(view, current)
     conditions = _conditions(desired, observed, plan, view, _no_leader_problems(observed, current, now))
     conditions += _routable_condition(desired, observed)
     conditions += _archived_condition(desired, view, now)
@@ -240,6 +241,14 @@ def _routable_condition(desired: Desired, observed: Observed) -> Iterator[_Condi
         text = f"the servers' Services work with failover: {checked}"
         unchecked = "no server is named through a Service that the operator can read"
         yield _Condition("SourceRoutable", True, "Routable", text if checked else unchecked)
+
+
+def _last_backup(view: Quorum | None, current: Json) -> object:
+    """Return the newest backup. The last value stays until a leader has listed the archive."""
+    archive = None if view is None else view.node.archive
+    if archive is not None and archive.last_backup is not None:
+        return _drop_nones({"id": archive.last_backup_id, "time": f"{archive.last_backup:%Y-%m-%dT%H:%M:%SZ}"})
+    return current.get("lastBackup") if archive is None or archive.recoverable is None else None
 
 
 def _archived_condition(desired: Desired, view: Quorum | None, now: str) -> Iterator[_Condition]:

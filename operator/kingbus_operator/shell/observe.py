@@ -11,6 +11,7 @@ from datetime import datetime
 from kingbus_operator.api import KIND
 from kingbus_operator.api.quantity import quantity
 from kingbus_operator.api.types import Cluster, Json, SecretRef, TlsMode
+from kingbus_operator.build.backups import OPTION_FILE
 from kingbus_operator.build.common import (
     CLUSTER_ANNOTATION,
     CLUSTER_LABEL,
@@ -73,9 +74,7 @@ async def observe(
         api.list("PersistentVolumeClaim", cluster.namespace, prefix=f"data-{cluster.name}-"),
         _named_secrets(api, cluster),
         source_services(api, cluster, domain),
-        asyncio.gather(
-            *(_get(api, cluster.namespace, kind, name, unavailable) for kind, name in _keys(cluster, kinds))
-        ),
+        asyncio.gather(*(_get(api, cluster, kind, name, unavailable) for kind, name in _keys(cluster, kinds))),
     )
     objects = {key: body for key, body in parts if body is not None}
     # Regenerate Secrets that an earlier cluster of this name left behind: its owner may know their contents.
@@ -124,6 +123,7 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
     for name in (names.ca_secret, names.tls_secret, names.admin_secret):
         yield "Secret", name
     yield "ConfigMap", names.config
+    yield "CronJob", names.backup
     if cluster.spec.source.has_failover:
         yield from (("Service", names.source), ("EndpointSlice", names.source))
     optional = {"PodMonitor": names.cluster, "PrometheusRule": names.cluster, "Certificate": f"{names.cluster}-access"}
@@ -131,14 +131,16 @@ def _keys(cluster: Cluster, kinds: frozenset[str]) -> Iterable[ObjectKey]:
 
 
 async def _get(
-    api: Api, namespace: str, kind: str, name: str, unavailable: dict[str, Problem]
+    api: Api, cluster: Cluster, kind: str, name: str, unavailable: dict[str, Problem]
 ) -> tuple[ObjectKey, Json | None]:
     """Read an object. An optional kind that fails, as when its conversion webhook is down, is recorded in
     `unavailable`.
     """
     try:
-        return (kind, name), await api.get(kind, namespace, name)
+        return (kind, name), await api.get(kind, cluster.namespace, name)
     except ApiError as error:
+        if (kind, error.status) == ("CronJob", 403) and cluster.spec.backups is None:
+            return (kind, name), None  # a role written for an earlier release lacks this permission
         if kind not in OPTIONAL or error.status != 500:
             raise
         text = f"the API server cannot read {kind}s, so this cluster's {kind} is left unchanged: {error.message}"
@@ -326,19 +328,21 @@ async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]
     return {name: secret_values(body) for name, body in zip(names, bodies, strict=True) if body is not None}
 
 
-def _archive_secrets(cluster: Cluster) -> tuple[SecretRef | None, SecretRef | None, SecretRef | None]:
-    """Return the Secrets of the archive's credentials, encryption keys and CA."""
+def _archive_secrets(cluster: Cluster) -> tuple[SecretRef | None, ...]:
+    """Return the Secrets of the archive's credentials, encryption keys and CA, and of the backup account."""
     archive = cluster.spec.archive
     if archive is None:
-        return None, None, None
+        return None, None, None, None
     keys = archive.encryption.key_secret_ref if archive.encryption is not None else None
-    return archive.credentials_secret_ref, keys, archive.tls.secret_ref if archive.tls is not None else None
+    ca = archive.tls.secret_ref if archive.tls is not None else None
+    backup = archive.backups.credentials_secret_ref if archive.backups is not None else None
+    return archive.credentials_secret_ref, keys, ca, backup
 
 
 def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], kinds: frozenset[str]) -> list[Problem]:
     """Report each missing Secret and key. Values are checked only for being empty."""
     source, access = cluster.spec.source, cluster.spec.access
-    account, keys, ca = _archive_secrets(cluster)
+    account, keys, ca, backup = _archive_secrets(cluster)
     verifies = source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY)
     wanted = (
         ("SourceCredentials", source.credentials_secret_ref, ("username", "password")),
@@ -349,6 +353,7 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
         ("ArchiveCredentials", account, ("credentials",)),
         ("ArchiveEncryption", keys, ("keys",)),
         ("ArchiveTls", ca, ("ca.crt",)),
+        ("BackupCredentials", backup, (OPTION_FILE,)),
     )
     problems = [
         problem

@@ -41,6 +41,10 @@ Server-side apply needs `create` and `patch`. Objects without `delete` here are 
 - apiGroups: [rbac.authorization.k8s.io]
   resources: [roles, rolebindings]
   verbs: [get, create, patch]
+# Created and deleted according to spec.archive.backups.
+- apiGroups: [batch]
+  resources: [cronjobs]
+  verbs: [get, create, patch, delete]
 # Created and deleted according to the spec, if the Prometheus operator or cert-manager is installed.
 - apiGroups: [monitoring.coreos.com]
   resources: [podmonitors, prometheusrules]

@@ -100,6 +100,13 @@ spec:
       expression: object.spec.?archive.?encryption.?keySecretRef.?name.orValue('')
     - name: archiveTls
       expression: object.spec.?archive.?tls.?secretRef.?name.orValue('')
+    - name: backups
+      expression: object.spec.?archive.?backups.?credentialsSecretRef.?name.orValue('')
+    # The programs of the tool image run with the pod settings too.
+    - name: otherTools
+      expression: >-
+        oldObject != null && variables.backups != ''
+        && object.spec.?archive.?backups.?toolImage != oldObject.spec.?archive.?backups.?toolImage
     - name: issued
       expression: "object.spec.?access.?tls.?issuerRef.hasValue() ? object.metadata.name + '-certificate' : ''"
     - name: nodeKey
@@ -110,10 +117,10 @@ spec:
       expression: >-
         [{{ $pods }}].filter(key,
         oldObject == null ? key in object.spec
-        : object.spec[?key] != oldObject.spec[?key] || (variables.another && key in object.spec))
+        : object.spec[?key] != oldObject.spec[?key] || ((variables.another || variables.otherTools) && key in object.spec))
   # One validation per Secret: the cost limit of an expression allows only two permission checks.
   validations:
-    {{- range list "credentials" "sourceTls" "sourceAdmin" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "issued" "nodeKey" "adminToken" }}
+    {{- range list "credentials" "sourceTls" "sourceAdmin" "users" "accessTls" "archive" "archiveKeys" "archiveTls" "backups" "issued" "nodeKey" "adminToken" }}
     - expression: >-
         variables.{{ . }} == '' || authorizer.group('').resource('secrets').namespace(request.namespace)
         .name(variables.{{ . }}).check('get').allowed()

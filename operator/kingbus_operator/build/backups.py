@@ -1,0 +1,133 @@
+"""The CronJob that stores a backup in the archive, and then prunes the old ones.
+
+The Kingbus image has no dump tool, and the tool image has no Kingbus. So an init container copies the client programs
+to a shared volume, with their dynamic loader and libraries, which makes them independent of our image's C library.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kingbus_operator.api.types import Backups, Json
+from kingbus_operator.build.common import CONFIG_DIR, MYSQL_PORT, Inputs, labels, manifest
+from kingbus_operator.build.configmap import FILE, address
+from kingbus_operator.build.statefulset import (
+    CONTAINER,
+    archive_volumes,
+    config_volume,
+    container_security,
+    image_of,
+    merge_additions,
+    pod_security,
+    secret_volume,
+)
+
+OPTION_FILE: Final = "my.cnf"
+
+COPY_TOOLS: Final = r"""mkdir -p /tools/bin /tools/lib
+for name in mysql mysqldump mariadb mariadb-dump; do
+  program=$(command -v $name) || continue
+  libraries=$(ldd "$program" | grep -o '/[^ ]*')
+  # Before version 2.34, glibc loads these to resolve host names.
+  resolvers=$(ls $(dirname $(echo "$libraries" | grep /libc.so))/lib*.so.2 | grep -E 'nss_(dns|files)|resolv' || :)
+  for file in "$program" $libraries $resolvers; do cp -Lf "$file" /tools/lib; done
+  loader=$(basename $(echo "$libraries" | grep /ld-))
+  printf '#!/bin/sh\nexec /tools/lib/%s --library-path /tools/lib /tools/lib/%s "$@"\n' $loader $name > /tools/bin/$name
+  chmod +x /tools/bin/$name
+done
+ls /tools/bin | grep dump || { echo 'this image has no mysqldump or mariadb-dump: use that of your server'; exit 1; }
+"""
+"""The script of the init container. The manifests in deploy/restore have the same."""
+
+_BACK_UP: Final = f"""PATH=/tools/bin:$PATH
+kingbus backup create --config={CONFIG_DIR}/config/{FILE} --defaults-file={CONFIG_DIR}/backup/{OPTION_FILE} --from="$1"
+exec kingbus backup prune --config={CONFIG_DIR}/config/{FILE} --keep="$2"
+"""
+_REQUESTS: Final[Json] = {"requests": {"cpu": "100m", "memory": "256Mi"}}
+_TOOLS: Final[Json] = {"name": "tools", "mountPath": "/tools"}
+_NODES_ONLY: Final = ("containers", "initContainers", "affinity", "topologySpreadConstraints", "readinessGates")
+"""The fields of ``podTemplate.spec`` that a job does not take. A sidecar would keep it from ending."""
+
+
+def backup_cron_job(inputs: Inputs) -> list[Json]:
+    """Build the CronJob ``<name>-backup``, or nothing without ``archive.backups``."""
+    backups = inputs.cluster.spec.backups
+    if backups is None:
+        return []
+    spec: Json = {
+        "schedule": backups.schedule,
+        "timeZone": "Etc/UTC",
+        "concurrencyPolicy": "Forbid",
+        "jobTemplate": {
+            "metadata": {"labels": _labels(inputs)},
+            "spec": {"backoffLimit": 2, "template": _pod_template(inputs, backups)},
+        },
+    }
+    return [manifest(inputs, "batch/v1", "CronJob", inputs.names.backup, spec=spec)]
+
+
+def _labels(inputs: Inputs) -> dict[str, str]:
+    """Return labels that the nodes' Services, disruption budget and network policy do not select."""
+    return {**labels(inputs.cluster.name), "app.kubernetes.io/component": "backup"}
+
+
+def _server(inputs: Inputs, backups: Backups) -> str:
+    """Return the server to dump. With failover, only the source's Service knows the current source."""
+    source = inputs.cluster.spec.source
+    if backups.from_ is None and source.has_failover:
+        return f"{inputs.names.source}:{MYSQL_PORT}"
+    return address(backups.from_ or source.endpoints[0])
+
+
+def _pod_template(inputs: Inputs, backups: Backups) -> object:
+    spec = inputs.cluster.spec
+    files = [config_volume(inputs), secret_volume("backup", backups.credentials_secret_ref.name)]
+    files += archive_volumes(inputs)
+    resources = _REQUESTS if backups.resources is None else backups.resources
+    common: Json = {"securityContext": container_security(inputs), **({"resources": resources} if resources else {})}
+    tools: Json = {"name": "tools", "image": backups.tool_image, "command": ["sh", "-ec", COPY_TOOLS]}
+    mounts = [{"name": file["name"], "mountPath": f"{CONFIG_DIR}/{file['name']}", "readOnly": True} for file in files]
+    container: Json = {
+        "name": CONTAINER,
+        "image": image_of(inputs),
+        "command": ["sh", "-ec", _BACK_UP, "backup"],
+        "args": [_server(inputs, backups), str(backups.keep)],
+        "volumeMounts": [_TOOLS, {"name": "tmp", "mountPath": "/tmp"}, *mounts],
+        **({"imagePullPolicy": spec.image_pull_policy} if spec.image_pull_policy else {}),
+    }
+    optional: Json = {
+        "imagePullSecrets": [{"name": secret.name} for secret in spec.image_pull_secrets],
+        "nodeSelector": spec.node_selector,
+        "tolerations": spec.tolerations,
+    }
+    pod: Json = {
+        "restartPolicy": "Never",
+        "serviceAccountName": inputs.cluster.name,  # for its cloud role
+        "automountServiceAccountToken": False,
+        "enableServiceLinks": False,
+        "securityContext": pod_security(inputs),
+        "initContainers": [tools | common | {"volumeMounts": [_TOOLS]}],
+        "containers": [container | common],
+        "volumes": [{"name": "tools", "emptyDir": {}}, {"name": "tmp", "emptyDir": {}}, *files],
+        **{key: value for key, value in optional.items() if value},
+    }
+    metadata: Json = {"labels": {**(spec.pod_labels or {}), **_labels(inputs)}}
+    if spec.pod_annotations:
+        metadata["annotations"] = spec.pod_annotations
+    return merge_additions({"metadata": metadata, "spec": pod}, _additions(inputs))
+
+
+def _additions(inputs: Inputs) -> Json:
+    """Return the parts of ``podTemplate`` that access to the archive may depend on, such as a mount or a proxy."""
+    given = inputs.cluster.spec.pod_template
+    if given is None:
+        return {}
+    template = given.model_dump(by_alias=True, exclude_none=True)
+    pod = template.get("spec", {})
+    node: Json = next((item for item in pod.get("containers", []) if item.get("name") == CONTAINER), {})
+    container = {key: node[key] for key in ("env", "envFrom") if key in node}
+    volumes = {volume.get("name") for volume in pod.get("volumes", [])}
+    if isinstance(mounts := node.get("volumeMounts"), list):  # a job has none of the node's own volumes
+        container["volumeMounts"] = [mount for mount in mounts if mount.get("name") in volumes]
+    kept = {key: value for key, value in pod.items() if key not in _NODES_ONLY}
+    return {**template, "spec": {**kept, "containers": [{"name": CONTAINER, **container}]}}

@@ -1,0 +1,99 @@
+"""``spec.archive.backups``: the CronJob, and the last backup in the status."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime
+
+import pytest
+from unit.operator.builders import built, inputs
+from unit.operator.fake_api import FakeApi, observe_objects
+from unit.operator.model import running
+from unit.operator.test_status import status_of, with_archive
+
+from kingbus_operator.api.status import Status
+from kingbus_operator.build.common import selector
+from kingbus_operator.build.objects import objects
+from kingbus_operator.kube.client import ApiError
+from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.planning.observed import ArchiveView, dig
+
+ARCHIVE = {
+    "url": "gs://binlogs/orders",
+    "credentialsSecretRef": {"name": "account"},
+    "encryption": {"keySecretRef": {"name": "keys"}},
+}
+BACKUPS = {"schedule": "@daily", "credentialsSecretRef": {"name": "dump"}, "toolImage": "mysql:8.4"}
+FAILOVER = {"mode": "Manual", "candidates": [{"host": "db2"}]}
+
+
+def job_template(backups=None, **changes):
+    given = inputs(archive={**ARCHIVE, "backups": BACKUPS | (backups or {})}, **changes)
+    return dig(built(given, "CronJob", "orders-backup"), "spec", "jobTemplate", "spec", "template")
+
+
+def test_backups_add_a_cron_job_and_change_no_other_object():
+    after = objects(inputs(archive={**ARCHIVE, "backups": BACKUPS}))
+    assert [item for item in after if item["kind"] != "CronJob"] == objects(inputs(archive=ARCHIVE))
+    assert [item["kind"] for item in after].count("CronJob") == 1
+
+
+@pytest.mark.parametrize(
+    ("backups", "failover", "arguments"),
+    [
+        ({}, {}, ["db1:3307", "7"]),
+        ({"keep": 2}, FAILOVER, ["orders-source:3306", "2"]),
+        ({"from": {"host": "fd00::2"}}, FAILOVER, ["[fd00::2]:3306", "7"]),
+    ],
+)
+def test_job_dumps_the_current_source_or_the_named_server(backups, failover, arguments):
+    template = job_template(backups, source__endpoints=[{"host": "db1", "port": 3307}], source__failover=failover)
+    assert dig(template, "spec", "containers", 0, "args") == arguments
+
+
+def test_job_is_no_node_and_gets_only_the_secrets_that_it_needs():
+    template = job_template()
+    assert not template["metadata"]["labels"].items() >= selector("orders").items()
+    pod = template["spec"]
+    assert {dig(volume, "secret", "secretName") for volume in pod["volumes"]} == {None, "account", "keys", "dump"}
+    assert [mount["name"] for mount in pod["initContainers"][0]["volumeMounts"]] == ["tools"]
+    assert pod["automountServiceAccountToken"] is False
+
+
+def test_job_takes_mounts_and_variables_of_the_pod_template_but_no_sidecar():
+    mounts = [{"name": "shared", "mountPath": "/mnt"}, {"name": "data", "mountPath": "/data"}]
+    node = {"name": "kingbus", "env": [{"name": "A", "value": "b"}], "volumeMounts": mounts, "args": ["x"]}
+    added = {"containers": [node, {"name": "sidecar"}], "volumes": [{"name": "shared", "nfs": {}}]}
+    template = job_template(podTemplate={"spec": added, "metadata": {"labels": {"team": "shop"}}})
+    (container,) = template["spec"]["containers"]
+    assert (container["env"], container["volumeMounts"][-1]) == (node["env"], mounts[0])
+    assert {mount["name"] for mount in container["volumeMounts"]} == {v["name"] for v in template["spec"]["volumes"]}
+    assert template["metadata"]["labels"]["team"] == "shop"
+
+
+def test_only_a_cluster_with_backups_needs_the_permission_for_cron_jobs(monkeypatch):
+    get = FakeApi.get
+
+    async def forbidding(api, kind, *arguments):
+        if kind == "CronJob":
+            raise ApiError(403, "Forbidden", "cronjobs.batch is forbidden")
+        return await get(api, kind, *arguments)
+
+    monkeypatch.setattr(FakeApi, "get", forbidding)
+    assert observe_objects({}, inputs(archive=ARCHIVE).cluster).observed.objects == {}
+    with pytest.raises(ApiError):
+        observe_objects({}, inputs(archive={**ARCHIVE, "backups": BACKUPS}).cluster)
+
+
+def test_last_backup_is_shown_kept_without_leader_and_dropped_when_deleted():
+    said = {"url": "s3://b", "recoverable": 1767225700.0, "last_backup": 1767225600.5, "last_backup_id": "first"}
+    view = node_view({"role": "leader", "archive": said}, {}).archive
+    world = running()
+    seen = with_archive(world, view)
+    found = status_of(world, seen)
+    assert found["lastBackup"] == {"id": "first", "time": "2026-01-01T00:00:00Z"}
+    Status.model_validate(found)
+    for unknown in (replace(seen, pods=[]), with_archive(world, ArchiveView("s3://b"))):
+        assert status_of(world, unknown, present=found)["lastBackup"] == found["lastBackup"]
+    listed = with_archive(world, ArchiveView("s3://b", datetime.now(UTC)))
+    assert "lastBackup" not in status_of(world, listed, present=found)
