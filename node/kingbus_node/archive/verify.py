@@ -68,7 +68,7 @@ class ColdRun(NamedTuple):
             return str(self.first)
         return (
             f"{self.objects} objects are in cold storage, {self.first.location} to {self.last.name}: "
-            "thaw them with `aws s3api restore-object`"
+            f"thaw them with `{self.first.thaw_command}`"
         )
 
 
