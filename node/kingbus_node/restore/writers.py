@@ -70,6 +70,8 @@ def _last_start_without(catalog: ArchiveCatalog, end: int, holds: Callable[[LogS
         state = _initial_state(catalog, index)
         return state is not None and holds(state)
 
+    newest = catalog.newest()  # a restore's log has entries of its own at the end
+    end = min(end, 0 if newest is None else newest.last)
     return bisect_left(range(1, end + 1), True, key=is_later) or None
 
 

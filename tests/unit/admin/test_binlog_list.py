@@ -210,3 +210,5 @@ def test_time_in_a_purged_file_is_refused_although_the_oldest_file_was_created_b
         assert find(reader, written.times[4], None).gtid == written.gtid(4)
         with pytest.raises(CommandRejected, match="is before the oldest binlog"):
             find(reader, written.times[2], None)
+        with pytest.raises(CommandRejected, match="2106-02-07T06:28:15Z or later"):
+            find(reader, 10**17, None)

@@ -33,5 +33,3 @@ def test_files_with_minimal_headers_are_listed_from_log_metadata(tmp_path: Path)
         for gtid in ("x", "0-1-1", f"{UUID}:1-2", ""):
             with pytest.raises(CommandRejected, match="expected a single mysql GTID"):
                 find(reader, None, gtid)
-        with pytest.raises(CommandRejected, match="2106-02-07T06:28:15Z or later"):
-            find(reader, 10**17, None)

@@ -8,7 +8,7 @@ import tempfile
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
@@ -20,17 +20,21 @@ from kingbus_node.archive.format import Keys
 from kingbus_node.archive.uploader import CommitTimes, Uploader
 from kingbus_node.binlog.build import make_event, packetize
 from kingbus_node.binlog.constants import EventType, Flavor
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.target import RestoreTarget
+from kingbus_node.source.imports import Checkpoint, unlogged_changes
 from kingbus_node.store.entry import WHOLE, Entry, Flag, Kind, Meta, SourceFile
 from kingbus_node.store.log import Log
 from kingbus_node.store.watermark import Watermark
 
 SOURCE_UUID = uuid.UUID("3091a0af-e696-11f1-9062-02fc00000001")
+REPLICA_UUID = uuid.UUID(int=2)
+IMPORTED = f"{uuid.UUID(int=9)}:1-7"
 BEGIN = 1_790_000_000_000_000
 MINUTE = 60_000_000
 
@@ -43,6 +47,8 @@ class Source:
     begin: int = BEGIN
     file_id: int = 0
     position: int = 4
+    server_id: int = 1
+    lag: int = 0  # microseconds from a commit until a replica in between has logged it
     commits: list[tuple[str, int]] = field(default_factory=list)
     tracker: TransactionTracker = field(init=False)
 
@@ -57,7 +63,13 @@ class Source:
         size = 19 + len(body) + 4
         self.position += size
         event = make_event(
-            kind, body, server_id=1, checksum=True, timestamp=self.now // 1_000_000, log_pos=self.position, flags=0
+            kind,
+            body,
+            server_id=self.server_id,
+            checksum=True,
+            timestamp=self.now // 1_000_000,
+            log_pos=self.position,
+            flags=0,
         )
         return bytes(event)
 
@@ -83,16 +95,21 @@ class Source:
 
     def transaction(self) -> list[bytes]:
         number, at = len(self.commits) + 1, self.now
+        writer = SOURCE_UUID if self.server_id == 1 else REPLICA_UUID
         query = struct.pack("<IIBHH", 1, 0, 0, 0, 0) + b"\0"
         if self.flavor is Flavor.MARIADB:
             begin = self.event(EventType.MARIADB_GTID, struct.pack("<QIB", number, 0, 0) + bytes(6))
             events = [begin, self.event(EventType.QUERY, query + b"INSERT x")]
             self.commits.append((f"0-1-{number}", at))
         else:
-            gtid = struct.pack("<B16sqBqq", 1, SOURCE_UUID.bytes, number, 2, 0, 1) + at.to_bytes(7, "little") + b"\x50"
+            gtid = struct.pack("<B16sqBqq", 1, writer.bytes, number, 2, 0, 1) + self._commit_times() + b"\x50"
             events = [self.event(EventType.GTID, gtid), self.event(EventType.QUERY, query + b"BEGIN")]
             self.commits.append((f"{SOURCE_UUID}:{number}", at))
         return [*events, self.event(EventType.XID, struct.pack("<Q", number))]
+
+    def _commit_times(self) -> bytes:
+        original = self.now.to_bytes(7, "little")
+        return ((self.now + self.lag) | 1 << 55).to_bytes(7, "little") + original if self.lag else original
 
     def batch(self, count: int) -> Entry:
         start = self.position
@@ -136,9 +153,10 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
     watermark = Watermark.open(directory / "log")
 
     def put(*entries: Entry) -> None:
-        at = source.now - MINUTE  # of the last transaction
+        at = source.now - MINUTE + source.lag  # of the last transaction
         arrivals.append((write(log, *entries), at // 1000))
 
+    polled = Checkpoint(GtidSet(), 0)
     for step in plan:
         match step:
             case "one":
@@ -186,6 +204,23 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 arrivals.append(
                     (write(log, Entry(Kind.STATE, meta=forced), source.file()), source.now // 1000 - 20_000)
                 )
+            case "replica" | "switch":  # the source becomes server 2, which replicates from server 1; or server 3
+                number = 2 if step == "replica" else 3
+                new = {"since_file": source.file_id + 1, "server_id": number, "server_uuid": str(uuid.UUID(int=number))}
+                write(log, Entry(Kind.STATE, meta=Meta(json={"source": new, "untold": None})), source.file())
+            case "lag":
+                source.lag = 10 * MINUTE
+            case "own":  # server 2 writes, five minutes after the next commit on server 1
+                own = replace(source, server_id=2, begin=source.now + 5 * MINUTE, lag=0, commits=[])
+                own.tracker = source.tracker
+                arrivals.append((write(log, own.batch(1)), (own.begin + 1000) // 1000))
+                source.position = own.position
+            case "poll":  # 20 seconds after the last transaction
+                polled = Checkpoint(log.state.executed, (source.now - MINUTE) // 1000 + 20_000)
+            case "import" | "no import" | "old import":  # a poll's result; the last as earlier releases record it
+                changes = unlogged_changes(log.state, GtidSet.parse(IMPORTED * (step != "no import")), polled)
+                found = Meta(json={"untold": IMPORTED} if step == "old import" else changes)
+                arrivals.append((write(log, Entry(Kind.STATE, meta=found)), (source.now - MINUTE) // 1000 + 30_000))
             case "quiet":
                 write(log, NOOP)
             case "elected":  # long after the last transaction
