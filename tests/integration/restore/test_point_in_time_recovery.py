@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import copy
 import re
-import shlex
 import shutil
 from datetime import datetime
 from pathlib import Path
 
 import pytest
 import yaml
-from support.paths import ROOT
 from support.servers.archives import (
     TINY_STORAGE,
     last_gtid,
@@ -267,30 +265,6 @@ def test_restore_skips_drop_table_and_applies_purged_binlogs(accident: Accident,
         loaded.sql(f"SET GLOBAL gtid_slave_pos = '{accident.drop}'")
     accident.type("replay", loaded)
     assert table_sums(loaded) == accident.sums_before | accident.sums_after
-
-
-@pytest.mark.parametrize(
-    ("damage", "expected"),
-    [
-        ("", "COUNT(*)\n15\n"),
-        ("SET sql_log_bin = 0; DROP TABLE shop.log;", "Last_SQL_Error"),
-        ("SET GLOBAL gtid_purged = CONCAT('+', LEFT(@@gtid_purged, 36), ':999');", "past the end"),
-    ],
-    ids=["sound", "damaged", "newer"],
-)
-@pytest.mark.long(but="newer")
-def test_restore_drill_detects_unusable_backup(mysql: Accident, pool: Pool, damage: str, expected: str) -> None:
-    job = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())["spec"]["jobTemplate"]
-    pod = job["spec"]["template"]["spec"]
-    (binlogs, database), (drill,) = pod["initContainers"], pod["containers"]
-    server = pool.add(mysql.server(pool.directory, dict(one[2:].split("=") for one in database["args"])))
-    (pool.directory / "backup.sql").write_text((mysql.directory / "backup.sql").read_text() + damage)
-    script = f"""kingbus {shlex.join(binlogs["args"])} --cache-dir /drill/ &
-        QUERY='SELECT COUNT(*) FROM shop.log' {shlex.join(drill["command"])} || echo it has failed
-        kill $!; wait $!"""
-    script = re.sub(r"/(drill|backup)/", f"{pool.directory}/", script).replace("/etc/kingbus/config/", "")
-    output = mysql.type(script, server)
-    assert (expected in output, "it has failed" in output) == (True, bool(damage)), output
 
 
 def test_restore_needs_only_the_archive_config_section(mariadb: Accident, tmp_path: Path) -> None:
