@@ -26,8 +26,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.provision.dump_source import (
     DumpSource,
     check_privileges,
+    has_prepared_xa,
     inspect_dump_source,
-    prepared_transactions,
     read_gtids,
     read_unversioned,
 )
@@ -42,6 +42,7 @@ _OPTIONS: Final = (
     *("--default-character-set=utf8mb4", "--max-allowed-packet=1G"),
     "--no-tablespaces",  # those of NDB, whose query is slow and would run while commits are blocked
 )
+_NEW_SYNTAX: Final = (8, 4)  # up to this series, MySQL has removed things that the dump tool of the one before needs
 _LOCK_WAIT: Final = 5  # seconds for which writes may queue behind our request for the lock
 _START_WAIT: Final = 15.0  # seconds for which the tool may take to start, while commits are blocked
 _IDLE_LIMIT: Final = 30  # seconds after which the server releases the lock by itself, should this process be stopped
@@ -107,10 +108,10 @@ class Dump:
         """Start the tool while commits are blocked. Return '', or a problem that may pass."""
         _block_commits(connection)
         self.gtids: ExecutedSet = read_gtids(connection, self.server.flavor)
-        if prepared := prepared_transactions(connection):
+        if has_prepared_xa(connection):
             connection.query("UNLOCK TABLES")
             return (
-                f"has the prepared XA transaction {prepared[0]}, whose rows would be missing from the dump. Commit "
+                "has a prepared XA transaction, whose rows would be missing from the dump. Commit "
                 "it or roll it back (see XA RECOVER), and try again"
             )
         process = self._login.start(self._program, self._address, self._options(connection), stdout=subprocess.PIPE)
@@ -128,10 +129,14 @@ class Dump:
 
     def _options(self, connection: SourceConnection) -> list[str]:
         server, tool = self.server, self._program.version
+        has_binlog = connection.query("SELECT @@log_bin")[0][0] == "1"
         if server.flavor is Flavor.MYSQL:
-            return [*_OPTIONS, "--set-gtid-purged=ON", *["--column-statistics=0"] * (server.series < (8,) <= tool)]
+            # Without --source-data, these releases log their FLUSH TABLES: an errant transaction on a replica.
+            unlogged = ["--source-data=2"] * (has_binlog and (8, 0, 32) <= tool < (8, 4))
+            statistics = ["--column-statistics=0"] * (server.series < (8,) <= tool)
+            return [*_OPTIONS, "--set-gtid-purged=ON", *unlogged, *statistics]
         # The position becomes a comment, for a person who loads the dump. The tool knows only that of the binlog.
-        logged = connection.query("SELECT @@log_bin, @@GLOBAL.gtid_binlog_pos")[0] == ("1", str(self.gtids))
+        logged = has_binlog and connection.query("SELECT @@GLOBAL.gtid_binlog_pos")[0][0] == str(self.gtids)
         history = min(server.series, tool) >= (10, 11)  # of system-versioned tables
         return [*_OPTIONS, *["--master-data=2", "--gtid"] * logged, *["--dump-history"] * history]
 
@@ -149,7 +154,7 @@ class Dump:
 def _find_program(server: DumpSource) -> ClientProgram:
     is_mariadb = server.flavor is Flavor.MARIADB
     program = ClientProgram.find(*["mariadb-dump"] * is_mariadb, "mysqldump")
-    if program.flavor is not server.flavor or program.version < (8,) <= server.series:
+    if program.flavor is not server.flavor or program.version < min(server.series, _NEW_SYNTAX):
         raise ProvisionError(
             f"{program.path} is from {program.flavor} {'.'.join(map(str, program.version))}, and cannot dump a server "
             f"of version {server.version}. Put that server's client programs first in PATH"

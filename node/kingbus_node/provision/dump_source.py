@@ -5,7 +5,7 @@ the things that a snapshot of InnoDB does not hold still.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -95,9 +95,9 @@ def check_privileges(connection: SourceConnection) -> None:
         )
 
 
-def prepared_transactions(connection: SourceConnection) -> Sequence[str]:
-    """Return the ids of the prepared XA transactions. Raises SourceError."""
-    return [str(row["data"]) for row in connection.table("XA RECOVER")]
+def has_prepared_xa(connection: SourceConnection) -> bool:
+    """Return whether an XA transaction is prepared. Raises SourceError."""
+    return bool(connection.query("XA RECOVER /*!50705 CONVERT XID */"))  # MySQL would send binary ids as text
 
 
 def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:

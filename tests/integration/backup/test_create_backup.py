@@ -193,12 +193,12 @@ def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
 def test_prepared_xa_transaction_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kingbus_node.provision.dump._ATTEMPTS", 2)
     with site.source.connect() as connection:
-        for statement in ("XA START 'pay'", "INSERT INTO shop.scratch VALUES ()", "XA END 'pay'", "XA PREPARE 'pay'"):
+        for statement in ("XA START 0xFF00", "INSERT INTO shop.scratch VALUES ()", "XA END 0xFF00", "XA PREPARE 0xFF00"):
             connection.query(statement)
         try:
-            assert "prepared XA transaction pay" in site.refusal()
+            assert "prepared XA transaction" in site.refusal()
         finally:
-            connection.query("XA COMMIT 'pay'")
+            connection.query("XA COMMIT 0xFF00")
 
 
 @EVERY_RELEASE
