@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from support.commands import KINGBUS, kingbus, run
@@ -14,6 +16,13 @@ from support.servers.object_store import ObjectStore
 
 from compatibility.versions import LATEST, RELEASES, Version, VersionedNode, cluster_of, released_code
 from kingbus_node.binlog.constants import Flavor
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Iterator[ObjectStore]:
+    running = ObjectStore(tmp_path / "store").start()
+    yield running
+    running.stop()
 
 
 @pytest.mark.parametrize(

@@ -94,7 +94,7 @@ def check_history(
     if errant and server.is_replica:
         raise ProvisionError(
             f"{address} has the errant transactions {errant}, which the archive lacks, so a restore from its backup "
-            "would differ from the source. Use another server"
+            "may differ from the source. Use another server, or see docs/archive.md#dumps"
         )
     if has_diverged(gtids, end) and beyond != _written_by(beyond, source_identity):
         raise ProvisionError(

@@ -195,11 +195,15 @@ def fetch(backup_id: str, file: Path | None, path: Path) -> None:
 
 def _write_whole(path: Path, chunks: Iterable[bytes]) -> None:
     """Create a file that only its owner can read, under its name only once it is whole. Raises OSError."""
-    with tempfile.NamedTemporaryFile(dir=path.parent, prefix=f".{path.name}.", suffix=".partial") as file:
-        file.writelines(chunks)
-        file.flush()
-        os.fsync(file.fileno())
-        path.hardlink_to(file.name)
+    descriptor, partial = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".partial")
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            file.writelines(chunks)
+            file.flush()
+            os.fsync(descriptor)
+        Path(partial).rename(path)
+    finally:
+        Path(partial).unlink(missing_ok=True)
 
 
 @backup.command()

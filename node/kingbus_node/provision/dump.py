@@ -131,8 +131,9 @@ class Dump:
         server, tool = self.server, self._program.version
         has_binlog = connection.query("SELECT @@log_bin")[0][0] == "1"
         if server.flavor is Flavor.MYSQL:
-            # Without --source-data, these releases log their FLUSH TABLES: an errant transaction on a replica.
-            unlogged = ["--source-data=2"] * (has_binlog and (8, 0, 32) <= tool < (8, 4))
+            # Without --source-data, some releases log their FLUSH TABLES: an errant transaction on a replica.
+            same_syntax = (tool < _NEW_SYNTAX) == (server.series < _NEW_SYNTAX)
+            unlogged = ["--source-data=2"] * (has_binlog and same_syntax and tool >= (8, 0, 32))
             statistics = ["--column-statistics=0"] * (server.series < (8,) <= tool)
             return [*_OPTIONS, "--set-gtid-purged=ON", *unlogged, *statistics]
         # The position becomes a comment, for a person who loads the dump. The tool knows only that of the binlog.
