@@ -198,6 +198,15 @@ groups:
           description: 'Point-in-time recovery is not possible for some periods. Run `kingbus archive status` for the cause.'
           runbook: docs/operations.md#kingbusarchivefailing
 
+      - alert: KingbusBackupOld
+        expr: time() - max by (namespace, job) (kingbus_archive_last_backup_timestamp_seconds{job=~".*"}) > 2 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The newest backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old'
+          description: '`kingbus backup create` fails or does not run. Read its output, and run `kingbus backup list`.'
+          runbook: docs/operations.md#kingbusbackupold
+
       - alert: KingbusReaderLosesBinlogs
         expr: max by (namespace, job) (kingbus_replicas_losing_binlogs{job=~".*"}) > 0
         for: 5m

@@ -299,6 +299,19 @@ tests:
         exp_samples:
           - {labels: '{alertname="KingbusArchiveBehind", job="orders"}', value: 1}
 
+  - name: the newest backup becomes two days old
+    interval: 1m
+    input_series:
+      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x300'}
+      - {series: 'kingbus_archive_last_backup_timestamp_seconds{job="orders", instance="a"}', values: '-172200x40'}
+      - {series: 'kingbus_archive_last_backup_timestamp_seconds{job="others", instance="a"}', values: '-172200x12 0x27'}
+      - {series: 'kingbus_archive_lag_seconds{job="without-backups", instance="a"}', values: '0x40'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="KingbusBackupOld", job="orders"}', value: 1}
+
   - name: uploads fail, and a reader stays disconnected
     interval: 1m
     input_series:

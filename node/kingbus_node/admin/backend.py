@@ -184,6 +184,7 @@ class NodeBackend:
             until, lag = controller.recoverable, max(0.0, now - stored.recoverable - self.config.archive.interval)
         error, gap = controller.last_error, controller.gap
         view = ArchiveStatus(self.config.archive.url, until, error, stored.objects, stored.bytes, lag, gap)
+        view = replace(view, last_backup=stored.last_backup, last_backup_id=stored.last_backup_id or None)
         return replace(view, earliest=stored.earliest, earliest_file=stored.earliest_file or None, cold=stored.cold)
 
     def is_primary(self, server: str) -> bool:

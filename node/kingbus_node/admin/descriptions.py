@@ -58,6 +58,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "earliest": "The Unix time at which `earliest_file` starts, by the source's clock; null if unknown.",
         "earliest_file": "The oldest binlog file that a restore can start from; null if unknown.",
         "cold": "Older objects exist, but are in cold storage.",
+        "last_backup": "The Unix time at which the newest backup began; null if there is none, or it is not known yet.",
+        "last_backup_id": "The id of that backup, or null.",
     },
     "Binlog": {
         "name": "The file's name, which is the same on all nodes.",

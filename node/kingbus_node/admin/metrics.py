@@ -135,6 +135,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("archive_failing", text, bool(status.unreadable or (archive and (archive.trouble or archive.hole))))
     text = "Size of the archive in bytes. Leader only, with an archive."
     yield gauge("archive_bytes", text, None if archive is None else archive.bytes)
+    text = "When the newest backup in the archive began, as Unix time. Leader only, and only if there is a backup."
+    yield gauge("archive_last_backup_timestamp_seconds", text, None if archive is None else archive.last_backup)
 
     text = "Disconnected readers that need binlogs which will be purged within a day. Counted by the leader."
     yield gauge("replicas_losing_binlogs", text, len(status.losing))

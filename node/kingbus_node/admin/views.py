@@ -109,6 +109,8 @@ class ArchiveStatus:
     earliest: int | None = None
     earliest_file: str | None = None
     cold: bool = False
+    last_backup: float | None = None
+    last_backup_id: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ import os
 import re
 import subprocess
 import threading
+import urllib.request
 from pathlib import Path
 
 import pytest
@@ -193,7 +194,12 @@ def test_change_outside_the_snapshot_fails_the_dump(site: Site) -> None:
 def test_prepared_xa_transaction_is_refused(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kingbus_node.provision.dump._ATTEMPTS", 2)
     with site.source.connect() as connection:
-        for statement in ("XA START 0xFF00", "INSERT INTO shop.scratch VALUES ()", "XA END 0xFF00", "XA PREPARE 0xFF00"):
+        for statement in (
+            "XA START 0xFF00",
+            "INSERT INTO shop.scratch VALUES ()",
+            "XA END 0xFF00",
+            "XA PREPARE 0xFF00",
+        ):
             connection.query(statement)
         try:
             assert "prepared XA transaction" in site.refusal()
@@ -220,6 +226,15 @@ def test_tool_of_other_flavor_is_refused(site: Site, tmp_path: Path, monkeypatch
     (tmp_path / "mysqldump").symlink_to(ensure(SOURCE[Flavor.MARIADB]).dump)
     monkeypatch.setenv("PATH", str(tmp_path), prepend=os.pathsep)
     assert "is from mariadb" in site.refusal()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("site", ["mysql-5.7", "mysql-8.0"], indirect=True)
+@pytest.mark.parametrize("tool", ["mysql-8.0", "mysql-8.4"])
+def test_newer_tool_dumps_older_server_and_logs_nothing(site: Site, tool: str, monkeypatch) -> None:
+    monkeypatch.setenv("PATH", str(ensure(tool).dump.parent), prepend=os.pathsep)
+    before = executed_gtids(site.source)
+    assert site.created()["gtids_after"] == before == executed_gtids(site.source)
 
 
 def test_long_statement_fails_the_start_and_does_not_stall_writes(site: Site, monkeypatch) -> None:
@@ -298,9 +313,8 @@ def test_status_metrics_and_verify_show_the_backup(site: Site) -> None:
     wait_until(lambda: archive_status(site.node)["last_backup_id"] == made["id"], 90, "the node to see the backup")
     assert archive_status(site.node)["last_backup"] == made["started"]
     assert made["id"] in kingbus(site.node, "status").stdout
-    metric = re.search(
-        r"^kingbus_archive_last_backup_timestamp_seconds (.*)", site.node.request("GET", "/metrics")[1], re.M
-    )
+    with urllib.request.urlopen(f"http://127.0.0.1:{site.node.admin_port}/metrics") as response:
+        metric = re.search(rb"\nkingbus_archive_last_backup_timestamp_seconds (.*)", response.read())
     assert float(metric[1]) == pytest.approx(made["started"], abs=0.001)
     wait_gtids_archived(site.source, site.node)
     verified = verify_archive(site.node)
