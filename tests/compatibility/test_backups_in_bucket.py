@@ -33,7 +33,7 @@ def test_release_ignores_backups_that_outlive_its_cluster(pool: Pool, store: Obj
     first, second = (VersionedNode(source, pool.directory / name, Version.OLD, settings, release) for name in "ab")
     cluster_of(pool, source, [first, second])
     first.start(ready=False)
-    kingbus(first, "init")
+    kingbus(first, "init", "--token-file", first.directory / "token")
     source.sql("CREATE DATABASE one")
     wait_gtids_archived(source, first)
     config, login = ["--config", first.directory / "kingbus.yaml"], pool.directory / "my.cnf"
@@ -48,7 +48,7 @@ def test_release_ignores_backups_that_outlive_its_cluster(pool: Pool, store: Obj
     assert run(*KINGBUS, "backup", "--help", env=old, check=False).returncode == 2
     assert "no problems" in run(*KINGBUS, "archive", "verify", *config, env=old).stdout
     second.start(ready=False)
-    kingbus(second, "init", "--from-archive", env=old)
+    kingbus(second, "init", "--from-archive", "--token-file", second.directory / "token", env=old)
     second.check_version()
     source.sql("CREATE DATABASE three")
     wait_gtids_archived(source, second)
