@@ -26,8 +26,9 @@ FILTERS: Final = (
 class ChannelStatus:
     """What SHOW REPLICA STATUS says. `received` and `applied` are a file and position in the source's log."""
 
-    connected: bool
-    running: bool  # neither thread has stopped
+    receiving: bool  # the receiver runs
+    connecting: bool  # it runs, but has no connection
+    applying: bool
     received: tuple[str, int]
     applied: tuple[str, int]
     receiver_error: tuple[int, str]
@@ -55,8 +56,9 @@ class Channel:
         if row is None:
             return None
         return ChannelStatus(
-            connected=row["Slave_IO_Running"] == "Yes",
-            running="No" not in (row["Slave_IO_Running"], row["Slave_SQL_Running"]),
+            receiving=row["Slave_IO_Running"] != "No",
+            connecting=row["Slave_IO_Running"] not in ("Yes", "No"),
+            applying=row["Slave_SQL_Running"] != "No",
             received=(row["Master_Log_File"], int(row["Read_Master_Log_Pos"] or 0)),
             applied=(row["Relay_Master_Log_File"], int(row["Exec_Master_Log_Pos"] or 0)),
             receiver_error=(int(row["Last_IO_Errno"] or 0), row["Last_IO_Error"]),

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import select
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from kingbus_node.provision.errors import ProvisionError, Reason
@@ -15,6 +16,10 @@ from kingbus_node.provision.login import ClientProgram
 from kingbus_node.provision.session import LOCK, LOCK_WAIT_TIMEOUT, Session
 from kingbus_node.source.connection import QueryError
 
+SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", "slow_query_log")
+"""Global variables that a dump changes, and changes back only at its end."""
+
+_SETS_GTIDS: Final = re.compile(rb"^SET (?:@@GLOBAL\.GTID_PURGED|GLOBAL gtid_slave_pos)=[^;]*;$", re.MULTILINE)
 _LOAD_LOCK: Final = "kingbus_load"
 _ARGUMENTS: Final = (
     "--binary-mode",  # also keeps a dump from running the client's own commands, such as `system`
@@ -44,7 +49,8 @@ def end_earlier_load(session: Session, tick: Callable[[], None]) -> None:
 def load_dump(
     session: Session, client: ClientProgram, chunks: Iterable[bytes], taken: float | None, tick: Callable[[int], None]
 ) -> None:
-    """Load a dump outside the binlog. `session` must hold its lock. Raises ProvisionError, and what `chunks` raises.
+    """Load a dump outside the binlog; the caller then sets its GTIDs. `session` must hold its lock. Raises
+    ProvisionError, and what `chunks` raises.
 
     `taken`: the dump's Unix time, if known. Without it, the server drops the scheduled events that have expired since.
     `tick` is called often, with the number of bytes sent, and may raise an exception to end the load.
@@ -61,7 +67,7 @@ def load_dump(
         )
         with process:
             try:
-                is_sent = _feed(process, f"{preamble}\n".encode(), chunks, tick)
+                is_sent = _feed(process, f"{preamble}\n".encode(), _without_gtids(chunks), tick)
             finally:
                 process.kill()
         if process.returncode or not is_sent:
@@ -72,6 +78,12 @@ def load_dump(
             raise ProvisionError(
                 f"{client.path} could not load the backup into {session.address}: {error}", Reason.LOAD
             )
+
+
+def _without_gtids(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Blank out the statement that sets the GTIDs at a dump's start, with which half a dump would look whole."""
+    for number, chunk in enumerate(chunks):
+        yield chunk if number else _SETS_GTIDS.sub(lambda found: re.sub(rb".", b" ", found[0]), chunk, count=1)
 
 
 def _feed(process: subprocess.Popen[bytes], first: bytes, chunks: Iterable[bytes], tick: Callable[[int], None]) -> bool:

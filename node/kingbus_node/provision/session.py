@@ -19,6 +19,7 @@ from kingbus_node.util.addresses import Address
 
 LOCK: Final = "kingbus_provision"
 JOURNAL_SCHEMA: Final = "kingbus_restore"
+FLUSH_PRIVILEGES: Final = "FLUSH LOCAL PRIVILEGES"
 LOCK_WAIT_TIMEOUT: Final = 60
 """Seconds that a statement waits for another session's lock. The default is a year, or a day."""
 
@@ -49,6 +50,7 @@ class Session:
                     f"{login.user} lacks {', '.join(missing)} on {address}. Use an account with all privileges",
                     Reason.PRIVILEGES,
                 )
+            self._dynamic_privileges = set() if self.is_mariadb else {name for name in granted if "_" in name}
             self.connection.enable_multi_statements()
             self.run(
                 "SET SESSION autocommit = 1, sql_mode = '', sql_safe_updates = 0, time_zone = 'SYSTEM'",
@@ -111,6 +113,27 @@ class Session:
         rows = self.connection.query(f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(quote, names))})")
         return int(rows[0][1] or 0) if rows else 0
 
+    def activate_accounts(self) -> None:
+        """Put the accounts in the grant tables into effect. This session keeps its privileges until the next
+        `FLUSH_PRIVILEGES`, even if its account is gone.
+        """
+        # MySQL looks up a session's dynamic privileges by its account at each use. So they go into the tables just for
+        # the flush, which leaves them only in the server's memory.
+        missing = set(self._dynamic_privileges)
+        if missing:
+            user, _, host = self.value("SELECT CURRENT_USER()").rpartition("@")
+            own = f"mysql.global_grants WHERE USER = {quote(user)} AND HOST = {quote(host)}"
+            missing -= {name for (name,) in self.connection.query(f"SELECT PRIV FROM {own}")}
+        if not missing:
+            self.run(FLUSH_PRIVILEGES)
+            return
+        rows = ", ".join(f"({quote(user)}, {quote(host)}, {quote(name)}, 'N')" for name in missing)
+        self.run(
+            f"INSERT INTO mysql.global_grants VALUES {rows}",
+            FLUSH_PRIVILEGES,
+            f"DELETE FROM {own} AND PRIV IN ({', '.join(map(quote, missing))})",
+        )
+
     # GTIDs
 
     def position(self) -> ExecutedSet:
@@ -130,8 +153,8 @@ class Session:
         """Delete the server's binlogs and GTIDs, and then give it `position`."""
         if self.value("SELECT @@GLOBAL.log_bin") == "1" or not self.is_mariadb:
             self.run(self.reset_statement)
-        if position is not None:
-            self.run(f"SET GLOBAL {'gtid_slave_pos' if self.is_mariadb else 'gtid_purged'} = '{position}'")
+        if position is not None or self.position():
+            self.run(f"SET GLOBAL {'gtid_slave_pos' if self.is_mariadb else 'gtid_purged'} = '{position or ''}'")
 
     # Data
 

@@ -17,8 +17,8 @@ from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.provision import channel
 from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.load import end_earlier_load, load_dump
-from kingbus_node.provision.session import Session
+from kingbus_node.provision.load import SET_BY_DUMPS, end_earlier_load, load_dump
+from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
 from kingbus_node.provision.settings import set_statements
 from kingbus_node.restore import journal
 from kingbus_node.restore.journal import Journal, Phase
@@ -63,8 +63,9 @@ class RestoreInto:
         if plan.is_done:
             return [*self._notes(plan)]
         listener, password = self._listen(serve, listen, directory)
-        record = self._begin(plan)
+        record = _next_journal(plan)
         try:
+            self._change_settings(plan, record)
             if plan.dump is not None:
                 self._load(plan, record)
             self._replay(plan, record, listener, password)
@@ -97,27 +98,21 @@ class RestoreInto:
             supervisor = self._restore.serve(replace(options, host=local))  # the address is forwarded to this machine
         return Address(local if listen.host in _ANY else listen.host, supervisor.address[1]), account.password
 
-    def _begin(self, plan: Plan) -> Journal:
+    def _change_settings(self, plan: Plan, record: Journal) -> None:
         """Write the journal, and change the settings."""
-        earlier, variables = plan.journal, plan.variables
-        record = earlier or Journal(Phase.LOADED, str(plan.start.position))
-        if plan.dump is not None:
-            record = replace(record, phase=Phase.LOADING, start=str(plan.start.position), backup=plan.dump.name)
-            record.events, record.fragile = None, record.fragile and bool(record.server_id)
-        # A server ignores events with its own server_id, which a source or this command may have too.
-        server_id = record.server_id or str(2**31 + secrets.randbelow(2**31 - 1))
-        wanted = plan.settings | {"server_id": server_id}
-        record = replace(record, skipped=plan.skipped, server_id=server_id, fragile=record.fragile or plan.fragile)
-        record.settings = {name: variables[name] for name in wanted} | record.settings
-        first = {_LAST: wanted.pop(_LAST)} if _LAST in wanted else {}
-        if variables.get("event_scheduler") == "ON":
-            first["event_scheduler"] = "OFF"
-        first["server_id"] = wanted.pop("server_id")
+        wanted = dict(plan.settings)
         # The journal must not have the new server_id before the server does: that would look like a restart.
+        first = {"server_id": record.server_id}
+        if plan.variables.get("event_scheduler") == "ON":
+            first["event_scheduler"] = "OFF"
+        if _LAST in wanted:
+            first[_LAST] = wanted.pop(_LAST)
         self._session.run(
-            *set_statements(variables, first), *journal.CREATE, record.statement(), *set_statements(variables, wanted)
+            *set_statements(plan.variables, first),
+            *journal.CREATE,
+            record.statement(),
+            *set_statements(plan.variables, wanted),
         )
-        return record
 
     def _load(self, plan: Plan, record: Journal) -> None:
         session, dump = self._session, plan.dump
@@ -129,12 +124,12 @@ class RestoreInto:
             session.keep_alive()
 
         self._channel.remove()
+        session.reset_gtids()
         session.drop_databases()
         session.run(journal.FORGET_SKIPPED)
-        session.reset_gtids()
         load_dump(session, plan.client, dump.chunks(), dump.taken, tick)
         self._channel.remove_default()
-        session.reset_gtids(plan.start.position)
+        session.reset_gtids(plan.start.position)  # only now: until here, the server must not look like a whole copy
         record.phase = Phase.LOADED
         session.run(record.statement())
 
@@ -146,8 +141,7 @@ class RestoreInto:
         disable_events(session)
         if session.is_mariadb and session.position() != plan.start.position:
             session.run(f"SET GLOBAL gtid_slave_pos = '{plan.start.position}'")
-        # The dump's accounts take effect only now; without them, a replayed GRANT would fail.
-        session.run("FLUSH LOCAL PRIVILEGES")
+        session.activate_accounts()  # the dump's: without them, a replayed GRANT would fail
         record.phase = Phase.REPLAYING
         session.run(record.statement())
         self._channel.point_at(listener, password)
@@ -163,6 +157,7 @@ class RestoreInto:
             listener,
             lambda done, total: self._observer.progress("Replaying", done, total),
         ).run()
+        session.activate_accounts()  # the replay may have dropped ours
 
     def _verify(self, plan: Plan) -> None:
         session, state = self._session, self._restore.state
@@ -194,4 +189,23 @@ class RestoreInto:
             *set_statements(variables, originals),
             journal.DROP if finished else left.statement(),
             *set_statements(variables, last),
+            *[FLUSH_PRIVILEGES] * (record.phase is Phase.REPLAYING),  # after half a load, it could lock everybody out
         )
+
+
+def _next_journal(plan: Plan) -> Journal:
+    """Return the journal with which this run begins."""
+    start, variables = str(plan.start.position), plan.variables
+    record = plan.journal or Journal(Phase.LOADED, start)
+    changed = [*plan.settings, "server_id"]
+    if plan.dump is not None:
+        record = replace(record, phase=Phase.LOADING, start=start, backup=plan.dump.name, events=None)
+        changed += [name for name in SET_BY_DUMPS if name in variables]
+    return replace(
+        record,
+        skipped=plan.skipped,
+        # A server ignores events with its own server_id, which a source or this command may have too.
+        server_id=record.server_id or str(2**31 + secrets.randbelow(2**31 - 1)),
+        settings={name: variables[name] for name in changed} | record.settings,
+        fragile=record.fragile or plan.fragile,
+    )

@@ -227,6 +227,8 @@ class Planner:
         return logged  # a copy of a source's files
 
     def _refuse_event_runs(self) -> None:
+        if self._variables.get("event_scheduler") != "ON":
+            return
         started = f"UTC_TIMESTAMP() - INTERVAL {self._session.status('Uptime') + 1} SECOND"
         if ran := list_events(self._session.connection, f"CONVERT_TZ(LAST_EXECUTED, TIME_ZONE, '+00:00') >= {started}"):
             raise ProvisionError(

@@ -18,6 +18,7 @@ from kingbus_node.util.addresses import Address
 
 _POLL_INTERVAL: Final = 0.2
 _CONNECT_TIMEOUT: Final = 20.0
+_RETRY_TIME: Final = 2.0  # after a failed attempt to connect
 _STALL_TIMEOUT: Final = 120.0
 _SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave it out too"
 _ADVICE: Final = {
@@ -75,7 +76,9 @@ class Replay:
             status, position = self._channel.status(), self._session.position()  # in this order: it stops at `until`
             if has_reached(position, goal):
                 break
-            if status is None or not status.running:
+            if status is None or not status.applying:
+                raise self._failure(status, position)
+            if not status.receiving and (until is None or status.receiver_error[0]):  # it reaches `until` first
                 raise self._failure(status, position)
             if (status.received, position) != seen:
                 changed, seen = time.monotonic(), (status.received, position)
@@ -88,13 +91,14 @@ class Replay:
     def _check_alive(self, status: ChannelStatus, idle: float) -> None:
         """Raise ProvisionError if the server cannot connect, or has had nothing to apply for too long."""
         name, (code, error) = self._session.address, status.receiver_error
-        if not status.connected and not self._restore.readers() and (code or idle > _CONNECT_TIMEOUT):
+        patience = _RETRY_TIME if code else _CONNECT_TIMEOUT
+        if status.connecting and idle > patience and not self._restore.readers():
             raise ProvisionError(
                 f"{name} cannot connect to this command at {self._listener}: {error or 'no answer'}. Name an address "
                 "of this machine that it can reach with --listen",
                 Reason.REPLICATION,
             )
-        if idle > _STALL_TIMEOUT and (not status.connected or status.received == status.applied):
+        if idle > _STALL_TIMEOUT and (status.connecting or status.received == status.applied):
             cause = self._restore.last_error or error or "it is not at the target, but receives nothing"
             raise ProvisionError(f"the replay on {name} has stood still for {idle:.0f} s: {cause}", Reason.REPLICATION)
 

@@ -13,9 +13,10 @@ import pytest
 from support.commands import run
 from support.servers.archives import last_gtid
 from support.servers.fixtures import Pool
-from support.servers.restoring_into import ArchivedSource
+from support.servers.restoring_into import RELEASES, ArchivedSource, channels, reason
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
@@ -23,13 +24,10 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.session import LOCK, Session
+from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
 
-RELEASES = ["mysql-8.4", "mariadb-10.11"]
-RELEASES += [
-    pytest.param(name, marks=pytest.mark.long) for name in ("mysql-5.7", "mysql-8.0", "mysql-9.7", "mariadb-11.8")
-]
 EVENT = "CREATE EVENT shop.{} ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01' {} DO DELETE FROM shop.log"
 VOLATILE = (
     "gtid_executed",
@@ -55,17 +53,6 @@ def contents(server: Server):
 
 def settings(server: Server):
     return {name: value for name, value in server.sql("SHOW GLOBAL VARIABLES") if name not in VOLATILE}
-
-
-def channels(server: Server):
-    old = "SHOW SLAVE STATUS" if server.binaries.release.is_mysql_5 else "SHOW REPLICA STATUS"
-    return server.table("SHOW ALL SLAVES STATUS" if server.flavor is Flavor.MARIADB else old)
-
-
-def reason(call, *arguments, **options) -> Reason:
-    with pytest.raises(ProvisionError) as caught:
-        call(*arguments, **options)
-    return caught.value.reason
 
 
 def interrupt_at(step: str, least: int = 0):
@@ -108,11 +95,11 @@ class Accident(ArchivedSource):
             "SET NAMES latin1",
             EVENT.format("new", ""),
         )
-        self.blocked = last_gtid(source, 1)
-        source.sql("INSERT INTO shop.log VALUES (1)")
         with closing(source.connect(database="shop")) as other:
             other.query("SET binlog_format = STATEMENT")
             other.query("CREATE TEMPORARY TABLE log (id INT)")  # it hides the real table
+            source.sql("INSERT INTO shop.log VALUES (1)")
+            self.insert = last_gtid(source)
             self.before, self.time = contents(source), str(datetime.now())
             self.gtids_before = executed_gtids(source)
             self.archive()
@@ -143,10 +130,6 @@ class Accident(ArchivedSource):
         client = [server.binaries.dump.parent / server.flavor, "--no-defaults", "--comments", "-uroot", "-h127.0.0.1"]
         run(*client, f"-P{server.port}", stdin=b"SET sql_log_bin = 0;\n" + self.file.read_bytes(), text=False)
         return server
-
-    def block_replay(self, holder) -> None:
-        """Make the replay wait before `blocked`."""
-        holder.query("LOCK TABLES shop.log READ")
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -187,7 +170,7 @@ def test_skipped_transactions_leave_temporary_tables_open(accident: Accident) ->
     assert table_sums(server) == accident.before[0]
     assert server.sql("SELECT id FROM shop.log") == [(1,)]
     assert accident.restore(server, skip=skip, dry_run=True).is_done
-    assert reason(accident.restore, server, skip=[accident.blocked]) is Reason.SKIP
+    assert reason(accident.restore, server, skip=[accident.insert]) is Reason.SKIP
 
 
 def test_filters_and_settings_are_lifted_and_put_back(accident: Accident, pool: Pool) -> None:
@@ -225,11 +208,12 @@ def test_server_that_was_loaded_by_hand_is_replayed_from_its_gtids(accident: Acc
     assert reason(accident.restore, server, backup=accident.second) is Reason.NOT_EMPTY
     accident.cli(server, "--until", accident.time)
     assert contents(server) == accident.before
-    assert reason(accident.restore, server, accident.blocked) is Reason.POSITION
+    assert reason(accident.restore, server, accident.insert) is Reason.POSITION
     server.sql("INSERT INTO shop.log VALUES (9)")
     assert reason(accident.restore, server) is Reason.POSITION
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_dump_file_is_loaded_only_if_it_is_whole(accident: Accident, tmp_path) -> None:
     server, whole, file = accident.empty_server(), accident.file.read_bytes(), tmp_path / "backup.sql.gz"
     for cut in (whole[: whole.rindex(b"UNLOCK TABLES;\n") + 15], gzip.compress(whole, 1)[:-20], b""):
@@ -246,8 +230,11 @@ def test_half_loaded_backup_is_loaded_again(accident: Accident) -> None:
     size = accident.restore(server, accident.drop, dry_run=True).dump.size
     stop = interrupt_at("Loading", size - 300_000)
     assert reason(accident.restore, server, accident.drop, on_progress=stop) is Reason.INTERRUPTED
-    assert settings(server) == before
+    assert (settings(server), executed_gtids(server)) == (before, "")
     assert reason(accident.restore, server, accident.drop, backup="none") is Reason.BACKUP
+    if server.flavor is Flavor.MARIADB or server.binaries.release.is_mysql_5:  # the dump drops and creates these
+        tables = "mysql.event, mysql.proc, mysql.gtid_slave_pos, mysql.procs_priv"
+        server.sql("SET sql_log_bin = 0", f"DROP TABLE IF EXISTS {tables}")
     with closing(server.connect()) as leftover:  # the client of a killed run
         leftover.query("DO GET_LOCK('kingbus_load', 5)")
         accident.restore(server, accident.drop)
@@ -261,7 +248,7 @@ def test_killed_replay_continues(accident: Accident, number: signal.Signals) -> 
     server = accident.loaded_server()
     before = settings(server) | {"event_scheduler": "OFF"}
     with closing(server.connect()) as holder:
-        accident.block_replay(holder)
+        holder.query("LOCK TABLES shop.log READ")
         with subprocess.Popen(
             accident.command(server, "--skip-gtid", accident.drop), env=accident.environment
         ) as first:
@@ -283,6 +270,7 @@ def is_blocked(server: Server) -> bool:
     return any("metadata lock" in text(row["State"]) for row in server.table("SHOW PROCESSLIST"))
 
 
+@pytest.mark.long(but="mysql-8.4")
 def test_restart_that_may_lose_temporary_tables_starts_over(accident: Accident) -> None:
     server = accident.empty_server()
 
@@ -299,15 +287,24 @@ def test_restart_that_may_lose_temporary_tables_starts_over(accident: Accident) 
     assert server.value("SELECT @@server_id") == server.server_id
 
 
-def test_replication_error_ends_the_restore(accident: Accident) -> None:
+def test_replication_error_ends_the_restore_and_keeps_temporary_tables(accident: Accident) -> None:
     server = accident.loaded_server()
-    server.sql("SET sql_log_bin = 0", "CREATE TABLE shop.added (id INT)")
-    with pytest.raises(ProvisionError, match=r"'added' already exists.*\(error 1050\)") as caught:
+    server.sql("SET sql_log_bin = 0", "RENAME TABLE shop.log TO shop.away")
+    with pytest.raises(ProvisionError, match=r"'shop.log' doesn't exist.*\(error 1146\)") as caught:
+        accident.restore(server)
+    assert caught.value.reason is Reason.REPLICATION
+    server.sql("SET sql_log_bin = 0", "RENAME TABLE shop.away TO shop.log")
+    accident.restore(server)
+    assert (contents(server), channels(server)) == (accident.after, [])
+
+
+@pytest.mark.long(but="mariadb-10.11")
+def test_server_that_cannot_connect_back_is_reported(accident: Accident, monkeypatch: pytest.MonkeyPatch) -> None:
+    server, closed = accident.loaded_server(), ReservedPort()
+    monkeypatch.setattr(Supervisor, "address", ("127.0.0.1", closed.number))
+    with pytest.raises(ProvisionError, match="--listen") as caught:
         accident.restore(server)
     assert (caught.value.reason, channels(server)) == (Reason.REPLICATION, [])
-    server.sql("SET sql_log_bin = 0", "DROP TABLE shop.added")
-    accident.restore(server)
-    assert contents(server) == accident.after
 
 
 def test_servers_in_use_are_refused(accident: Accident) -> None:
@@ -324,6 +321,7 @@ def test_servers_in_use_are_refused(accident: Accident) -> None:
         server.sql(f"STOP {word}", f"RESET {word} ALL")
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_time_after_the_end_of_the_archive_is_refused(accident: Accident) -> None:
     server = accident.empty_server()
     done = accident.cli(server, "--until", str(datetime.now()), check=False)

@@ -10,10 +10,13 @@ from contextlib import closing
 from pathlib import Path
 from unittest import mock
 
+import pytest
 import yaml
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.loader import load_archive_config
 from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.into import RestoreInto
@@ -25,6 +28,22 @@ from kingbus_node.util.addresses import Address
 from support.commands import KINGBUS, run
 from support.servers.archives import wait_archived, wait_gtids_archived
 from support.servers.fixtures import Pool
+
+RELEASES = ["mysql-8.4", "mariadb-10.11"]
+RELEASES += [
+    pytest.param(name, marks=pytest.mark.long) for name in ("mysql-5.7", "mysql-8.0", "mysql-9.7", "mariadb-11.8")
+]
+
+
+def channels(server: Server):
+    old = "SHOW SLAVE STATUS" if server.binaries.release.is_mysql_5 else "SHOW REPLICA STATUS"
+    return server.table("SHOW ALL SLAVES STATUS" if server.flavor is Flavor.MARIADB else old)
+
+
+def reason(call, *arguments, **options) -> Reason:
+    with pytest.raises(ProvisionError) as caught:
+        call(*arguments, **options)
+    return caught.value.reason
 
 
 class Watcher:

@@ -1,0 +1,115 @@
+"""``kingbus restore --into`` with other accounts, XA, a replica's backup, cold copies and MariaDB's domains."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+from support.servers.archives import last_gtid
+from support.servers.fixtures import Pool
+from support.servers.restoring_into import RELEASES, ArchivedSource, reason
+
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import Server, text
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.provision.errors import Reason
+
+DAILY = "ON SCHEDULE EVERY 1 DAY STARTS '2037-01-01'"
+
+
+def events(server: Server):
+    return dict(server.sql("SELECT event_name, status FROM information_schema.events"))
+
+
+@pytest.mark.long(but="mysql-8.4")
+@pytest.mark.parametrize("release", RELEASES)
+def test_replica_backup_with_other_accounts_and_a_prepared_transaction(pool: Pool, release: str) -> None:
+    history = ArchivedSource(pool, release, {"event-scheduler": "ON"})
+    source, server = history.source, pool.server(release)
+    source.sql(
+        "CREATE DATABASE app",
+        "CREATE TABLE app.t (id INT PRIMARY KEY)",
+        f"CREATE EVENT app.nightly {DAILY} DO DELETE FROM app.t",
+        f"CREATE EVENT app.paused {DAILY} DISABLE DO DELETE FROM app.t",
+    )
+    replica = pool.server(release)
+    replicate(replica, Upstream(source.port))
+    wait_caught_up(source, replica)
+    history.back_up(replica)
+    replica.kill()
+    source.sql(
+        "CREATE EVENT app.once ON SCHEDULE AT NOW() + INTERVAL 1 SECOND ON COMPLETION PRESERVE "
+        "DO INSERT INTO app.t VALUES (1)"
+    )
+    wait_until(lambda: source.sql("SELECT * FROM app.t") and events(source)["once"] == "DISABLED", 60, "the event")
+    prepared = ("XA START 'pay'", "INSERT INTO app.t VALUES (2)", "XA END 'pay'", "XA PREPARE 'pay'")
+    source.sql(*prepared)
+    history.archive()
+
+    server.sql("CREATE USER dba@'%' IDENTIFIED BY 'n3w #\"s\\\\'", "GRANT ALL ON *.* TO dba@'%' WITH GRANT OPTION")
+    history.login.write_text("[client]\nuser=dba\npassword='n3w #\"s\\\\'\nsocket=/nowhere\nport=1\n")
+    done = history.cli(server)
+    assert (table_sums(server), events(server)) == (table_sums(source), events(source))
+    assert server.sql("SELECT user FROM mysql.user WHERE user = 'dba'") == []
+    assert server.sql("SELECT * FROM information_schema.user_privileges WHERE grantee LIKE '%dba%'") == []
+    if "mysql-8" in release or "mysql-9" in release:
+        assert server.sql("SELECT * FROM mysql.global_grants WHERE user = 'dba'") == []
+    assert "'pay'" in done.stdout
+    assert "`app`.`once`" in done.stdout
+    assert "n3w" not in done.stdout + done.stderr
+    assert [text(row[-1]) for row in server.sql("XA RECOVER")] == ["pay"]
+
+    refused = history.cli(server, check=False)
+    assert (refused.returncode, "the source's accounts" in refused.stderr) == (1, True)
+
+
+def test_cold_copy_of_mariadb_with_two_domains(pool: Pool, tmp_path) -> None:
+    history = ArchivedSource(pool, "mariadb-10.11")
+    source = history.source
+    source.sql(
+        "CREATE DATABASE app", "CREATE TABLE app.t (id INT PRIMARY KEY, n INT)", "INSERT INTO app.t VALUES (1, 1)"
+    )
+    early = last_gtid(source)
+    source.sql("INSERT INTO app.t VALUES (2, 1)")
+    source.stop()
+    shutil.copytree(source.data, tmp_path / "copy" / "data")
+    source.start()
+    changes = ((domain, "UPDATE app.t SET n = 2 * n % 1009 + id") for domain in (0, 7) * 50)
+    statements = [part for domain, change in changes for part in (f"SET gtid_domain_id = {domain}", change)]
+    source.sql(*statements)
+    mistake = text(source.sql("SET gtid_domain_id = 7", "INSERT INTO app.t VALUES (0, 0)", "SELECT @@last_gtid")[0][0])
+    source.sql(*(statement.replace("+ id", "+ id WHERE id > 0") for statement in statements))
+    history.archive()
+
+    options = {"slave-skip-errors": 1062, "slave-parallel-threads": 4}
+    server = pool.add(Server(source.binaries, tmp_path / "copy", server_id=source.server_id, options=options))
+    assert reason(history.restore, server) is Reason.IN_USE
+    server.sql("SET GLOBAL server_id = 77")
+    assert reason(history.restore, server) is Reason.SETTINGS
+    server.stop()
+    del server.options["slave-skip-errors"]
+    server.start().sql("SET GLOBAL server_id = 77", f"SET GLOBAL gtid_slave_pos = '{early}'")
+    assert reason(history.restore, server) is Reason.POSITION
+    server.sql("SET GLOBAL gtid_slave_pos = ''")
+    history.restore(server, skip=[mistake])
+    assert server.sql("SELECT * FROM app.t") == source.sql("SELECT * FROM app.t WHERE id > 0")
+
+
+def test_empty_server_needs_a_backup_and_a_skipped_drop_protects_its_table(pool: Pool, monkeypatch) -> None:
+    history = ArchivedSource(pool, "mariadb-10.11", {"binlog-format": "MIXED"})
+    source = history.source
+    source.sql("CREATE DATABASE app", "CREATE TABLE app.t (id INT)", "INSERT INTO app.t VALUES (1)", "DROP TABLE app.t")
+    drop = last_gtid(source)
+    source.sql("CREATE TABLE app.t (id INT)")
+    history.archive()
+    monkeypatch.setenv("TZ", "XYZ-13:45")
+    server = pool.server("mariadb-10.11")
+    assert reason(history.restore, server, backup="none") is Reason.SETTINGS
+    server.stop()
+    monkeypatch.undo()
+    server.start()
+    assert reason(history.restore, server) is Reason.BACKUP
+    assert reason(history.restore, server, backup="none", skip=[drop]) is Reason.REPLICATION
+    history.restore(server, backup="none", skip=[drop, last_gtid(source)])
+    assert server.sql("SELECT * FROM app.t") == [(1,)]
