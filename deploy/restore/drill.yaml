@@ -1,4 +1,4 @@
-# Restores a dump and the archive of the cluster `orders` into a throwaway MySQL: docs/restore.md#weekly-restore-drill
+# Restores the newest backup and the archive of the cluster `orders` into a throwaway MySQL: docs/restore.md#weekly-restore-drill
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -16,21 +16,31 @@ spec:
           # With a role instead of credentials: a serviceAccountName that may read the bucket.
           automountServiceAccountToken: false
           securityContext: {runAsNonRoot: true, runAsUser: 10001, fsGroup: 10001, seccompProfile: {type: RuntimeDefault}}
-          initContainers:  # both run until the drill ends, and listen only inside the pod
-            - name: binlogs
-              image: kingbus:0.2.0
-              restartPolicy: Always
-              args: [restore, --config=/etc/kingbus/config/kingbus.yaml, "--listen=127.0.0.1:3307", --sql=/drill/restore.sql]
-              resources: {requests: {cpu: 100m, memory: 256Mi}}
+          initContainers:
+            - name: tools  # copies the server's client programs, which the Kingbus image lacks
+              image: &mysql mysql:8.4  # the source's release
+              command:
+                - sh
+                - -ec
+                - |
+                  mkdir -p /tools/bin /tools/lib
+                  for name in mysql mysqldump mariadb mariadb-dump; do
+                    program=$(command -v $name) || continue
+                    libraries=$(ldd "$program" | grep -o '/[^ ]*')
+                    # Before version 2.34, glibc loads these to resolve host names.
+                    resolvers=$(ls $(dirname $(echo "$libraries" | grep /libc.so))/lib*.so.2 | grep -E 'nss_(dns|files)|resolv' || :)
+                    for file in "$program" $libraries $resolvers; do cp -Lf "$file" /tools/lib; done
+                    loader=$(basename $(echo "$libraries" | grep /ld-))
+                    printf '#!/bin/sh\nexec /tools/lib/%s --library-path /tools/lib /tools/lib/%s "$@"\n' $loader $name > /tools/bin/$name
+                    chmod +x /tools/bin/$name
+                  done
+                  ls /tools/bin | grep dump || { echo 'this image has no mysqldump or mariadb-dump: use that of your server'; exit 1; }
+              resources: {requests: {cpu: 50m, memory: 64Mi}}
               securityContext: &restricted {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
               volumeMounts:
-                - {name: drill, mountPath: /drill}
-                - {name: config, mountPath: /etc/kingbus/config, readOnly: true}
-                - {name: archive, mountPath: /etc/kingbus/archive, readOnly: true}
-                - {name: archive-keys, mountPath: /etc/kingbus/archive-keys, readOnly: true}
-                - {name: archive-tls, mountPath: /etc/kingbus/archive-tls, readOnly: true}
-            - name: server
-              image: &mysql mysql:9  # the source's release
+                - {name: tools, mountPath: /tools}
+            - name: server  # runs until the drill ends, and listens only inside the pod
+              image: *mysql
               restartPolicy: Always
               args:
                 - --server-id=4000000000
@@ -47,7 +57,7 @@ spec:
                 - {name: data, mountPath: /var/lib/mysql}
           containers:
             - name: drill
-              image: *mysql
+              image: kingbus:0.2.0
               env:
                 - {name: QUERY, value: "SELECT COUNT(*) FROM shop.orders"}
               command:
@@ -55,23 +65,29 @@ spec:
                 - -euc
                 - |
                   set -o pipefail
+                  PATH=/tools/bin:$PATH
+                  printf '[client]\nuser=root\n' > /tmp/my.cnf
                   # A container has no locale, and the client would choose latin1.
-                  sql() { mysql -h 127.0.0.1 -u root --default-character-set=utf8mb4 --unbuffered "$@"; }
-                  until [ -e /drill/restore.sql ] && sql -e 'DO 1'; do sleep 1; done
-                  # Keep both sessions open, because the backup replaces the passwords. The first to exit sets the result.
-                  status() { while echo 'SHOW REPLICA STATUS;'; do sleep 1; done | sql --vertical; }
-                  { grep -m1 -E 'Last_SQL_Error: .|Last_IO_Error: .*[Ff]atal' <(status); exit 1; } &
-                  { test -s /backup/backup.sql && cat /backup/backup.sql /drill/restore.sql - <<< "$QUERY" | sql; } &
-                  wait -n
-              resources: {requests: {cpu: 50m, memory: 64Mi}}
+                  sql() { mysql --defaults-file=/tmp/my.cnf -h 127.0.0.1 -P 3306 --default-character-set=utf8mb4 "$@"; }
+                  until sql -e 'DO 1' 2>/dev/null; do sleep 1; done
+                  # The query's session opens first, because the backup replaces the passwords.
+                  {
+                    kingbus restore --into=127.0.0.1:3306 --config=/etc/kingbus/config/kingbus.yaml --defaults-file=/tmp/my.cnf >&2
+                    echo "$QUERY"
+                  } | sql
+              resources: {requests: {cpu: 100m, memory: 256Mi}}
               securityContext: *restricted
               volumeMounts:
-                - {name: drill, mountPath: /drill, readOnly: true}
-                - {name: backup, mountPath: /backup, readOnly: true}
+                - {name: tools, mountPath: /tools, readOnly: true}
+                - {name: tmp, mountPath: /tmp}
+                - {name: config, mountPath: /etc/kingbus/config, readOnly: true}
+                - {name: archive, mountPath: /etc/kingbus/archive, readOnly: true}
+                - {name: archive-keys, mountPath: /etc/kingbus/archive-keys, readOnly: true}
+                - {name: archive-tls, mountPath: /etc/kingbus/archive-tls, readOnly: true}
           volumes:
-            - {name: drill, emptyDir: {}}
+            - {name: tools, emptyDir: {}}
+            - {name: tmp, emptyDir: {}}
             - {name: data, emptyDir: {}}  # must hold the whole database
-            - {name: backup, persistentVolumeClaim: {claimName: orders-backup, readOnly: true}}
             - {name: config, configMap: {name: orders-config}}
             - {name: archive, secret: {secretName: orders-archive, optional: true}}
             - {name: archive-keys, secret: {secretName: orders-archive-key, optional: true}}

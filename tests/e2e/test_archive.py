@@ -1,9 +1,8 @@
-"""`spec.archive` with a real object store: the manifests of deploy/restore, and the loss of all volumes."""
+"""`spec.archive` with a real object store: scheduled backups, deploy/restore, and the loss of all volumes."""
 
 from __future__ import annotations
 
 import shlex
-import subprocess
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -57,23 +56,35 @@ def next_second(stage: Sandbox) -> str:
     return stage.wait(lambda: now() > before and now(), "the next second")
 
 
-def dump(stage: Sandbox) -> str:
-    """Dump the source with the documented options."""
-    options = shlex.split(blocks("docs/restore.md", "### From mysqldump")[0].partition(">")[0])[3:]
-    program = stage.source.binaries.server.with_name("mysqldump")
-    command = [program, "--no-defaults", "-h127.0.0.1", f"-P{stage.source.port}", "-uroot", *options]
-    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+def take_scheduled_backup(stage: Sandbox) -> None:
+    """Add the manual's `archive.backups`, wait for its first job, and remove it again."""
+    privileges = "SELECT, SHOW VIEW, TRIGGER, EVENT, RELOAD, REPLICATION CLIENT, XA_RECOVER_ADMIN"
+    stage.source.sql("CREATE USER dump IDENTIFIED BY 'dumping'", f"GRANT {privileges} ON *.* TO dump")
+    stage.secret("orders-backup", **{"my.cnf": "[client]\nuser=dump\npassword=dumping\n"})
+    backups = yaml.safe_load(blocks("docs/kubernetes.md", "## Backup", "yaml")[0])["spec"]["archive"]["backups"]
+    del backups["from"]
+    pods = stage.restarts()
+    stage.patch(archive={"backups": {**backups, "schedule": "* * * * *", "toolImage": restore_pods.MYSQL_IMAGE}})
+    job, *_ = stage.wait(lambda: items("jobs", stage.namespace), "the schedule to start a job")
+    output = restore_pods.job_output(stage, job["metadata"]["name"], "kingbus")
+    stage.patch(archive={"backups": None})
+    stage.wait(lambda: not items("cronjobs,jobs", stage.namespace), "the CronJob and its jobs to be deleted")
+    stage.wait(lambda: not items("pods", stage.namespace, "job-name"), "their pods to end")
+    assert stage.restarts() == pods, output
 
 
-def test_archive_restores_server_and_cluster_that_lost_all_volumes(stage: Sandbox, manifest: Json) -> None:
+def test_scheduled_backup_restores_server_and_archive_restores_cluster(
+    stage: Sandbox, manifest: Json, tmp_path: Path
+) -> None:
     """One test for both, because a cluster takes a minute to start and another to report its archive."""
-    stage.set_quota(10)  # the drill asks for as much memory as six nodes
+    stage.set_quota(10)  # the drill asks for as much memory as five nodes
     stage.add_replica()
     stage.source.sql(
         "CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)", "CREATE TABLE shop.log (id SERIAL)"
     )
     stage.source.sql("INSERT INTO shop.orders VALUES ()", "INSERT INTO shop.log VALUES ()")
-    backup = dump(stage)
+    began = now()
+    take_scheduled_backup(stage)
     stage.source.sql("FLUSH BINARY LOGS", "INSERT INTO shop.log VALUES ()", "INSERT INTO shop.orders VALUES ()")
     before_the_accident = table_sums(stage.source), executed_gtids(stage.source)
     until = next_second(stage)
@@ -81,18 +92,19 @@ def test_archive_restores_server_and_cluster_that_lost_all_volumes(stage: Sandbo
     stage.source.sql("DROP TABLE shop.log", "INSERT INTO shop.orders VALUES ()")
     stage.assert_converges()
     written = now()
-    restore_pods.store_backup(stage, backup)
     restored = stage.server()
-    restore_pods.shell("mysql -h restored", stage, restored.port, backup)
+    administrator = ("CREATE USER dba IDENTIFIED BY 'restoring'", "GRANT ALL ON *.* TO dba WITH GRANT OPTION")
+    restored.sql("SET sql_log_bin = 0", *administrator)
     stage.wait(lambda: str(stage.status().get("lastRecoverableTime", "")) > written, "all to be recoverable")
     assert stage.condition("Archived")["status"] == "True"
+    backup = stage.wait(lambda: stage.status().get("lastBackup"), "the backup to be in the status")
+    assert began <= backup["time"] < until
 
-    with restore_pods.drill(stage, "SELECT COUNT(*) FROM shop.orders"):
-        restore_pods.run_restore_pod(stage, until)
-        _apply, *commands = blocks("docs/restore.md", "## On Kubernetes")[0].splitlines()
-        restore_pods.shell("\n".join(commands), stage, restored.port)
-        assert (table_sums(restored), executed_gtids(restored)) == before_the_accident
-        assert restore_pods.drill_output(stage).endswith("COUNT(*)\n3\n")
+    restore_pods.start_drill(stage, "SELECT COUNT(*) FROM shop.orders")
+    restore_pods.restore(stage, tmp_path, restored.port, until, "[client]\nuser=dba\npassword=restoring\n")
+    assert (table_sums(restored), executed_gtids(restored)) == before_the_accident
+    output = restore_pods.job_output(stage, "drill", "drill")
+    assert (backup["id"] in output, "COUNT(*)\n3\n" in output) == (True, True), output
 
     # From here on, only the archive has the older binlogs.
     stage.source.sql(f"PURGE BINARY LOGS TO '{stage.source.binary_logs()[-1]}'")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -12,17 +13,14 @@ from support.servers.documents import blocks
 
 from kingbus_node.config.loader import load_archive_config
 from kingbus_operator.api.types import Cluster
+from kingbus_operator.build.backups import COPY_TOOLS
 from kingbus_operator.build.common import Certificates, Inputs
 from kingbus_operator.build.configmap import FILE, node_config
-from kingbus_operator.kube.resources import RESOURCES
 
 
 @pytest.mark.parametrize("name", ["pod", "drill"])
-def test_restore_manifest_mounts_archive_config_and_secrets(
-    namespace: Namespace, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, name: str
-) -> None:
+def test_restore_manifest_mounts_archive_config_and_secrets(namespace: Namespace, tmp_path: Path, name: str) -> None:
     manifest = yaml.safe_load((ROOT / f"deploy/restore/{name}.yaml").read_text())
-    monkeypatch.setitem(RESOURCES, "CronJob", "batch/v1/cronjobs")
     namespace.update({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}})
     namespace.update(manifest)  # this also rejects unknown fields
 
@@ -34,16 +32,18 @@ def test_restore_manifest_mounts_archive_config_and_secrets(
         archive["credentialsSecretRef"]["name"]: ("credentials", ""),
         archive["encryption"]["keySecretRef"]["name"]: ("keys", ""),
         archive["tls"]["secretRef"]["name"]: ("ca.crt", ""),
+        "orders-restore": ("my.cnf", ""),
     }
     pod = manifest["spec"] if name == "pod" else manifest["spec"]["jobTemplate"]["spec"]["template"]["spec"]
-    container = pod.get("initContainers", pod["containers"])[0]
+    assert pod["initContainers"][0]["command"] == ["sh", "-ec", COPY_TOOLS]
+    (container,) = pod["containers"]
     mounts = {one["name"]: Path(f"{tmp_path}{one['mountPath']}") for one in container["volumeMounts"]}
     for volume in pod["volumes"]:
         if source := volume.get("configMap", {}).get("name") or volume.get("secret", {}).get("secretName"):
             file, text = held[source]
             mounts[volume["name"]].mkdir(parents=True)
             (mounts[volume["name"]] / file).write_text(text)
-    options = dict(one.split("=") for one in container["args"][1:])
-    settings = load_archive_config(Path(f"{tmp_path}{options['--config']}")).archive
+    (config,) = re.findall(r"--config=(\S+)", " ".join(container.get("args") or container["command"]))
+    settings = load_archive_config(Path(f"{tmp_path}{config}")).archive
     assert settings.url == archive["url"]
     assert settings.tls.ca.is_file()

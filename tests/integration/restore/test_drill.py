@@ -1,0 +1,35 @@
+"""The script of deploy/restore/drill.yaml, outside Kubernetes, on a server with the manifest's options."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+import yaml
+from support.commands import KINGBUS, run
+from support.paths import ROOT
+from support.servers.restoring_into import ArchivedSource
+
+
+@pytest.mark.parametrize("is_sound", [True, pytest.param(False, marks=pytest.mark.long)])
+def test_drill_runs_its_query_only_after_a_whole_restore(pool, tmp_path, is_sound):
+    cron = yaml.safe_load((ROOT / "deploy/restore/drill.yaml").read_text())
+    pod = cron["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    (_tools, database), (drill,) = pod["initContainers"], pod["containers"]
+    history = ArchivedSource(pool, "mysql-8.4")
+    source = history.source
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.orders (id SERIAL)", "INSERT INTO shop.orders VALUES ()")
+    history.back_up()
+    if not is_sound:  # the binlogs then change a table that the backup lacks
+        source.sql("SET sql_log_bin = 0", "CREATE TABLE shop.log (id INT)")
+        source.sql("INSERT INTO shop.log VALUES (1)")
+    source.sql("INSERT INTO shop.orders VALUES ()")
+    history.archive()
+    server = pool.server("mysql-8.4", dict(option[2:].split("=") for option in database["args"][1:]))
+    *shell, script = drill["command"]
+    for old, new in {"3306": server.port, "/tmp/": f"{tmp_path}/", "/etc/kingbus/config": history.directory}.items():
+        script = script.replace(old, str(new))
+    script = f'kingbus() {{ {shlex.join(KINGBUS)} "$@"; }}\n{script}'
+    done = run(*shell, script, env={**history.environment, "QUERY": drill["env"][0]["value"]}, check=False)
+    assert (done.returncode, done.stdout) == ((0, "COUNT(*)\n2\n") if is_sound else (1, "")), done.stderr
+    assert is_sound or "1146" in done.stderr
