@@ -9,6 +9,10 @@ import click
 EXAMPLES: Final = """
 kingbus archive status
 kingbus archive verify --config /etc/kingbus/kingbus.yaml
+kingbus backup create --config /etc/kingbus/kingbus.yaml --from db2:3306
+kingbus backup fetch 20261215T020000.118Z-5f0c3a --config /etc/kingbus/kingbus.yaml --file backup.sql
+kingbus backup list --config /etc/kingbus/kingbus.yaml
+kingbus backup prune --config /etc/kingbus/kingbus.yaml --keep 7
 kingbus binlogs events binlog.000042 --from 4711 --limit 20 --rows
 kingbus binlogs export binlog.000042 binlog.000043 --to /backup
 kingbus binlogs find --time 'Tuesday 14:00' --until 14:05
@@ -33,7 +37,7 @@ kingbus node --config /etc/kingbus/kingbus.yaml
 kingbus replicas forget 3e11fa47-71ca-11e1-9e33-c80aa9429562
 kingbus replicas kill 3e11fa47-71ca-11e1-9e33-c80aa9429562
 kingbus replicas list
-kingbus restore --config /etc/kingbus/kingbus.yaml --until '2026-12-15 14:03:07'
+kingbus restore --config /etc/kingbus/kingbus.yaml --into new:3306 --until '2026-12-15 14:03:07'
 kingbus setup
 kingbus source primary
 kingbus source promote db2:3306 --dry-run
