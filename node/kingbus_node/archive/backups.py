@@ -120,7 +120,7 @@ class BackupStore:
             raise missing from None
         try:
             known = {item.name: about[item.name] for item in fields(Backup)}
-            known |= {"kind": BackupKind(str(about["kind"])), "flavor": Flavor(about["flavor"])}
+            known |= {"kind": BackupKind(str(about["kind"])), "flavor": Flavor(str(about["flavor"]))}
             return Backup(**known)  # type: ignore[arg-type]
         except (KeyError, ValueError) as error:
             raise ObjectError(f"{name} has invalid metadata: {error!r}") from error

@@ -72,6 +72,7 @@ class Dump:
             self._unversioned = read_unversioned(connection)
             connection.set_timeout(_IDLE_LIMIT)
             connection.query(f"SET SESSION lock_wait_timeout = {_LOCK_WAIT}, wait_timeout = {_IDLE_LIMIT}")
+            problem = ""
             for _ in range(_ATTEMPTS):
                 if not (problem := self._start(connection)):
                     return self
