@@ -30,8 +30,8 @@ from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 
-PART_BYTES: Final = 8 << 20  # of the tool's output in each part but the last
-_MAX_OBJECT: Final = 2 * PART_BYTES  # compression and encryption add far less
+PART_BYTES: Final = 4 << 20  # of the tool's output in each part but the last
+_MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
 _RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0)  # seconds; a server gives up on a dump that is not read for a minute
 _MANIFESTS: Final = "backups"
@@ -183,7 +183,7 @@ class BackupStore:
     def _download(self, name: str) -> tuple[dict[str, object], bytes]:
         data = self._bucket.read(name, _MAX_OBJECT)
         layout = parse_layout(data, name)
-        body = read_body(data, layout, self._keys, name, PART_BYTES + 1)
+        body = read_body(data, layout, self._keys, name, _MAX_OBJECT)
         try:
             about = json.loads(read_about(data, layout, self._keys, name))
         except (ValueError, RecursionError) as error:

@@ -170,7 +170,7 @@ class Verification:
     last: int = 0  # the last entry verified
     problems: int = 0
 
-    def run(self, catalog: ArchiveCatalog, start: int = 1) -> Iterator[str]:
+    def run(self, catalog: ArchiveCatalog, first: int = 1) -> Iterator[str]:
         """Yield the report's lines in order: restorable ranges, problems and gaps. Raises BucketError."""
         before: LogState | None = None  # None at the start and after a problem
         since: Point | None = None
@@ -179,7 +179,7 @@ class Verification:
         def step(obj: ObjectMetadata) -> int:
             return _next_entry(obj) if self.skip is None or before is None else self.skip(obj, since is not None)
 
-        for found in walk_past_cold(catalog, start, step):
+        for found in walk_past_cold(catalog, first, step):
             if isinstance(found, ColdRun):
                 yield from self._end_range(since, until)
                 yield f"Not checked: {found}"
