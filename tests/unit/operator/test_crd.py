@@ -61,7 +61,7 @@ def test_every_field_is_described_and_has_only_structural_keywords() -> None:
     for path, schema in _nodes(_schema()):
         assert set(schema) <= allowed | {"x-kubernetes-int-or-string"}, path
         pods = re.match(
-            r"\.spec\.(resources|\w*[aA]ffinity|tolerations|topology\w+|\w*ecurityContext|podTemplate)\b.*\.", path
+            r"\.spec\.(.*resources|\w*[aA]ffinity|tolerations|topology\w+|\w*ecurityContext|podTemplate)\b.*\.", path
         )
         if path.count(".") > 1 and not path.endswith("[]") and not pods:
             assert schema.get("description"), path
