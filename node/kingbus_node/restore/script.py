@@ -1,171 +1,245 @@
-"""The SQL that takes a server exactly to a restore target, or fails. It writes no binlog events, and makes its own
-checks: the server's wait functions mean "at least", and can return before replication has even been refused.
+"""The SQL that takes a server exactly to a restore target, or fails. It writes no binlog events.
+
+It checks the server (`script_checks`), changes the settings that `provision.settings` names, replicates until the
+server is at the target or replication has stopped, and changes the settings back.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+import json
+import textwrap
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
-from kingbus_node.serve.dump.mysql_start import writer_uuids
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.failover.server.channel import quote
+from kingbus_node.provision.channel import FILTERS
+from kingbus_node.provision.session import variable_name
+from kingbus_node.provision.settings import PERMISSIVE, exact_values, literal
+from kingbus_node.restore import script_checks
+from kingbus_node.restore.script_checks import Check, is_at, is_beyond, lacks_domain
+from kingbus_node.source.checks import version_number
 from kingbus_node.source.metadata import unlogged_gtids
-from kingbus_node.source.settings import abandoned_gtids, accepted_missing
-from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_SOURCE
+from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.store.state import KEY_SOURCE, LogState
 
 if TYPE_CHECKING:
     from kingbus_node.restore.server import Restore
 
-_SAME_ID: Final = "CONCAT('This server has server_id ', @@server_id, ', the same as a source: set another')"
-_NEWER: Final = "This server has transactions past the end of the restore: use an older backup"
-_PURGED: Final = "This server needs binlogs that were purged: use a newer backup"
-_COLD: Final = "This server needs binlogs in cold storage: thaw {name} and older objects, or use a newer backup"
-_EVENTS: Final = (
-    "@@event_scheduler = 'ON' AND EXISTS (SELECT 1 FROM information_schema.EVENTS WHERE STATUS = 'ENABLED')"
-)
-_RUNS_EVENTS: Final = "This server runs the scheduled events of the backup: set event_scheduler=OFF, and reload it"
+_UNCHANGED: Final = ("gtid_mode", "enforce_gtid_consistency", "read_only")
+"""The first two are checked instead. The last would lock out an account without SUPER."""
+_RETRIES: Final = 60  # one a second, before the server gives up connecting
+_WIDTH: Final = 116
+
+# Without a locale the client chooses latin1, which CONCAT_WS cannot mix with the server's utf8mb3 variables.
+_SESSION: Final = """\
+  SET NAMES utf8mb4;
+  SET sql_mode = '', autocommit = 1, sql_log_bin = 0, group_concat_max_len = 65536, {time_limit} = 0;
+  SET SESSION TRANSACTION READ WRITE;"""
+# Versions differ in their variables, so the statements are built from those that the server has, with another value.
+_CHANGE_SETTINGS: Final = """\
+  SET @wanted = {wanted};
+  SELECT CONCAT_WS(', ', 'SET @changed = 1',
+      GROUP_CONCAT('@old_', name, ' = @@GLOBAL.', name, ', GLOBAL ', name, ' = ', new)),
+    CONCAT_WS(', ', 'SET @changed = 0', GROUP_CONCAT('GLOBAL ', name, ' = @old_', name)) INTO @change, @undo
+    FROM (SELECT VARIABLE_NAME AS name, IFNULL(VARIABLE_VALUE, '') AS old,
+      JSON_UNQUOTE(JSON_EXTRACT(@wanted, CONCAT('$."', LOWER(VARIABLE_NAME), '"'))) AS new FROM {table}) AS settings
+    WHERE new NOT IN (old, QUOTE(old));
+  PREPARE change_settings FROM @change;
+  EXECUTE change_settings;"""
+_UNDO_SETTINGS: Final = """\
+  PREPARE change_settings FROM @undo;
+  EXECUTE change_settings;"""
+# A replica disables every event that a replicated statement creates or alters.
+_NAME_EVENTS: Final = """\
+  SELECT CONCAT(EVENT_SCHEMA, '.', EVENT_NAME) AS 'Disabled by the replay: ALTER EVENT ... ENABLE those that should run'
+    FROM information_schema.EVENTS WHERE STATUS LIKE '%SIDE_DISABLED';"""
+
 # Accounts from a dump take effect only after FLUSH PRIVILEGES; until then, a GRANT to one would stop replication.
 # A copy of a replica keeps its delay, and a failover list of nodes that would serve past the target: hence RESET.
 # MySQL has no IF outside stored programs, but its error for an invalid variable value quotes that value.
-# Without a locale the client chooses latin1, which CONCAT_WS cannot mix with the server's utf8mb3 variables.
+# Only a stored program can loop. One long query would keep its tables open, and block a replayed FLUSH TABLES.
 _MYSQL: Final = """\
-  SET NAMES utf8mb4;
+{session}
   SET @end = '{end}';
   SET @allowed = CONCAT_WS(',', @end, '{unlogged}', @besides, CONCAT(@@server_uuid, ':1-9223372036854775806'));
-  SET completion_type = CASE
-    WHEN FIND_IN_SET(@@server_uuid, '{uuids}')
-      THEN CONCAT('This server has server_uuid ', @@server_uuid, ', the same as a source: delete auto.cnf')
-    WHEN FIND_IN_SET(@@server_id, '{ids}') THEN {same_id}
-    WHEN {events}
-      THEN '{runs_events}'
-    WHEN NOT GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed)
-      THEN CONCAT('{newer}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))
-    WHEN NOT GTID_SUBSET('{purged}', @@GLOBAL.gtid_executed)
-      THEN '{too_old}'
-    WHEN NOT GTID_SUBSET('{abandoned}', @@GLOBAL.gtid_executed)
-      THEN 'A forced source switch gave up {abandoned}: add that to gtid_purged'
+  SET completion_type = {checks}
     ELSE @@completion_type END;
   FLUSH LOCAL PRIVILEGES;
-  RESET REPLICA ALL;
-  CHANGE REPLICATION SOURCE TO SOURCE_HOST='{host}', SOURCE_PORT={port}, SOURCE_USER='{user}',
-    SOURCE_PASSWORD='{password}', SOURCE_AUTO_POSITION=1, SOURCE_SSL=1;
-  START REPLICA;
-  DO WAIT_FOR_EXECUTED_GTID_SET(@end);
-  STOP REPLICA;
-  SET completion_type = IF(GTID_SUBSET(@end, @@GLOBAL.gtid_executed) AND GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed),
-    @@completion_type, 'This server is not at the restore target: see SHOW REPLICA STATUS');
-  RESET REPLICA ALL;
+  RESET {replica} ALL;
+  {change} TO {source}_HOST={host}, {source}_PORT={port}, {source}_USER={user},
+    {source}_PASSWORD={password}, {source}_AUTO_POSITION=1, {source}_SSL=1,
+    {source}_CONNECT_RETRY=1, {source}_RETRY_COUNT={retries};{tls}
+  -- MySQL 5.7 has no filters for one channel: there they stay lifted until the server restarts
+  CHANGE REPLICATION FILTER {filters} /*!80000 FOR CHANNEL '' */;
+{change_settings}
+  DROP PROCEDURE IF EXISTS mysql.kingbus_restore;
+  DELIMITER //
+  CREATE PROCEDURE mysql.kingbus_restore() SQL SECURITY INVOKER
+    REPEAT SET @waiting = WAIT_FOR_EXECUTED_GTID_SET(@end, 1);
+    UNTIL NOT @waiting OR NOT {is_running}
+    END REPEAT//
+  DELIMITER ;
+  START {replica} /*!80000 FOR CHANNEL '' */;
+  CALL mysql.kingbus_restore();
+  STOP {replica};
+  DROP PROCEDURE mysql.kingbus_restore;
+{undo_settings}
+  SET @done = GTID_SUBSET(@end, @@GLOBAL.gtid_executed) AND GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed);
+  SELECT LAST_ERROR_MESSAGE AS 'Replication error' FROM (
+    SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_connection_status
+    UNION SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_coordinator
+    UNION SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker
+  ) AS threads WHERE LAST_ERROR_MESSAGE <> '' AND NOT @done;
+  SET completion_type = IF(@done, @@completion_type,
+    'This server is not at the restore target: see SHOW {replica} STATUS');
+  RESET {replica} ALL;
+{name_events}
   SELECT REPLACE(@@GLOBAL.gtid_executed, CHAR(10 USING ascii), '') AS 'Restored up to';
+  SET sql_log_bin = 1;
 """
+_IS_RUNNING: Final = """(SELECT COUNT(*) FROM performance_schema.replication_connection_status AS receiver
+        JOIN performance_schema.replication_applier_status AS applier USING (CHANNEL_NAME)
+        WHERE CHANNEL_NAME = '' AND 'OFF' NOT IN (receiver.SERVICE_STATE, applier.SERVICE_STATE))"""
+# Before 8.0, those tables are empty without performance_schema=ON.
+_IS_RUNNING_BEFORE_8: Final = """IF(@@performance_schema, {},
+      (SELECT COUNT(*) FROM information_schema.PROCESSLIST WHERE COMMAND = 'Connect' AND USER <> 'unauthenticated user')
+        >= 2 + @@slave_parallel_workers)"""
+# Kingbus requires TLS 1.2, which 5.7 lacks if it was built with yaSSL.
+_TLS_BEFORE_8: Final = """
+  SET @tls = CONCAT('CHANGE MASTER TO MASTER_SSL=', @@tls_version REGEXP 'TLSv1.[23]');
+  PREPARE choose_tls FROM @tls;
+  EXECUTE choose_tls;"""
 # MASTER_GTID_WAIT compares only sequence numbers, which need not ascend across servers.
-# The password is outside both blocks, because the client prints a block that fails.
+# The password is outside the blocks, because the client prints a block that fails.
 _MARIADB: Final = """\
   -- gtid_slave_pos must be set to the position of the backup
+{session}
+  SET @problem = {checks} END;
   DELIMITER //
-  BEGIN NOT ATOMIC
-    DECLARE same_id TEXT DEFAULT {same_id};
-    IF FIND_IN_SET(@@server_id, '{ids}') THEN
-      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = same_id;
-    ELSEIF {events} THEN
-      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{runs_events}';
-    ELSEIF {beyond} THEN
-      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = '{newer}';
-    END IF;{deleted}
-  END//
-  FLUSH LOCAL PRIVILEGES//
-  RESET SLAVE ALL//
-  CHANGE MASTER TO MASTER_HOST='{host}', MASTER_PORT={port}, MASTER_USER='{user}',
-    MASTER_PASSWORD='{password}', MASTER_USE_GTID=slave_pos, MASTER_SSL=1, MASTER_SSL_VERIFY_SERVER_CERT=0//
-  BEGIN NOT ATOMIC
-    START SLAVE;
-    REPEAT DO SLEEP(1); UNTIL {at}
-      OR (SELECT COUNT(*) FROM information_schema.PROCESSLIST
-        WHERE USER = 'system user' AND COMMAND IN ('Connect', 'Slave_IO', 'Slave_SQL')) < 2
-    END REPEAT;
-    STOP SLAVE;
-    IF NOT ({at}) THEN
-      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'This server is not at the restore target: see SHOW REPLICA STATUS';
-    END IF;
-    RESET SLAVE ALL;
-    SELECT @@gtid_slave_pos AS 'Restored up to';
-  END//
+  IF @problem IS NOT NULL THEN SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = @problem; END IF//{domains}
   DELIMITER ;
+  FLUSH LOCAL PRIVILEGES;
+  RESET SLAVE ALL;
+  CHANGE MASTER TO MASTER_HOST={host}, MASTER_PORT={port}, MASTER_USER={user},
+    MASTER_PASSWORD={password}, MASTER_USE_GTID=slave_pos, MASTER_SSL=1, MASTER_SSL_VERIFY_SERVER_CERT=0,
+    MASTER_CONNECT_RETRY=1, IGNORE_SERVER_IDS=(), DO_DOMAIN_IDS=(), IGNORE_DOMAIN_IDS=();
+{change_settings}
+  START SLAVE;
+  SET @retries = 0;
+  DELIMITER //
+  REPEAT
+    DO SLEEP(1);
+    SELECT IF(VARIABLE_VALUE = 'ON', 0, @retries + 1) INTO @retries
+      FROM information_schema.GLOBAL_STATUS WHERE VARIABLE_NAME = 'Slave_running';
+  UNTIL {at} OR @retries > {retries}
+    OR {threads} < 2
+  END REPEAT//
+  DELIMITER ;
+  STOP SLAVE;
+{undo_settings}
+  DELIMITER //
+  IF NOT ({at}) THEN
+    SHOW SLAVE STATUS;
+    SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'This server is not at the restore target: see SHOW REPLICA STATUS';
+  END IF//
+  DELIMITER ;
+  RESET SLAVE ALL;
+{name_events}
+  SELECT @@gtid_slave_pos AS 'Restored up to';
+  SET sql_log_bin = 1;
 """
 # A backup whose position lacks a deleted domain was taken either before the domain's first use or after its deletion.
-_DELETED_DOMAIN_CHECK: Final = """
-    IF @@gtid_slave_pos NOT REGEXP '(^|,){last.domain}-' THEN
-      IF {beyond} THEN
-        SET GLOBAL gtid_slave_pos = CONCAT(@@gtid_slave_pos, ',{last}');
-      ELSEIF {at} THEN
-        SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'If the backup has the deleted domain, add {last} to gtid_slave_pos';
-      END IF;
-    END IF;"""
-# A source that was loaded from a dump has the rows of older domains, but lists a domain only once it writes to it.
-_UNLISTED_DOMAIN_CHECK: Final = """
-    IF @@gtid_slave_pos NOT REGEXP '(^|,){domain}-' AND {beyond} THEN
-      SIGNAL SQLSTATE '45000'
-        SET MESSAGE_TEXT = 'The backup position lacks the older domain {domain}: add its GTID to gtid_slave_pos';
-    END IF;"""
-# A backup from after the switch has a GTID in that domain that the log did not have at the time of the switch.
-_ABANDONED_CHECK: Final = """
-    IF NOT {at} AND (@@gtid_slave_pos NOT REGEXP '(^|,){last.domain}-' OR {had} > 0) THEN
-      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'A forced source switch gave up GTIDs up to {last}: skip them';
-    END IF;"""
+_DELETED_DOMAIN: Final = """
+  IF {lacks} THEN
+    IF {beyond} THEN
+      SET GLOBAL gtid_slave_pos = CONCAT(@@gtid_slave_pos, ',{last}');
+    ELSEIF {at} THEN
+      SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = 'If the backup has the deleted domain, add {last} to gtid_slave_pos';
+    END IF;
+  END IF//"""
+_SIGNAL: Final = """
+  IF {0.condition} THEN
+    SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = {0.message};
+  END IF//"""
 
 
 def restore_script(restore: Restore, host: str, port: int, user: str, password: str, own_id: int = 0) -> str:
-    """Return the SQL script that replays the restore on a server, up to the target. Call this before `restore` starts
-    serving. Raises StoreError.
+    """Return the SQL script that replays the restore on a server, up to the target. `own_id` is the server id with
+    which the restore is served. Call this before `restore` starts serving. Raises StoreError.
     """
-    state = restore.state
-    end, source = state.executed, state.metadata.get(KEY_SOURCE)
-    ids = {str(source.get("server_id"))} if isinstance(source, dict) else set()
-    ids.add(str(own_id))
-    common = {"host": host, "port": port, "user": user, "password": password, "same_id": _SAME_ID, "newer": _NEWER}
-    common |= {"events": _EVENTS, "runs_events": _RUNS_EVENTS}
-    if not isinstance(end, MariadbState):
-        uuids, unlogged = ",".join(sorted(writer_uuids(state))), unlogged_gtids(state)
-        missing = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
-        sets = {"end": end, "unlogged": unlogged, "purged": state.purged or "", "abandoned": missing}
-        common["too_old"] = _PURGED if restore.cold is None else _COLD.format(name=restore.cold.name.replace("'", "''"))
-        return _MYSQL.format(**common, **sets, ids=",".join(ids), uuids=uuids)
-    ids |= {str(gtid.server) for gtid in end}
+    state, end = restore.state, restore.state.executed
+    assert end is not None
+    flavor = end.flavor
+    common = {
+        "session": _SESSION.format(time_limit="max_execution_time" if flavor is Flavor.MYSQL else "max_statement_time"),
+        "checks": _case(script_checks.checks(restore, flavor, own_id)),
+        "change_settings": _CHANGE_SETTINGS.format(
+            wanted=_wanted_settings(state), table=script_checks.VARIABLES_TABLE[flavor]
+        ),
+        "undo_settings": _UNDO_SETTINGS,
+        "name_events": _NAME_EVENTS,
+        "host": quote(host),
+        "port": port,
+        "user": quote(user),
+        "password": quote(password),
+        "retries": _RETRIES,
+    }
+    if isinstance(end, MariadbState):
+        at, threads = is_at(end.position().values()), script_checks.MARIADB_THREADS
+        return _MARIADB.format(**common, domains=_mariadb_domains(restore), at=at, threads=threads)
+    return _MYSQL.format(
+        **common,
+        **_mysql_dialect(state),
+        end=end,
+        unlogged=unlogged_gtids(state),
+        filters=_wrap(", ".join(f"REPLICATE_{name.upper()}=()" for name in FILTERS)),
+    )
+
+
+def _case(checks: Iterable[Check]) -> str:
+    return "CASE" + "".join(f"\n    WHEN {condition}\n      THEN {message}" for condition, message in checks)
+
+
+def _wanted_settings(state: LogState) -> str:
+    """Return an SQL string with a JSON object: the literal for each global variable, under its new and its old name."""
+    wanted = PERMISSIVE | exact_values(stored_variables(state.metadata))
+    if state.flavor is Flavor.MARIADB:
+        wanted |= {f"replicate_{name.lower()}": "" for name in FILTERS}
+    literals = {
+        spelling: literal(name, value)
+        for name, value in wanted.items()
+        for spelling in (name, variable_name({}, name))
+        if name not in _UNCHANGED
+    }
+    return _wrap(quote(json.dumps(literals, separators=(", ", ":"))))
+
+
+def _mysql_dialect(state: LogState) -> dict[str, str]:
+    """Return the parts of the script that depend on the version, which is taken to be the source's."""
+    source = state.metadata.get(KEY_SOURCE)
+    version = version_number(str(source.get("version"))) if isinstance(source, dict) else ()
+    parts = {"replica": "REPLICA", "source": "SOURCE", "change": "CHANGE REPLICATION SOURCE"}
+    if () < version < (8, 0, 23):
+        parts = {"replica": "SLAVE", "source": "MASTER", "change": "CHANGE MASTER"}
+    if () < version < (8,):
+        return parts | {"is_running": _IS_RUNNING_BEFORE_8.format(_IS_RUNNING), "tls": _TLS_BEFORE_8}
+    return parts | {"is_running": _IS_RUNNING, "tls": ""}
+
+
+def _mariadb_domains(restore: Restore) -> str:
+    """Return the statements that add deleted domains to the server's position, and then check its domains."""
     dropped = list(restore.deleted_domains())
     unnamed = {last.domain for last, _ in dropped}
-    deleted = ""
+    text = ""
     for last, before in dropped:
         named = (gtid for gtid in before.position().values() if gtid.domain not in unnamed)
-        deleted += _DELETED_DOMAIN_CHECK.format(last=last, beyond=_is_beyond(before), at=_is_at(named))
-    deleted += "".join(
-        _UNLISTED_DOMAIN_CHECK.format(domain=domain, beyond=_is_beyond(then))
-        for domain, then in restore.domain_starts()
-    )
-    deleted += "".join(_forced_switch_checks(state.metadata))
-    at = _is_at(end.position().values())
-    return _MARIADB.format(**common, ids=",".join(sorted(ids)), beyond=_is_beyond(end), at=at, deleted=deleted)
+        lacks = lacks_domain(last.domain)
+        text += _DELETED_DOMAIN.format(last=last, lacks=lacks, beyond=is_beyond(before), at=is_at(named))
+    return text + "".join(map(_SIGNAL.format, script_checks.mariadb_domain_checks(restore)))
 
 
-def _is_at(position: Iterable[MariadbGtid]) -> str:
-    return " AND ".join(f"FIND_IN_SET('{gtid}', @@gtid_slave_pos)" for gtid in position) or "TRUE"
-
-
-def _forced_switch_checks(metadata: Mapping[str, Json]) -> Iterator[str]:
-    for switch in abandoned_gtids(metadata):
-        assert isinstance(switch, list)
-        missing, then = (MariadbState.parse(str(text)) for text in switch)
-        for last in missing.position().values():
-            had = _count_included(gtid for gtid in then if gtid.domain == last.domain)
-            yield _ABANDONED_CHECK.format(last=last, at=_is_at([last]), had=had)
-
-
-def _is_beyond(state: MariadbState) -> str:
-    """Return SQL that is true if the server's position has a GTID that `state` lacks. Each GTID has two dashes."""
-    return f"LENGTH(REGEXP_REPLACE(@@gtid_slave_pos, '[^-]', '')) / 2 > {_count_included(state)}"
-
-
-def _count_included(state: Iterable[MariadbGtid]) -> str:
-    """Return SQL that counts the GTIDs of the server's position that `state` includes."""
-    number = "CAST(NULLIF(REGEXP_SUBSTR(@@gtid_slave_pos, '(?<=^{0}-{1}-|,{0}-{1}-)[0-9]+'), '') AS UNSIGNED)"
-    return "0" + "".join(f"\n        + IFNULL({number.format(*gtid)} <= {gtid.sequence}, 0)" for gtid in state)
+def _wrap(text: str) -> str:
+    """Break a list into lines. Its items have no spaces."""
+    return "\n    ".join(textwrap.wrap(text, _WIDTH - 28, break_long_words=False, break_on_hyphens=False))

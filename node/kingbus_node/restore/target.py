@@ -130,10 +130,19 @@ class TargetResolver:
 
     def scan_start(self, timestamp: int) -> int:
         """Return an entry before which every transaction was committed by `timestamp`. Raises BucketError."""
-        self._first, self._last = 1, self._archive_end
-        with suppress(ObjectError, ColdObjectError):
-            if (near := self._lower_bound(timestamp)) is not None:
+        first: int | None = 1
+        while first is not None:
+            self._first, self._last, self._earliest = first, self._archive_end, _NEVER
+            try:
+                near = self._lower_bound(timestamp)
+            except ColdObjectError as cold:  # old objects are often cold, and the time is probably later
+                first = self._catalog.first_from(max(first, cold.first) + 1)
+                continue
+            except ObjectError:
+                break
+            if near is not None and (first == 1 or self._earliest <= timestamp):
                 return _first_start(near)
+            break
         return self._catalog.first_from(1) or 1
 
     def _search(self, target: RestoreTarget, first: int, last: int) -> StopPosition | None:
