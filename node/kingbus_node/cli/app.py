@@ -108,19 +108,30 @@ def node(path: Path) -> None:
     "--seconds",
     type=click.FloatRange(min=1),
     default=None,
-    help="How long to write rows.  [default: 12 with --check, else 60]",
+    help="How long to write rows.  [default: 60; 12 with --check; 4 with --failover or --restore]",
 )
 @click.option(
     "--failover", is_flag=True, help="Also kill the source, and exit with 0 only if no acknowledged commit is lost."
 )
-def demo(check: bool, flavor: str, seconds: float | None, failover: bool) -> None:
+@click.option(
+    "--restore",
+    "recover",
+    is_flag=True,
+    help="Instead, undo a DELETE from the archive, and exit with 0 only if the restored data is equal.",
+)
+def demo(check: bool, flavor: str, seconds: float | None, failover: bool, recover: bool) -> None:
     """Run a real source, three nodes and a replica on this machine, under a write load.
 
     The demo kills the leader once, with SIGKILL. All files are in a temporary directory, which is deleted at the end.
     """
+    if failover and recover:
+        raise click.UsageError("give only one of --failover and --restore")
     with needs_node_extra():
         from kingbus_node.demo import failover as lost_source
+        from kingbus_node.demo import recovery
         from kingbus_node.demo.leader_loss import run
+    if recover:
+        sys.exit(recovery.run(flavor="mariadb" if flavor == "mariadb" else "mysql", seconds=seconds))
     if failover:
         sys.exit(lost_source.run(flavor="mariadb" if flavor == "mariadb" else "mysql", seconds=seconds))
     sys.exit(run(flavor="mariadb" if flavor == "mariadb" else "mysql", check=check, seconds=seconds))

@@ -57,6 +57,18 @@ def test_demo_ends_with_equal_tables_and_exit_code_0(flavor: Flavor, tmp_path: P
     assert_nothing_is_left(tmp_path)
 
 
+@pytest.mark.parametrize("flavor", list(Flavor))
+@pytest.mark.long(but="mariadb")
+def test_restore_demo_undoes_a_delete_with_three_commands(flavor: Flavor, tmp_path: Path) -> None:
+    with start(flavor, tmp_path, "--restore", "--seconds", "1") as demo:
+        output, _ = demo.communicate(timeout=240)
+    assert demo.returncode == 0, output
+    commands = re.findall(r"^\$ kingbus (.*?) --", output, re.MULTILINE)
+    assert commands == ["backup create", "binlogs search", "restore"]
+    assert "The new server has the data from just before the DELETE." in output
+    assert_nothing_is_left(tmp_path)
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.long(but="15")
 def test_an_interrupted_demo_leaves_nothing_behind(number: signal.Signals, tmp_path: Path) -> None:

@@ -1,0 +1,138 @@
+"""``kingbus demo --restore``: deletes all orders by mistake, and recovers them with three commands.
+
+1. A source starts, with one node that archives to a directory. ``kingbus backup create`` stores a backup.
+2. A workload writes to the source. Then a DELETE without a WHERE clause empties a table, and another order arrives.
+3. ``kingbus binlogs search`` finds the DELETE, and ``kingbus restore --into`` brings an empty server to just before it.
+4. All tables and the GTIDs of that server are compared with those that the source had before the DELETE.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import signal
+import subprocess
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Literal
+
+from rich.console import Console
+from rich.text import Text
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments
+from kingbus_node.demo.leader_loss import run_scenario
+from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import demo_release, ensure
+from kingbus_node.demo.servers.replication import executed_gtids
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.demo.workload.writer import Workload
+
+__all__ = ["run"]
+
+_TIMEOUT = 120.0
+_WRITE_SECONDS = 4.0
+_TABLE = "shop.orders"
+_GTID = re.compile(r"(?<=\s)(?:[-0-9a-f]{36}:\d+|\d+-\d+-\d+)(?=\s)")
+
+
+def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
+    """Run the demo; return 0 only if the restored data is equal. The workload writes for `seconds`."""
+    console = Console(highlight=False)
+    wanted, writes = Flavor(flavor), seconds or _WRITE_SECONDS
+    found = run_scenario(console, lambda directory, cleanup: _Demo(console, wanted, directory, cleanup).run(writes))
+    if isinstance(found, int):
+        return found
+    for difference in found:
+        console.print(Text(f"DIFFERENT  {difference}", style="bold red"), soft_wrap=True)
+    if found:
+        return 1
+    console.print(Text("The new server has the data from just before the DELETE.", style="bold green"))
+    return 0
+
+
+class _Demo:
+    def __init__(self, console: Console, flavor: Flavor, directory: Path, cleanup: ExitStack) -> None:
+        self._started = time.monotonic()
+        self._console = console
+        with console.status("getting the database server (the first download takes a few minutes)"):
+            binaries = ensure(demo_release(flavor, self._report), self._report)
+        (directory / "archive").mkdir()
+        archive = {"url": f"file://{directory}/archive", "interval": "200ms"}
+        self._dba = Dba(directory / "dba", binaries, archive)
+        with console.status("starting a source, an empty server and a Kingbus node"):
+            self._source = cleanup.enter_context(Server(binaries, directory / "source", server_id=1))
+            self._new = cleanup.enter_context(Server(binaries, directory / "new", server_id=2))
+            self._workload = Workload(self._source)
+            self._workload.prepare()
+            cleanup.callback(self._workload.stop)
+            self._node = NodeProcess(
+                self._source, directory / "node", settings={"raft": {"listen": None}, "archive": archive}
+            )
+            cleanup.enter_context(self._node)
+        self._wait_archived()
+        self._report(f"a node archives the binlogs of {binaries.flavor.value} {binaries.version}")
+
+    def run(self, seconds: float) -> list[str]:
+        """Run the recovery, and return one sentence per difference between the new server and the source's past."""
+        source, new, workload = self._source, self._new, self._workload
+        self._type(backup_arguments(source))
+        self._report(f"writing to the source for {seconds:g} s")
+        workload.start()
+        time.sleep(seconds)
+        workload.stop()
+        self._report(f"wrote {workload.rows} rows in {workload.transactions} transactions that the backup lacks")
+        tables, gtids = table_sums(source), executed_gtids(source)
+        source.sql(f"DELETE FROM {_TABLE}", f"INSERT INTO {_TABLE} (customer, total) VALUES (1, 1)")
+        self._report(f"the mistake: DELETE FROM {_TABLE} has removed {tables[_TABLE].rows} orders", "bold red")
+        self._wait_archived()
+        found = _GTID.findall(self._type(search_arguments(_TABLE, "--type", "delete", "--time", "2h")))
+        if len(found) != 1:
+            return [f"the search found {len(found)} transactions, but only one deleted orders"]
+        self._type(restore_arguments(new, "--before-gtid", found[0]))
+        restored = table_sums(new)
+        rows = sum(table.rows for table in restored.values())
+        self._report(f"compared {len(restored)} tables ({rows} rows) by checksum with the source before the DELETE")
+        names = sorted(tables.keys() | restored.keys())
+        differences = [f"the table {name}" for name in names if tables.get(name) != restored.get(name)]
+        if (reached := executed_gtids(new)) != gtids:
+            differences.append(f"the new server has the GTIDs {reached}, but the source had {gtids}")
+        return differences
+
+    def _report(self, text: str, style: str = "") -> None:
+        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}", style=style), soft_wrap=True)
+
+    def _wait_archived(self) -> None:
+        """Wait until the archive has everything that the source has written."""
+        node, gtids = self._node, executed_gtids(self._source)
+        wait_until(lambda: node.executed_gtids() == gtids, _TIMEOUT, "the node to catch up", found=node.log_tail)
+        now = time.time()
+
+        def is_archived() -> bool:
+            _, status = node.request("GET", "/v1/archive")
+            return isinstance(status, dict) and (status.get("recoverable") or 0) > now
+
+        wait_until(is_archived, _TIMEOUT, "the binlogs to be archived", found=node.log_tail)
+
+    def _type(self, arguments: list[str]) -> str:
+        """Run a command, show it with its output, and return that output. Raises NodeFailed if it fails."""
+        command = shlex.join(["kingbus", *arguments])
+        self._console.print(Text(f"\n$ {command}", style="bold cyan"), soft_wrap=True)
+        output = ""
+        with self._dba.start(arguments, subprocess.PIPE, subprocess.STDOUT) as process:
+            try:
+                for line in process.stdout or ():
+                    self._console.print(Text(line), end="", soft_wrap=True)
+                    output += line
+            except KeyboardInterrupt:
+                os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+                raise
+        self._console.print()
+        if process.returncode != 0:
+            raise NodeFailed(f"`{command}` exited with code {process.returncode}")
+        return output
