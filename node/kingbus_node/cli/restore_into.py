@@ -25,6 +25,8 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import ShutdownSignal
 
 _AGAIN: Final = "Run the same command again to continue"
+_UNKNOWN_LOGIN: Final = (ER.ACCESS_DENIED_ERROR, ER.HOST_NOT_PRIVILEGED, 1524, 1698)
+"""With ER_PLUGIN_IS_NOT_LOADED and ER_ACCESS_DENIED_NO_PASSWORD_ERROR: servers pick any plugin for an unknown user."""
 _MAX_ARCHIVE_WAIT: Final = 120.0
 _LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go to a terminal
 
@@ -100,7 +102,7 @@ def log_in(login: Login, server: Address) -> Session:
     try:
         return Session(login, server)
     except Refused as error:
-        if error.code not in (ER.ACCESS_DENIED_ERROR, ER.HOST_NOT_PRIVILEGED):
+        if error.code not in _UNKNOWN_LOGIN:
             raise
         raise ProvisionError(
             f"{error}. If a restore has already loaded a backup there, the server has the source's accounts: give "

@@ -68,7 +68,9 @@ class Channel:
     def point_at(self, source: Address, password: str) -> None:
         """Create the channel or change its source. It must be stopped, and keeps its temporary tables."""
         options: Options = {"HOST": source.host, "PORT": source.port, "USER": NAME, "PASSWORD": password}
-        options = {**options, "SSL": 1, "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
+        # Kingbus requires TLS 1.2, which MySQL 5.7 lacks if it was built with yaSSL.
+        tls = self._session.version >= (8,) or "TLSv1.2" in self._session.value("SELECT @@GLOBAL.tls_version")
+        options = {**options, "SSL": int(tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
         position = "MASTER_USE_GTID = slave_pos" if self._session.is_mariadb else f"{self._source}_AUTO_POSITION = 1"
         change = "CHANGE REPLICATION SOURCE" if self._source == "SOURCE" else "CHANGE MASTER"
         self._session.run(f"{change}{self._name} TO {assignments(self._source, options)}, {position}{self._for}")

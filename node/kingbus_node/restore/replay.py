@@ -93,8 +93,9 @@ class Replay:
         name, (code, error) = self._session.address, status.receiver_error
         patience = _RETRY_TIME if code else _CONNECT_TIMEOUT
         if status.connecting and idle > patience and not self._restore.readers():
+            cause = f"{error} (error {code})" if code else "no answer"
             raise ProvisionError(
-                f"{name} cannot connect to this command at {self._listener}: {error or 'no answer'}. Name an address "
+                f"{name} cannot connect to this command at {self._listener}: {cause}. Name an address "
                 "of this machine that it can reach with --listen",
                 Reason.REPLICATION,
             )

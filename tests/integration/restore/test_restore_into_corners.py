@@ -61,7 +61,8 @@ def test_replica_backup_with_other_accounts_and_a_prepared_transaction(pool: Poo
     assert [text(row[-1]) for row in server.sql("XA RECOVER")] == ["pay"]
 
     refused = history.cli(server, check=False)
-    assert (refused.returncode, "the source's accounts" in refused.stderr) == (1, True)
+    assert refused.returncode == 1
+    assert "the source's accounts" in refused.stderr
 
 
 def test_cold_copy_of_mariadb_with_two_domains(pool: Pool, tmp_path) -> None:
