@@ -12,7 +12,7 @@ from typing import Final
 import numpy as np
 
 from kingbus_node.binlog.constants import FIRST_POSITION
-from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
+from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, join_ranges
 from kingbus_node.store.cursor import Block
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, PurgedError, UnknownFileError
 from kingbus_node.store.reader import LogReader
@@ -21,7 +21,6 @@ from kingbus_node.util.errors import CommandRejected
 MAGIC: Final = b"\xfebin"  # the first bytes of every binlog file
 
 _CHUNK: Final = 1 << 20
-_MAX_SLICED: Final = 64  # up to this many packets, slicing is faster than a mask
 
 
 def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
@@ -67,12 +66,5 @@ def strip_framing(block: Block, end: int) -> bytes:
     packets, continuation = block.packets, block.continuation
     count = int(np.searchsorted(packets, end))
     packets, continuation = packets[:count], continuation[:count]
-    data = block.data[:end]
-    if count <= _MAX_SLICED:
-        starts = [0, *(packets + np.where(continuation, PACKET_HEADER, EVENT_AT)).tolist()]
-        return b"".join(data[a:b] for a, b in zip(starts, [*packets.tolist(), end], strict=True))
-    keep = np.ones(end, np.bool_)
-    for byte in range(PACKET_HEADER):
-        keep[packets + byte] = False
-    keep[packets[~continuation] + PACKET_HEADER] = False
-    return np.frombuffer(data, np.uint8)[keep].tobytes()
+    starts = np.append(0, packets + np.where(continuation, PACKET_HEADER, EVENT_AT))
+    return join_ranges(block.data, starts, np.append(packets, end))

@@ -32,7 +32,7 @@ _ANY_KIND: Final = (_UPDATE, _INSERT, _DELETE, _DDL)
 _CHANGE_NO_TABLE: Final = frozenset(
     ["BEGIN", "COMMIT", "ROLLBACK", "SAVEPOINT", "RELEASE", "XA", "GRANT", "REVOKE", "FLUSH", "INSTALL", "UNINSTALL"]
 )
-_MODIFIERS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "QUICK", "IGNORE")
+_MODIFIERS: Final = ("LOW_PRIORITY", "HIGH_PRIORITY", "DELAYED", "IGNORE")
 _TABLES: Final = ("TABLE", "TABLES", "VIEW", "SEQUENCE")
 _OTHER_OBJECTS: Final = (
     "USER", "ROLE", "PROCEDURE", "FUNCTION", "PACKAGE", "EVENT", "SERVER", "TABLESPACE", "LOGFILE", "INSTANCE",
@@ -219,7 +219,7 @@ class _Parser:
     def _joined_tables(self, *ends: str, expect_name: bool = True) -> list[TableName]:
         """Read table references up to one of the words `ends`, and return their tables, except those of subqueries."""
         tables = []
-        while self._token and self._token not in ends:
+        while self._token and (expect_name or self._token not in ends):
             if not expect_name:
                 expect_name = self._token in (",", "JOIN", "STRAIGHT_JOIN")
                 if self._skip_one() == "FOR":  # an index hint: FOR JOIN, FOR ORDER BY
@@ -232,9 +232,11 @@ class _Parser:
                     tables += self._joined_tables(")")
                     self._advance()
                 expect_name = False
-            elif not self._skip("{", "OJ", "LATERAL"):
+            elif self._skip("{"):  # ODBC's { OJ … }
+                self._advance()
+            else:
                 table, expect_name = self._name(), False
-                if self._token != "(":  # not a function such as JSON_TABLE
+                if self._token != "(":  # not JSON_TABLE(…) or LATERAL (…)
                     tables.append(table)
         return tables
 

@@ -285,9 +285,8 @@ def gtid_text(event: Buffer, checksum: bool) -> str | None:
     """Return the GTID of either flavour's GTID event as text, or None if it is anonymous."""
     if event[4] == EventType.MARIADB_GTID:
         return str(MariadbGtidEvent.parse(event, checksum).gtid)
-    gtid = Gtid.parse(event, checksum)
-    tag = f"{gtid.tag}:" if gtid.tag else ""
-    return f"{format_uuid(gtid.uuid)}:{tag}{gtid.number}" if gtid.number else None
+    uuid, number, tag = mysql_gtid(bytes(event), CHECKSUM_LENGTH * checksum)
+    return ":".join(filter(None, (format_uuid(uuid), tag, str(number)))) if number else None
 
 
 @dataclass(frozen=True, slots=True)

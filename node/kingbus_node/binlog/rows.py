@@ -42,7 +42,7 @@ _VERSION_2: Final = frozenset(
 )
 _COMPRESSED: Final = range(_E.WRITE_ROWS_COMPRESSED_V1, _E.DELETE_ROWS_COMPRESSED + 1)
 _PARTIAL: Final = int(_E.PARTIAL_UPDATE_ROWS)
-_MAX_CACHED: Final = 256  # layouts of one image; rows with NULLs at random would each add one
+_MAX_CACHED: Final = 128  # layouts of one image; rows with NULLs at random would each add one
 
 
 class Cell(NamedTuple):

@@ -41,6 +41,8 @@ EVENT_AT: Final = 5
 """The offset from a packet's header to its event: 3 bytes of length, 1 of sequence, 1 of status."""
 
 _U32 = Struct("<I")
+_FEW_RANGES: Final = 64  # up to this many, or from `_LONG_RANGE` bytes on average, slicing is faster than a mask
+_LONG_RANGE: Final = 256
 
 COMPLETE: Final = -1
 """The value of `Events.missing` when the block's last event is complete."""
@@ -132,6 +134,19 @@ def gather(buf: Buffer, at: Ints, dtype: np.dtype[np.void]) -> npt.NDArray[np.vo
         (len(buf) - dtype.itemsize + 1,), dtype=f"V{dtype.itemsize}", buffer=buf, strides=(1,)
     )
     return records[at].view(dtype)
+
+
+def join_ranges(buf: Buffer, starts: Ints, ends: Ints) -> bytes:
+    """Concatenate one or more ascending ranges of `buf`, such as the events between the headers of packets."""
+    if len(starts) <= _FEW_RANGES or ends[-1] - starts[0] >= _LONG_RANGE * len(starts):
+        view = memoryview(buf)
+        return b"".join([view[start:end] for start, end in zip(starts.tolist(), ends.tolist(), strict=True)])
+    lengths = np.empty(2 * len(starts) - 1, np.int64)
+    lengths[::2], lengths[1::2] = ends - starts, starts[1:] - ends[:-1]
+    inside = np.zeros(len(lengths), np.bool_)
+    inside[::2] = True
+    keep = np.repeat(inside, lengths)
+    return np.frombuffer(buf, np.uint8, len(keep), int(starts[0]))[keep].tobytes()
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,11 +11,12 @@ import sys
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from itertools import chain, repeat
-from typing import Final, NamedTuple
+from itertools import chain, groupby, pairwise
+from typing import Final, NamedTuple, cast
 
 from kingbus_node.binlog.constants import HEADER_LENGTH
 from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.scan import Ints
 
 if sys.version_info >= (3, 14):
     from compression import zstd
@@ -106,7 +107,11 @@ class EventBlock(NamedTuple):
     """Adjacent whole events. Event `i` is ``data[bounds[i]:bounds[i + 1]]``, and the first bound is 0."""
 
     data: bytes
-    bounds: list[int]
+    bounds: list[int] | Ints
+
+    def spans(self) -> Iterator[tuple[int, int]]:
+        """Return the start and end of each event."""
+        return pairwise(self.bounds if isinstance(self.bounds, list) else self.bounds.tolist())
 
 
 class LargeEvent(NamedTuple):
@@ -117,9 +122,19 @@ class LargeEvent(NamedTuple):
     reader: Reader
 
 
-def split_events(chunks: Iterable[bytes]) -> Iterator[EventBlock | LargeEvent]:
-    """Yield the events in `chunks`. Raises BinlogError for an impossible size, or if the last event is incomplete."""
-    source = Reader(chunks)
+def split_events(chunks: Iterable[bytes | EventBlock]) -> Iterator[EventBlock | LargeEvent]:
+    """Yield the events in `chunks`. Raises BinlogError for an impossible size, or if the last event is incomplete.
+
+    A caller that knows where the events are saves time by passing blocks.
+    """
+    for is_block, group in groupby(chunks, lambda chunk: isinstance(chunk, EventBlock)):
+        if is_block:
+            yield from cast("Iterator[EventBlock]", group)
+        else:
+            yield from _split(Reader(cast("Iterator[bytes]", group)))
+
+
+def _split(source: Reader) -> Iterator[EventBlock | LargeEvent]:
     rest = b""
     for chunk in source.rest():
         data = rest + chunk if rest else chunk
@@ -151,7 +166,7 @@ def _event_bounds(data: bytes) -> list[int]:
     # Each offset depends on the previous one, so this loop cannot be vectorised. It ends by reading past the data.
     unpack, at, bounds = _SIZE.unpack_from, 0, [0]
     with suppress(struct.error):
-        for _ in repeat(None):
+        while True:
             (size,) = unpack(data, at)
             if size < HEADER_LENGTH:
                 break

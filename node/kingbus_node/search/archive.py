@@ -21,8 +21,8 @@ from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.verify import ColdRun, describe_break, replay, walk_past_cold
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, Ints, gather
-from kingbus_node.binlog.stream import CHUNK
+from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, Ints, gather, join_ranges
+from kingbus_node.binlog.stream import CHUNK, MAX_BUFFERED, EventBlock
 from kingbus_node.restore.target import RestoreError, TargetResolver
 from kingbus_node.search.model import Gap, IncompleteError, Run
 from kingbus_node.store.entry import CONTINUATION, HEADER_SIZE, MAGIC, OFFSET_MASK, Flag, Kind, decode
@@ -40,7 +40,6 @@ _HEADER: Final = np.dtype(
 """The fields of `store.entry.Header` that are needed here."""
 _LENGTHS: Final = struct.Struct("<56xIII")
 _PACKET: Final = np.dtype([("packet", "<u4")])
-_MIN_SLICED: Final = 512  # from this average size of packets on, slicing is faster than a mask
 
 _T = TypeVar("_T")
 
@@ -50,7 +49,7 @@ class _Events(NamedTuple):
 
     file: str
     position: int
-    chunks: Iterator[bytes]
+    chunks: Iterator[bytes | EventBlock]
     is_open: bool  # the last entry leaves a transaction open
 
 
@@ -104,7 +103,7 @@ class ArchivedBinlogs:
                 return obj.first
         return index
 
-    def _run(self, part: _Events, parts: Iterator[_Events | _Cancel | Gap]) -> Iterator[bytes]:
+    def _run(self, part: _Events, parts: Iterator[_Events | _Cancel | Gap]) -> Iterator[bytes | EventBlock]:
         """Yield the events of `part`, and those of the following parts while a transaction is open."""
         while True:
             yield from part.chunks
@@ -118,16 +117,23 @@ class ArchivedBinlogs:
     def _parts(self, start: int) -> Iterator[_Events | _Cancel | Gap]:
         """Yield what the entries from `start` on hold, without the rest of a transaction that began unseen."""
         is_open = False
+        breaks: list[Gap] = []  # one that is recorded between the entries of a transaction must not end its run
         for found in _read_ahead(walk_past_cold(self._catalog, self._object_of(start))):
             try:
                 if isinstance(found, str | ColdRun):
                     raise ObjectError(str(found))
                 for part in _parts_of(*found, start=start, is_open=is_open):
-                    is_open = isinstance(part, _Events) and part.is_open
-                    yield part
+                    if isinstance(part, Gap):
+                        breaks.append(part)
+                    else:
+                        is_open = isinstance(part, _Events) and part.is_open
+                        yield part
+                    while breaks and not is_open:
+                        yield breaks.pop(0)
             except (ObjectError, InvalidEntryError) as error:
                 is_open = False
                 yield Gap(str(error))
+        yield from breaks
 
 
 def _read_ahead(items: Iterator[_T]) -> Iterator[_T]:
@@ -183,7 +189,7 @@ def _headers(obj: ObjectMetadata, data: bytes) -> tuple[Ints, npt.NDArray[np.voi
     raise ObjectError(f"the object that starts at entry {obj.first} does not hold the entries up to {obj.last}")
 
 
-def _events(data: bytes, offsets: Ints, headers: npt.NDArray[np.void]) -> Iterator[bytes]:
+def _events(data: bytes, offsets: Ints, headers: npt.NDArray[np.void]) -> Iterator[bytes | EventBlock]:
     """Yield the payloads of DATA entries without the packets' framing, in chunks."""
     counts = headers["packet_count"].astype(np.int64)
     tables = offsets + HEADER_SIZE + headers["meta_len"]
@@ -198,14 +204,8 @@ def _events(data: bytes, offsets: Ints, headers: npt.NDArray[np.void]) -> Iterat
         starts = packets + np.where(items < CONTINUATION, EVENT_AT, PACKET_HEADER)
         ends = np.append(packets[1:], 0)
         ends[after - 1] = payloads[entries] + headers["payload_len"][entries]
-        yield _join(data, starts, ends)
-
-
-def _join(data: bytes, starts: Ints, ends: Ints) -> bytes:
-    """Concatenate ascending ranges of `data`."""
-    if ends[-1] - starts[0] >= _MIN_SLICED * len(starts):
-        view = memoryview(data)
-        return b"".join([view[start:end] for start, end in zip(starts.tolist(), ends.tolist(), strict=True)])
-    lengths = np.diff(np.stack((starts, ends), axis=1).reshape(-1))
-    keep = np.repeat(np.arange(len(lengths)) % 2 == 0, lengths)
-    return np.frombuffer(data, np.uint8)[starts[0] : ends[-1]][keep].tobytes()
+        events = join_ranges(data, starts, ends)
+        if (ends - starts).max() <= MAX_BUFFERED and (items < CONTINUATION).all():  # each packet is a whole event
+            yield EventBlock(events, np.append(0, np.cumsum(ends - starts)))
+        else:
+            yield events

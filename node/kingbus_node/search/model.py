@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from kingbus_node.binlog.commit_time import CommitTime
+from kingbus_node.binlog.stream import EventBlock
 from kingbus_node.binlog.table_names import ChangeKind, TableName, TablePattern
 
 
@@ -16,7 +17,7 @@ class Run(NamedTuple):
 
     file: str
     position: int  # of the first event; the events' own positions correct a small error
-    chunks: Iterator[bytes]  # raises IncompleteError; must be read to its end before the next run
+    chunks: Iterator[bytes | EventBlock]  # raises IncompleteError; must be read to its end before the next run
 
 
 class Gap(NamedTuple):

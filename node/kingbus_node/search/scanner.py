@@ -10,7 +10,6 @@ import functools
 import re
 from collections.abc import Generator, Iterable, Iterator
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Final
 
 import numpy as np
@@ -89,7 +88,7 @@ class Scanner:
 
     def scan(self, run: Run) -> Iterator[Match | Gap | Note | CommitTime]:
         """Yield the matches of a run. In between, yield the times of the first and last transactions of each block."""
-        self._file, self._trailer, self._txn = run.file, None, None
+        self._start(run.file)
         position = run.position
         try:
             for item in split_events(run.chunks):
@@ -98,7 +97,7 @@ class Scanner:
                     size = item.size
                 else:
                     position = yield from self._scan_block(item, position)
-                    size = item.bounds[-1]
+                    size = int(item.bounds[-1])
                 position += size
                 self.scanned += size
             yield from self._finish()
@@ -107,6 +106,9 @@ class Scanner:
         except BinlogError as error:
             yield Gap(f"cannot decode {run.file} after position {position}: {error}")
         yield from self._take_results()
+
+    def _start(self, file: str) -> None:
+        self._file, self._trailer, self._txn = file, None, None
 
     def _scan_block(self, block: EventBlock, position: int) -> Generator[Match | Gap | Note | CommitTime, None, int]:
         """Scan a block that starts at about `position`, and return that position as the events have corrected it."""
@@ -135,8 +137,8 @@ class Scanner:
     def _interesting(self, block: EventBlock, trailer: int | None) -> Iterable[tuple[int, int]]:
         """Return the start and end of each event of a block that `_handle` must see, and of some GTID events."""
         if len(block.bounds) <= _FEW_EVENTS:
-            return pairwise(block.bounds)
-        bounds = np.array(block.bounds, np.int64)
+            return block.spans()
+        bounds = np.asarray(block.bounds, np.int64)
         starts, ends = bounds[:-1], bounds[1:]
         roles = self._roles[np.frombuffer(block.data, np.uint8)[starts + 4]]
         gtids = np.flatnonzero(roles == _GTID)

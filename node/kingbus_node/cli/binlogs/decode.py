@@ -5,7 +5,6 @@ from __future__ import annotations
 import datetime
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from itertools import pairwise
 from typing import Final
 
 import click
@@ -100,7 +99,7 @@ def _split(stream: Reader) -> Iterator[bytes]:
         if isinstance(item, LargeEvent):
             yield item.head if item.size > MAX_DECODED else item.reader.read(item.size)
         else:
-            yield from (item.data[start:end] for start, end in pairwise(item.bounds))
+            yield from (item.data[start:end] for start, end in item.spans())
 
 
 class _Decoder:

@@ -36,14 +36,13 @@ class TablePrinter:
             self._line(cells)
             for row in self._spool.rows(change.kept) if self._spool else ():
                 self._out.write(f"    {as_json(row)}\n")
-        self._out.flush()
 
     def _line(self, cells: tuple[str, ...]) -> None:
         self._widths = list(map(max, self._widths, map(len, cells)))
         self._out.write("  ".join(map(str.ljust, cells, self._widths)).rstrip() + "\n")
 
     def close(self) -> None:
-        """Do nothing: a table needs no end."""
+        self._out.flush()
 
 
 class JsonPrinter:
@@ -76,7 +75,6 @@ class JsonPrinter:
                     self._out.write(f"{',' * bool(number)}\n    {as_json(row)}")
                 self._out.write("\n  ]")
             self._out.write("}")
-        self._out.flush()
 
     def close(self) -> None:
         self._out.write("\n]\n" if self._count else "[]\n")

@@ -167,4 +167,5 @@ def _summary(searched: Search, criteria: Criteria, matches: int, *, oldest: bool
 
 
 def _tell(message: str) -> None:
+    sys.stdout.flush()  # keeps the order if both go to one file
     click.echo(printable(message), err=True)
