@@ -6,7 +6,9 @@ import base64
 import json
 import subprocess
 import time
+import uuid
 from dataclasses import dataclass
+from functools import partial
 
 import pymysql
 import pytest
@@ -20,6 +22,7 @@ from unit.cli.runner import kingbus
 from kingbus_node.binlog.collations import codec_of
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.waiting import wait_until
 
 RELEASES = [
     "mysql-8.4",
@@ -336,3 +339,18 @@ def test_closed_pipe_ends_quietly(searched):
             assert process.stdout.readline()
             process.stdout.close()
             assert process.stderr.read() == b""
+
+
+def test_imported_dump_is_a_gap(pool, tmp_path):
+    source = pool.server("mysql-8.4")
+    node = pool.node(source, {"archive": {"url": f"file://{tmp_path}", "interval": "100ms"}})
+    searched, imported = Searched(Chain(pool, Workload(source), node), "mysql-8.4"), f"{uuid.UUID(int=9)}:1-7"
+    searched.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (id INT)")
+    inputs = searched.inputs()
+    searched.sql(f"SET GLOBAL gtid_purged = '+{imported}'")
+    for each in inputs:
+        search = partial(kingbus, "binlogs", "search", "--time", "1h", *each)
+        wait_until(lambda search=search: search().exit_code == 1, 90, "the import to be noticed", interval=1)
+        result = search()
+        assert imported in result.stderr
+        assert "shop.t" in result.stdout
