@@ -204,6 +204,10 @@ bench-promotion: venv servers ## how long writes stop during a promotion (ARGS="
 bench-archive: venv servers ## restore speed, and what an archive costs (ARGS="restore")
 	PYTHONPATH=tests $(PY) -m bench.archive $(ARGS)
 
+.PHONY: bench-search
+bench-search: venv servers ## binlogs search, compared with mysqlbinlog -v | grep (ARGS="--megabytes 10000 --memory-only")
+	PYTHONPATH=tests $(PY) -m bench.search $(ARGS)
+
 .PHONY: bench-heartbeats
 bench-heartbeats: venv servers ## whether hundreds of readers delay Raft heartbeats (ARGS="--readers 500")
 	PYTHONPATH=tests $(PY) -m bench.heartbeats $(ARGS)
