@@ -60,17 +60,18 @@ class CommitTimes:
 
     def __init__(self, watermark: Watermark) -> None:
         self._watermark = watermark
-        self._seen = watermark.visible_index  # its commit time is unknown
-        self._at = 0
-        self._samples: deque[tuple[int, int]] = deque([(self._seen, 0)])
+        self._seen = watermark.visible_index
+        self._at = time.time_ns() // 1_000_000 + 1
+        # When these entries were committed is unknown, but it was by now, which is enough for any later target.
+        self._samples: deque[tuple[int, int]] = deque([(self._seen, 0), (self._seen, self._at)])
         self._lock = threading.Lock()
 
     def samples_between(self, first: int, last: int) -> list[tuple[int, int]]:
         """Return the (index, Unix milliseconds) samples for these entries, ascending. The time is 0 if unknown."""
         with self._lock:
             found = [sample for sample in self._samples if first <= sample[0]]
-        inside = [sample for sample in found if sample[0] < last]
-        following = found[len(inside) : len(inside) + 1]
+        inside = [sample for sample in found if sample[0] <= last]
+        following = [] if inside and inside[-1][0] == last else found[len(inside) : len(inside) + 1]
         return inside + [(last, at) for _, at in following]
 
     def discard(self, index: int) -> None:

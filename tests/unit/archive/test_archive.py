@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
@@ -309,3 +309,13 @@ def test_last_object_replaced_by_a_shorter_one_leaves_no_gap(tmp_path: Path) -> 
         pass
     assert [(one.first, one.last) for one in catalog_in(tmp_path / "bucket").all(1)] == [(1, 5), (6, 7)]
     log.close()
+
+
+def test_entries_from_before_the_uploader_started_get_a_latest_commit_time(tmp_path: Path) -> None:
+    log, _ = new_log(tmp_path, transactions=3)
+    with closing(log), closing(Watermark.open(log.directory)) as watermark:
+        last, before = watermark.visible_index, time.time() * 1000
+        times = CommitTimes(watermark)
+        unknown, (index, latest) = times.samples_between(1, last)
+        assert (unknown, index, latest >= before) == ((last, 0), last, True)
+        assert times.samples_between(1, last - 1) == [(last - 1, 0)]
