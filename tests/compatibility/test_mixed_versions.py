@@ -133,3 +133,13 @@ def paused(nodes: list[VersionedNode]) -> Iterator[None]:
             node.pause()
             stack.callback(node.resume)
         yield
+
+
+def test_old_nodes_keep_working_after_a_new_leader_records_an_import(mixed: MixedCluster) -> None:
+    old, new, imported = mixed.node(Version.OLD), mixed.node(Version.NEW), "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5"
+    mixed.make_leader(new)
+    for server in (mixed.replica, mixed.source):
+        server.sql(f"SET GLOBAL gtid_purged = '+{imported}'")
+    wait_until(lambda: f"{imported} in no binlog" in new.log_tail(), TIMEOUT, "the next poll", found=new.log_tail)
+    mixed.make_leader(old)
+    mixed.check_replication()

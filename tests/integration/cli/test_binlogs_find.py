@@ -60,7 +60,10 @@ def test_find_by_time_and_gtid_matches_source_positions(chain: Chain) -> None:
             writes = [f"INSERT INTO w.rows_ (id) VALUES ({key})"]
             if offset == 20:  # spans several log entries
                 writes += [f"INSERT INTO w.blobs VALUES ({10 * key + n}, REPEAT('x', 2000000))" for n in range(4)]
-            source.sql(f"SET TIMESTAMP = {at}", "BEGIN", *writes, "COMMIT")
+            committed = f"SET original_commit_timestamp = {at}000000" if source.flavor is Flavor.MYSQL else "DO 0"
+            if source.flavor is Flavor.MYSQL and offset == 1:  # only its statement has the outlier time
+                committed = f"SET original_commit_timestamp = {start_time + 100 * file - 80}000000"
+            source.sql(f"SET TIMESTAMP = {at}", committed, "BEGIN", *writes, "COMMIT")
         source.sql(f"SET TIMESTAMP = {start_time + 100 * file + 50}", "FLUSH BINARY LOGS")
     chain.wait_node()
     positions = transactions(chain.source.sql)
@@ -98,7 +101,7 @@ def test_find_by_time_and_gtid_matches_source_positions(chain: Chain) -> None:
     assert done.stdout.count("### INSERT INTO `w`.`rows_`") == 3
     found = json.loads(kingbus(chain.node, "binlogs", "find", "--gtid", timed[4], "-o", "json").stdout)
     name, position = positions[timed[4]]
-    assert found == {"file": name, "position": position, "gtid": timed[4], "time": start_time + 110}
+    assert found == {"file": name, "position": position, "gtid": timed[4], "time": start_time + 110, "microseconds": 0}
 
     def too_old() -> str:
         chain.node.command("POST", "/v1/binlogs/purge", {"to": source.binary_logs()[-1]})

@@ -347,7 +347,7 @@ def test_a_binlog_file_is_streamed() -> None:
     assert (wrong.status, missing.status) == (400, 404)
 
 
-@pytest.mark.parametrize("question", ["", "?time=soon", "?time=-1", "?time=1&gtid=0-1-1"])
+@pytest.mark.parametrize("question", ["", "?time=soon", "?time=-1", "?time=1&gtid=0-1-1", "?time=1&microseconds=.5"])
 def test_find_with_invalid_query_is_400(question: str) -> None:
     with serving(FakeNode()) as server:
         assert ask(server, f"/v1/binlogs/find{question}").status == 400
