@@ -64,6 +64,7 @@ def test_find_by_time_and_gtid_matches_source_positions(chain: Chain) -> None:
             if source.flavor is Flavor.MYSQL and offset == 1:  # only its statement has the outlier time
                 committed = f"SET original_commit_timestamp = {start_time + 100 * file - 80}000000"
             source.sql(f"SET TIMESTAMP = {at}", committed, "BEGIN", *writes, "COMMIT")
+            chain.wait_node()  # MariaDB's checkpoint has the real time, and must not end the entry of a future one
         source.sql(f"SET TIMESTAMP = {start_time + 100 * file + 50}", "FLUSH BINARY LOGS")
     chain.wait_node()
     positions = transactions(chain.source.sql)
