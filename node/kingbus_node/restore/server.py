@@ -35,7 +35,7 @@ from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import replication_user
 from kingbus_node.source.gtid_gaps import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
-from kingbus_node.store.entry import Entry, Json, Kind, Meta, encode, prepare
+from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, PurgedError, RetryLaterError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -222,11 +222,9 @@ class Restore:
         try:
             if rest is not None:
                 _append(log, rest)
-            known: dict[str, Json] = {
-                KEY_WRITERS: [*sorted(writer_uuids(state))],
-                **imports_at(target, log.state, state),
-            }
-            _append(log, Entry(Kind.STATE, meta=Meta(json=known)))
+            _append(log, Entry(Kind.STATE, meta=Meta(json={KEY_WRITERS: [*sorted(writer_uuids(state))]})))
+            if imported := imports_at(target, log.state, state):  # only now is `log.state` that at the target
+                _append(log, Entry(Kind.STATE, meta=Meta(json=imported)))
             self._choose_start(log)
         except BaseException:
             log.close()
