@@ -138,7 +138,7 @@ archives: venv servers ## make uploads to an S3 server fail, and kill leaders me
 	PYTHONPATH=tests $(PY) -m stress.archive_uploads $(ARGS)
 
 .PHONY: restores
-restores: venv servers ## restore to 50 random times and GTIDs, and compare with the source (ARGS="--flavor mariadb")
+restores: venv servers ## restore to 50 random times and GTIDs, with kills, and compare with the source (ARGS="--flavor mariadb")
 	PYTHONPATH=tests $(PY) -m stress.restores $(ARGS)
 
 # The duration of `make differential` and `make hostile`.
@@ -201,7 +201,7 @@ bench-promotion: venv servers ## how long writes stop during a promotion (ARGS="
 	PYTHONPATH=tests $(PY) -m bench.promotion $(ARGS)
 
 .PHONY: bench-archive
-bench-archive: venv servers ## restore speed, and what an archive costs (ARGS="restore")
+bench-archive: venv servers ## backups, restores, and what an archive costs (ARGS="backup restore memory --gigabytes 1")
 	PYTHONPATH=tests $(PY) -m bench.archive $(ARGS)
 
 .PHONY: bench-search

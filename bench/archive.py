@@ -1,28 +1,29 @@
-"""``make bench-archive``: the cost of archiving, compared with the same work without it, and the speed of a restore.
+"""``make bench-archive``: the cost of archiving, compared with the same work without it, and of backups and restores.
 
-Uses a real MySQL and a real S3 server. Arguments select measurements, for example ``restore crowd``.
+Uses a real MySQL and a real S3 server. Arguments select measurements, for example ``restore crowd``, or
+``memory --gigabytes 10``.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
-import shlex
 import shutil
 import statistics
-import subprocess
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import partial
 from unittest import mock
 
+from bench import recovery
 from bench.failover import Failover, usage
 from bench.figures import settle
 from bench.promotion import commits
 from support.servers import semi_sync
-from support.servers.archives import TINY_STORAGE, archive_status, restoring, wait_archived, wait_purged_locally
+from support.servers.archives import TINY_STORAGE, archive_status, wait_archived, wait_purged_locally
 from support.servers.chain import SOURCE, Chain
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report, progress_printer, temporary_pool
@@ -38,7 +39,6 @@ from kingbus_node.archive import uploader
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.demo.nodes.node_process import Settings
-from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.managed import accounts
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
@@ -58,16 +58,7 @@ _MINUTE = 60
 def _filled(pool: Pool, transactions: int, rows: int) -> Server:
     """Start a source and write `transactions` to it, each with `rows` rows of about 200 bytes."""
     source = pool.server(_MYSQL)
-    values = ", ".join(["(UUID(), RAND() * 1e6, CONCAT(HEX(RANDOM_BYTES(24)), REPEAT(' as usual', 12)))"] * rows)
-    source.sql(
-        "CREATE DATABASE shop",
-        "CREATE TABLE shop.t (id INT PRIMARY KEY AUTO_INCREMENT, who CHAR(36), cents INT, note VARCHAR(200))",
-        "CREATE PROCEDURE shop.fill(n INT) BEGIN WHILE n > 0 DO "
-        f"INSERT INTO shop.t (who, cents, note) VALUES {values}; SET n = n - 1; END WHILE; END",
-    )
-    with ThreadPoolExecutor(_CLIENTS) as clients:
-        list(clients.map(source.sql, [f"CALL shop.fill({transactions // _CLIENTS})"] * _CLIENTS))
-    source.sql("FLUSH BINARY LOGS")
+    recovery.write_transactions(source, transactions, rows)
     return source
 
 
@@ -78,33 +69,6 @@ def _settings(store: ObjectStore, port: int = 0) -> Settings:
 def _print_medians(samples: dict[str, list[float]], log: Report) -> None:
     for name, values in sorted(samples.items()):
         log(f"{name}: median {statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})")
-
-
-def restore(pool: Pool, store: ObjectStore, log: Report) -> None:
-    """Time a restore from the bucket, including start-up, against ``mysqlbinlog | mysql`` from local files."""
-    source = _filled(pool, 20_000, 3)
-    node = pool.node(source, _settings(store))
-    Chain(pool, Workload(source), node).wait_node()
-    wait_archived(node)
-    node.stop()
-    tool = source.binaries.binlog
-    files = shlex.join([str(tool), *(str(source.data / name) for name in source.binary_logs())])
-    for name, syncs in (("default", 1), ("relaxed", 0)):
-        options = {"sync-binlog": syncs, "innodb-flush-log-at-trx-commit": syncs}
-        ours, theirs = pool.server(_MYSQL, options), pool.server(_MYSQL, options)
-        started = time.monotonic()
-        with restoring(node, pool.directory / "restore.log") as port:
-            replicate(ours, Upstream(port))
-            wait_caught_up(source, ours, 900)
-            took = time.monotonic() - started
-        started = time.monotonic()
-        client = f"{tool.with_name('mysql')} --no-defaults --ssl-mode=DISABLED -h127.0.0.1 -P{theirs.port} -uroot"
-        subprocess.run(["sh", "-c", f"{files} | {client}"], check=True)
-        piped = time.monotonic() - started
-        assert differences(source, ours) == differences(source, theirs) == []
-        log(f"restore, {name} durability: {took:.1f} s, mysqlbinlog | mysql {piped:.1f} s: {piped / took:.1f} x")
-        ours.kill()
-        theirs.kill()
 
 
 def ingest(pool: Pool, store: ObjectStore, log: Report) -> None:
@@ -262,13 +226,19 @@ def files(pool: Pool, _store: ObjectStore, report: Report) -> None:
 
 
 def main() -> None:
-    known: dict[str, Callable[[Pool, ObjectStore, Report], None]]
-    known = {item.__name__: item for item in (restore, ingest, requests, cluster, crowd, files)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("what", nargs="*", help=", ".join(known))
+    parser.add_argument("what", nargs="*", help="backup, restore, memory, ingest, requests, cluster, crowd, files")
+    parser.add_argument("--gigabytes", type=float, default=1, help="the size of the input for backup and memory")
+    parser.add_argument("--transactions", type=int, default=20_000, help="the number that restore replays")
     args, log = parser.parse_args(), progress_printer()
+    known: dict[str, Callable[[Pool, ObjectStore, Report], None]] = {
+        "backup": partial(recovery.backup, gigabytes=args.gigabytes),
+        "restore": partial(recovery.restore, transactions=args.transactions),
+        "memory": partial(recovery.memory, gigabytes=args.gigabytes),
+        **{item.__name__: item for item in (ingest, requests, cluster, crowd, files)},
+    }
     with temporary_pool("store") as outer:
-        store = ObjectStore(outer.directory)
+        store = ObjectStore(outer.directory, volume_megabytes=4000)
         try:
             store.start()
             for name in args.what or known:
