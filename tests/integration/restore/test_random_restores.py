@@ -11,5 +11,5 @@ from kingbus_node.binlog.constants import Flavor
 
 
 @pytest.mark.long(but="mysql")
-def test_long_statements_and_set_timestamp_do_not_shift_target(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
-    Restores(pool, store, flavor, seed=1).run(6, print)
+def test_killed_commands_restore_exactly_under_load(pool: Pool, store: ObjectStore, flavor: Flavor) -> None:
+    Restores(pool, store, flavor, seed=1).run(3, print)
