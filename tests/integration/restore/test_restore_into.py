@@ -203,6 +203,7 @@ def test_filters_and_settings_are_lifted_and_put_back(accident: Accident, pool: 
     assert (channel["Replicate_Wild_Ignore_Table"], channel["Replicate_Ignore_Table"]) == ("mysql.%", "shop.log")
 
 
+@pytest.mark.long(but="mariadb-10.11")
 def test_server_that_was_loaded_by_hand_is_replayed_from_its_gtids(accident: Accident) -> None:
     server = accident.loaded_server()
     assert reason(accident.restore, server, backup=accident.second) is Reason.NOT_EMPTY

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
 
 import pytest
-from support.servers.archives import last_gtid
+from support.servers.archives import last_gtid, verify_archive
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import RELEASES, ArchivedSource, reason
 
@@ -114,3 +115,24 @@ def test_empty_server_needs_a_backup_and_a_skipped_drop_protects_its_table(pool:
     assert reason(history.restore, server, backup="none", skip=[drop]) is Reason.REPLICATION
     history.restore(server, backup="none", skip=[drop, last_gtid(source)])
     assert server.sql("SELECT * FROM app.t") == [(1,)]
+
+
+def test_target_is_awaited_and_a_backup_from_before_an_import_is_refused(pool: Pool) -> None:
+    history = ArchivedSource(pool, "mysql-8.4")
+    source, server = history.source, pool.server("mysql-8.4")
+    source.sql("CREATE DATABASE app", "CREATE TABLE app.t (id INT PRIMARY KEY)")
+    history.back_up()
+    history.archive()
+    history.config.write_text(history.config.read_text().replace("100ms", "60s"))  # how long the command waits
+    command = history.command(server, "--until-gtid", last_gtid(source, 1), "--dry-run")
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=history.environment) as waiting:
+        assert any("not archived yet" in line for line in waiting.stderr)
+        source.sql("INSERT INTO app.t VALUES (1)")
+        assert waiting.wait(120) == 0
+
+    imported = "3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5"
+    source.sql("SET sql_log_bin = 0", "INSERT INTO app.t VALUES (2)", f"SET GLOBAL gtid_purged = '+{imported}'")
+    source.sql("INSERT INTO app.t VALUES (3)")
+    wait_until(lambda: imported in verify_archive(history.node).stdout, 90, "the import to be archived", interval=2)
+    assert reason(history.restore, server) is Reason.BACKUP
+    assert reason(history.restore, server, backup="none") is Reason.POSITION
