@@ -64,7 +64,7 @@ class _Summary(NamedTuple):
 class _Found(NamedTuple):
     """A transaction that a search has looked at."""
 
-    index: int  # the entry in which it starts
+    entry: int  # the index of the entry in which it starts
     position: BinlogPosition
     commit: CommitTime
 
@@ -228,7 +228,7 @@ def _find_time(reader: LogReader, when: float) -> BinlogPosition:
     found = _first_since(reader, files[at].start_index, second)
     near = found or _last_transaction(reader, begin)
     if near is not None and near.commit.is_exact:
-        found = _first_committed(reader, begin, near.index, round(when * SECOND))
+        found = _first_committed(reader, begin, near.entry, round(when * SECOND))
     if found is None:
         newest = f"the last event, in {files[-1].name}, is from {_utc(state.timestamp)}"
         raise _not_found(f"there is no transaction from {_utc(when)} or later: {newest}")
