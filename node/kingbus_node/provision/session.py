@@ -119,10 +119,10 @@ class Session:
         """
         # MySQL looks up a session's dynamic privileges by its account at each use. So they go into the tables just for
         # the flush, which leaves them only in the server's memory.
+        user, _, host = self.value("SELECT CURRENT_USER()").rpartition("@")
+        own = f"mysql.global_grants WHERE USER = {quote(user)} AND HOST = {quote(host)}"
         missing = set(self._dynamic_privileges)
         if missing:
-            user, _, host = self.value("SELECT CURRENT_USER()").rpartition("@")
-            own = f"mysql.global_grants WHERE USER = {quote(user)} AND HOST = {quote(host)}"
             missing -= {name for (name,) in self.connection.query(f"SELECT PRIV FROM {own}")}
         if not missing:
             self.run(FLUSH_PRIVILEGES)
