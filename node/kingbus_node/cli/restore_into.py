@@ -22,6 +22,7 @@ from kingbus_node.restore.server import NotArchivedError, Restore
 from kingbus_node.restore.target import RestoreTarget
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.allocator import free_large_buffers
 from kingbus_node.util.signals import ShutdownSignal
 
 _AGAIN: Final = "Run the same command again to continue"
@@ -123,6 +124,7 @@ def run(
     dry_run: bool,
 ) -> None:
     """Print the plan, and unless `dry_run`, carry it out."""
+    free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
     into = RestoreInto(restore, session, observer)
     plan = into.plan(request, dry_run=dry_run)
     if restore.end is None:
