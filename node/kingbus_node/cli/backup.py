@@ -99,10 +99,13 @@ def create(
         except ValueError as error:
             raise click.BadParameter(str(error), param_hint="--from") from error
         login, catalog = Login.read(defaults_file), _open_archive(path, name)
-        with waiting(f"Backing up {address}") as update:
+        title, warnings = f"Backing up {address}", list[str]()
+        with waiting(title) as update:
             made = create_backup(
-                catalog, login, address, command, lambda done: update(f"Backing up {address}: {size(done)}")
+                catalog, login, address, command, lambda done: update(f"{title}: {size(done)}"), warnings.append
             )
+    for warning in warnings:
+        click.echo(f"Warning: {printable(warning)}", err=True)
     message = (
         f"Created backup {made.id} of {address} in {seconds(made.finished - made.started)}: {size(made.bytes)}, "
         f"{size(made.stored_bytes)} in the archive, at {made.gtids_after or 'no transaction'}"

@@ -100,6 +100,21 @@ def has_prepared_xa(connection: SourceConnection) -> bool:
     return bool(connection.query("XA RECOVER /*!50705 CONVERT XID */"))  # MySQL would send binary ids as text
 
 
+def rounding_warning(connection: SourceConnection) -> str:
+    """Return a warning if the server has columns whose values a dump rounds, and otherwise ''. Raises SourceError."""
+    columns = connection.query(
+        "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS "
+        f"WHERE DATA_TYPE = 'float' AND NUMERIC_SCALE IS NULL AND TABLE_SCHEMA NOT IN ({_SYSTEM_SCHEMAS}) ORDER BY 1"
+    )
+    if not columns:
+        return ""
+    more = f" and {len(columns) - 1} more" if columns[1:] else ""
+    return (
+        f"A dump rounds FLOAT columns to six digits: {columns[0][0]}{more}. To keep every bit, use a physical tool "
+        "with `kingbus backup create --command`."
+    )
+
+
 def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:
     """Return values that change with anything that a transaction's snapshot does not cover: definitions, and tables
     outside InnoDB. Each key describes its change. Raises SourceError.

@@ -71,7 +71,7 @@ class Accident(ArchivedSource):
         source = self.source
         source.sql(
             "CREATE DATABASE shop",
-            "CREATE TABLE shop.orders (id SERIAL, note BLOB)",
+            "CREATE TABLE shop.orders (id SERIAL, note BLOB, weight FLOAT)",
             "CREATE TABLE shop.log (id INT)",
             "CREATE PROCEDURE shop.p() BEGIN /* kept */ SELECT ';'; END",
             "CREATE USER leaver@localhost",
@@ -147,6 +147,7 @@ def test_empty_server_is_restored_to_just_before_the_mistake(accident: Accident)
 
     done = accident.cli(server, "--before-gtid", accident.drop)
     assert accident.gtids_before in done.stdout.splitlines()[-1]
+    assert "shop.orders.weight" in done.stdout + done.stderr  # a column that the dump has rounded
     assert contents(server) == accident.before
     assert caught_up(server, accident.gtids_before)
     assert (settings(server), channels(server)) == (before | {"event_scheduler": "OFF"}, [])
