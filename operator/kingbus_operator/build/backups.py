@@ -125,7 +125,7 @@ def _additions(inputs: Inputs) -> Json:
     template = given.model_dump(by_alias=True, exclude_none=True)
     pod = template.get("spec", {})
     node: Json = next((item for item in pod.get("containers", []) if item.get("name") == CONTAINER), {})
-    container = {key: node[key] for key in ("env", "envFrom") if key in node}
+    container: Json = {key: node[key] for key in ("env", "envFrom") if key in node}
     volumes = {volume.get("name") for volume in pod.get("volumes", [])}
     if isinstance(mounts := node.get("volumeMounts"), list):  # a job has none of the node's own volumes
         container["volumeMounts"] = [mount for mount in mounts if mount.get("name") in volumes]
