@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 import re
 import subprocess
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -110,13 +111,25 @@ def events(lines: list[str]) -> list[str]:
     return [line for line in lines if re.match(r"#\d{6} ", line) and "Binlog checkpoint" not in line]
 
 
+@pytest.fixture(scope="module")
+def halfway(chains: Chains) -> Callable[[str], str]:
+    """Return a function that writes a release's history once, and gives the GTIDs in the middle of it."""
+
+    @functools.cache
+    def write(release: str) -> str:
+        chain = chains(release)
+        chain.workload.everything()
+        half = executed_gtids(chain.source)
+        chain.workload.everything()
+        return half
+
+    return write
+
+
 @pytest.mark.parametrize(("release", "what"), CASES)
-def test_tool_output_matches_source(release: str, what: str, chains: Chains, works: Works, limits: Limit) -> None:
+def test_tool_output_matches_source(release: str, what: str, chains, halfway, works: Works, limits: Limit) -> None:
     """If the tool fails against the source, it may fail in the same way against the node."""
-    chain = chains(release)
-    chain.workload.everything()
-    half = executed_gtids(chain.source)
-    chain.workload.everything()
+    chain, half = chains(release), halfway(release)
     theirs, ours = printed_by_both(chain, what, half)
     if len(theirs) == 1 and len(ours) > 1:
         # Against its own server, mariadb-binlog 11.8 mistakes a GTID start in the middle of a file for missing data.
