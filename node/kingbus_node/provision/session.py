@@ -145,6 +145,17 @@ class Session:
         """Return the GTIDs in a MariaDB server's own binlog. MySQL has them in its `position`."""
         return MariadbState.parse(self.value("SELECT @@GLOBAL.gtid_binlog_state") if self.is_mariadb else "")
 
+    def anonymous_binlog(self) -> str:
+        """Return a MySQL server's binlog with transactions that have no GTID, and follow all that have one; or ''."""
+        if self.is_mariadb or self.value("SELECT @@GLOBAL.log_bin") != "1":
+            return ""
+        # A change of gtid_mode starts a new file, so the event after a file's two header events stands for all.
+        for name, *_ in reversed(self.connection.query("SHOW BINARY LOGS")):
+            for event in self.connection.table(f"SHOW BINLOG EVENTS IN {quote(str(name))} LIMIT 2, 1"):
+                if event["Event_type"] not in ("Rotate", "Stop"):
+                    return str(name) if event["Event_type"] == "Anonymous_Gtid" else ""
+        return ""
+
     @property
     def reset_statement(self) -> str:
         return "RESET BINARY LOGS AND GTIDS" if not self.is_mariadb and self.version >= (8, 2) else "RESET MASTER"

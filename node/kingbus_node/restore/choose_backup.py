@@ -7,7 +7,8 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from kingbus_node.archive.backups import BackupKind, BackupStore, is_backup_id
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore, is_backup_id
+from kingbus_node.archive.format import KeysError, ObjectError
 from kingbus_node.archive.usable_backups import ListedBackup, covers, list_backups
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.provision.dump_file import DumpFile
@@ -77,8 +78,20 @@ def _stored(restore: Restore, session: Session, item: ListedBackup, skipped: Col
         raise ProvisionError(
             f"{name} is from version {backup.server_version}: use a server that is not older", Reason.BACKUP
         )
-    chunks = partial(BackupStore(restore.catalog.bucket, restore.catalog.keys).read, backup)
+    chunks = partial(_read, restore, backup)
     return Dump(backup.id, _start(restore, backup.at_most, name, skipped), backup.bytes, backup.started, chunks)
+
+
+def _read(restore: Restore, backup: Backup) -> Iterator[bytes]:
+    try:
+        yield from BackupStore(restore.catalog.bucket, restore.catalog.keys).read(backup)
+    except KeysError:
+        raise
+    except ObjectError as error:  # only reading finds this, so the next run would choose the same backup
+        raise ProvisionError(
+            f"{error}. Run this again with --backup and the id of an older one from `kingbus backup list`",
+            Reason.BACKUP,
+        ) from error
 
 
 def _start(restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str]) -> Start:

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
 
+from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
@@ -179,14 +180,17 @@ class Planner:
             # What it has replayed beyond the target is not its own, and shows in its position.
             replayed = {gtid.server for gtid in (*position, *_as_state(state.executed))}
             own = MariadbState(gtid for gtid in session.binlog_state() if gtid.server not in replayed)
-        if not own:
+        found = str(own)
+        if not own and position and (binlog := session.anonymous_binlog()):
+            found = f"they are in {binlog}, without GTIDs"  # as after a restore that has put gtid_mode back to OFF
+        if not found:
             return
         advice = session.reset_statement
         if isinstance(position, GtidSet) and isinstance(own, GtidSet):
             advice += f"; SET GLOBAL gtid_purged = '{position - own}'"
         raise ProvisionError(
-            f"{self._name} has transactions that the source did not have at the target: {own}. Use an empty server, "
-            f"or if they only set the server up or loaded the backup, run: {advice}",
+            f"{self._name} has transactions that the source did not have at the target: {found}. Use an empty "
+            f"server, or if they only set the server up or loaded the backup, run: {advice}",
             Reason.POSITION,
         )
 
@@ -200,13 +204,19 @@ class Planner:
                 "backup that it has. If that backup has none, add --backup none",
                 Reason.NOT_EMPTY,
             )
+        if beyond := gtids_beyond(self._restore.state, position):
+            raise ProvisionError(
+                f"{self._name} has {beyond}, which the source did not have at the target, and a replay cannot go "
+                "back. Use an empty server, or one with an older backup",
+                Reason.POSITION,
+            )
         start = find_replay_start(self._restore, position, self._name, skipped)
         recorded = set(journal.skipped if journal else ())
         for gtid in sorted(recorded.symmetric_difference(skipped) - (skipped_earlier(session) - recorded)):
             is_known = has_gtid(self._restore.state.executed or position, gtid)
             if is_known and has_passed(self._restore, start.position, gtid):
                 has = f"already has {gtid}, so it cannot be left out" if gtid in skipped else f"has left out {gtid}"
-                raise ProvisionError(f"{self._name} {has}. Start again with an older backup", Reason.SKIP)
+                raise ProvisionError(f"{self._name} {has}. Start again on an empty server", Reason.SKIP)
         self._refuse_event_runs()
         if journal is not None and journal.phase is Phase.REPLAYING and not journal.server_id:
             self._refuse_after_restart(journal, start)

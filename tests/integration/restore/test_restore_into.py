@@ -198,6 +198,10 @@ def test_filters_and_settings_are_lifted_and_put_back(accident: Accident, pool: 
     assert settings(server) == before | {"event_scheduler": "OFF"}
     server.sql("SET GLOBAL max_allowed_packet = 16777216")
     assert contents(server) == accident.before
+    assert accident.restore(server, accident.drop, dry_run=True).is_done
+    if not is_mariadb:  # gtid_mode is OFF again, so this write has no GTID
+        server.sql("SET GLOBAL super_read_only = OFF", "INSERT INTO shop.log VALUES (9)", "FLUSH BINARY LOGS")
+        assert reason(accident.restore, server) is Reason.POSITION
     change = "MASTER TO MASTER" if is_mariadb or server.binaries.release.is_mysql_5 else "REPLICATION SOURCE TO SOURCE"
     server.sql(f"CHANGE {change}_HOST = '127.0.0.1'")
     (channel,) = channels(server)
@@ -223,6 +227,21 @@ def test_dump_file_is_loaded_only_if_it_is_whole(accident: Accident, tmp_path) -
         assert reason(accident.restore, server, backup=str(file)) is Reason.BACKUP
     file.write_bytes(gzip.compress(whole, 1))
     accident.restore(server, backup=str(file))
+    assert contents(server) == accident.after
+
+
+@pytest.mark.long(but="mysql-8.4")
+def test_corrupt_backup_gives_way_to_an_older_one(accident: Accident) -> None:
+    server, (part,) = accident.empty_server(), accident.directory.glob(f"bucket/backup-parts/{accident.second}.*0")
+    whole = part.read_bytes()
+    part.write_bytes(whole[:-50] + bytes(50))
+    try:
+        with pytest.raises(ProvisionError, match="--backup") as caught:
+            accident.restore(server)
+    finally:
+        part.write_bytes(whole)
+    assert caught.value.reason is Reason.BACKUP
+    accident.restore(server, backup=accident.first)
     assert contents(server) == accident.after
 
 
