@@ -140,7 +140,8 @@ class Dump:
         # The position becomes a comment, for a person who loads the dump. The tool knows only that of the binlog.
         logged = has_binlog and connection.query("SELECT @@GLOBAL.gtid_binlog_pos")[0][0] == str(self.gtids)
         history = min(server.series, tool) >= (10, 11)  # of system-versioned tables
-        return [*_OPTIONS, *["--master-data=2", "--gtid"] * logged, *["--dump-history"] * history]
+        # Under the dump's LOCK TABLES, a table whose default is a sequence's next value cannot be loaded.
+        return [*_OPTIONS, "--skip-add-locks", *["--master-data=2", "--gtid"] * logged, *["--dump-history"] * history]
 
     def _check_head(self, head: bytes) -> None:
         """Check the GTIDs that the dump will set on a MySQL server."""
