@@ -9,6 +9,7 @@ from typing import Final
 from kingbus_node.failover.server.channel import quote
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.session import LOCK_WAIT_TIMEOUT, Session, variable_name
+from kingbus_node.source.connection import QueryError
 from kingbus_node.store.source_variables import SourceVariables
 
 Settings = dict[str, str]
@@ -16,6 +17,7 @@ Settings = dict[str, str]
 
 _GIB: Final = str(1 << 30)
 _WORKERS: Final = 4
+_ER_SLAVE_CONFIGURATION: Final = 1794
 _GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
 
 _EXACT: Final = {
@@ -128,7 +130,20 @@ def literal(name: str, value: str) -> str:
     return value if re.fullmatch(r"\d+(\.\d+)?", value, re.ASCII) else quote(value)
 
 
+def _can_replicate(session: Session) -> bool:
+    """Return False for MySQL 5.7 that was started without a server_id, as it is by default. SET GLOBAL is too late."""
+    if session.is_mariadb or session.version >= (8,):
+        return True
+    try:
+        session.value("SHOW RELAYLOG EVENTS LIMIT 0")
+    except QueryError as error:
+        return error.code != _ER_SLAVE_CONFIGURATION
+    return True
+
+
 def _fixed_problems(session: Session, variables: Settings, source: SourceVariables | None, at: int) -> Iterator[str]:
+    if not _can_replicate(session):
+        yield "was started without a server_id, or could not set up replication. Restart it with --server-id=1"
     skip_errors = variable_name(variables, "replica_skip_errors")
     if variables.get(skip_errors, "OFF") not in ("OFF", ""):
         yield f"has {skip_errors}={variables[skip_errors]}, which hides lost changes. Restart it without that option"

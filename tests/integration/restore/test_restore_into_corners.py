@@ -117,6 +117,44 @@ def test_empty_server_needs_a_backup_and_a_skipped_drop_protects_its_table(pool:
     assert server.sql("SELECT * FROM app.t") == [(1,)]
 
 
+@pytest.mark.long(but="mariadb-10.11")
+@pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
+def test_sequences_and_row_history_are_restored(pool: Pool, release: str) -> None:
+    history = ArchivedSource(pool, release, {"binlog-format": "MIXED"})
+    source, server = history.source, pool.server(release)
+    changes = ("INSERT INTO app.t (n) VALUES (1), (2), (3)", "UPDATE app.t SET n = n + 1")
+    source.sql(
+        "CREATE DATABASE app",
+        "CREATE SEQUENCE app.ids CACHE 2",
+        "CREATE TABLE app.t (id INT PRIMARY KEY DEFAULT (NEXT VALUE FOR app.ids), n INT) WITH SYSTEM VERSIONING",
+        *changes,
+    )
+    history.back_up()
+    source.sql(*changes)
+    history.archive()
+    history.restore(server)
+    rows = "SELECT id, n, row_start, row_end FROM app.t FOR SYSTEM_TIME ALL ORDER BY id, n"
+    assert server.sql(rows) == source.sql(rows)
+    assert server.value("SELECT NEXT VALUE FOR app.ids") > 6  # a replica may leave a gap
+
+
+@pytest.mark.long
+def test_mysql_5_7_without_a_server_id_is_refused_unchanged(pool: Pool) -> None:
+    history = ArchivedSource(pool, "mysql-5.7")
+    history.source.sql("CREATE DATABASE app")
+    history.back_up()
+    history.archive()
+    server = pool.server("mysql-5.7", {"server-id": 0})
+    server.sql("SET GLOBAL server_id = 9")
+    databases = server.sql("SHOW DATABASES")
+    assert reason(history.restore, server) is Reason.SETTINGS
+    assert server.sql("SHOW DATABASES") == databases
+    server.stop()
+    server.options["server-id"] = 9
+    history.restore(server.start())
+    assert server.sql("SHOW DATABASES LIKE 'app'")
+
+
 def test_target_is_awaited_and_a_backup_from_before_an_import_is_refused(pool: Pool) -> None:
     history = ArchivedSource(pool, "mysql-8.4")
     source, server = history.source, pool.server("mysql-8.4")
