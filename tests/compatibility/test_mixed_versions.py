@@ -15,9 +15,11 @@ from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
 from compatibility.versions import RELEASES, Version, VersionedNode
 from kingbus_node.admin.commands import AdminCommands
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cli.app import main
 from kingbus_node.cluster.forwarding import LeaderForwarder
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, connect
+from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 
@@ -142,4 +144,9 @@ def test_old_nodes_keep_working_after_a_new_leader_records_an_import(mixed: Mixe
         server.sql(f"SET GLOBAL gtid_purged = '+{imported}'")
     wait_until(lambda: f"{imported} in no binlog" in new.log_tail(), TIMEOUT, "the next poll", found=new.log_tail)
     mixed.make_leader(old)
-    mixed.check_replication()
+    mixed.write()
+    logged = GtidSet.parse(executed_gtids(mixed.source)) - GtidSet.parse(imported)
+    wait_until(
+        lambda: all(GtidSet.parse(node.executed_gtids()) == logged for node in mixed.nodes), TIMEOUT, "all nodes"
+    )
+    wait_caught_up(mixed.source, mixed.replica, TIMEOUT)
