@@ -18,7 +18,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.provision.dump import Dump
-from kingbus_node.provision.dump_source import DumpSource, inspect_dump_source, read_gtids, rounding_warning
+from kingbus_node.provision.dump_source import DumpSource, inexact_column_warnings, inspect_dump_source, read_gtids
 from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.tool_output import ToolOutput
@@ -49,8 +49,9 @@ def create_backup(
     end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
     with contextlib.closing(login.connect(address)) as connection:
         server = inspect_dump_source(connection)
-        if command is None and (warning := rounding_warning(connection)):
-            warn(warning)
+        if command is None:
+            for warning in inexact_column_warnings(connection):
+                warn(warning)
         gtids = read_gtids(connection, server.flavor)
         # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
         written = gtids if isinstance(gtids, GtidSet) else connection.query("SELECT @@gtid_binlog_state")[0][0]

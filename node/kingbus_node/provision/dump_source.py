@@ -28,6 +28,13 @@ _SYSTEM_SCHEMAS: Final = "'information_schema', 'performance_schema', 'sys', 'my
 _GRANT_TABLES: Final = (
     "'global_priv', 'user', 'db', 'tables_priv', 'columns_priv', 'procs_priv', 'proxies_priv', 'roles_mapping'"
 )
+_INEXACT_COLUMNS: Final = {
+    "DATA_TYPE = 'float' AND NUMERIC_SCALE IS NULL": "rounds FLOAT columns to six digits",
+    # Servers print definitions in utf8mb3, so a real question mark cannot be told from a lost character.
+    "DATA_TYPE IN ('enum', 'set') AND CHARACTER_SET_NAME = 'utf8mb4' AND COLUMN_TYPE LIKE '%?%'": (
+        "loses ENUM and SET values with four-byte characters such as emoji, which these columns may have"
+    ),
+}
 _NOT_COPIED_OR_TRANSACTIONAL: Final = frozenset({"InnoDB", "ROCKSDB", "BLACKHOLE", "FEDERATED", "MRG_MyISAM"})
 
 
@@ -100,19 +107,21 @@ def has_prepared_xa(connection: SourceConnection) -> bool:
     return bool(connection.query("XA RECOVER /*!50705 CONVERT XID */"))  # MySQL would send binary ids as text
 
 
-def rounding_warning(connection: SourceConnection) -> str:
-    """Return a warning if the server has columns whose values a dump rounds, and otherwise ''. Raises SourceError."""
-    columns = connection.query(
-        "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS "
-        f"WHERE DATA_TYPE = 'float' AND NUMERIC_SCALE IS NULL AND TABLE_SCHEMA NOT IN ({_SYSTEM_SCHEMAS}) ORDER BY 1"
-    )
-    if not columns:
-        return ""
-    more = f" and {len(columns) - 1} more" if columns[1:] else ""
-    return (
-        f"A dump rounds FLOAT columns to six digits: {columns[0][0]}{more}. To keep every bit, use a physical tool "
-        "with `kingbus backup create --command`."
-    )
+def inexact_column_warnings(connection: SourceConnection) -> list[str]:
+    """Return a warning for each kind of column that the server has and a dump changes. Raises SourceError."""
+    warnings = []
+    for condition, loss in _INEXACT_COLUMNS.items():
+        columns = connection.query(
+            "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS "
+            f"WHERE {condition} AND TABLE_SCHEMA NOT IN ({_SYSTEM_SCHEMAS}) ORDER BY 1"
+        )
+        if columns:
+            more = f" and {len(columns) - 1} more" if columns[1:] else ""
+            warnings.append(
+                f"A dump {loss}: {columns[0][0]}{more}. To keep every bit, use a physical tool with "
+                "`kingbus backup create --command`."
+            )
+    return warnings
 
 
 def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:

@@ -28,6 +28,7 @@ _ARGUMENTS: Final = (
     "--default-character-set=utf8mb4",
     "--max-allowed-packet=1073741824",
 )
+_NO_TABLESPACE: Final = ("ERROR 3510 ", "ERROR 1812 ")  # ER_TABLESPACE_MISSING_WITH_NAME, and 5.7's code
 _POLL_INTERVAL: Final = 0.2
 _ERROR_BYTES: Final = 1000
 
@@ -75,6 +76,8 @@ def load_dump(
             # The client may quote the statement before its error, and that may have a password's hash.
             lines = errors.read().decode(errors="replace").strip().splitlines() or [f"exit code {process.returncode}"]
             error = next((line for line in reversed(lines) if line.startswith("ERROR")), lines[-1])
+            if error.startswith(_NO_TABLESPACE):
+                error += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
             raise ProvisionError(
                 f"{client.path} could not load the backup into {session.address}: {error}", Reason.LOAD
             )

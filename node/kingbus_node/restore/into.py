@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.provision import channel
-from kingbus_node.provision.dump_source import rounding_warning
+from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.load import SET_BY_DUMPS, end_earlier_load, load_dump
 from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
@@ -72,8 +72,8 @@ class RestoreInto:
             self._replay(plan, record, listener, password)
             self._verify(plan)
             notes = [*restore_events(self._restore, self._session, record, self._tick), *self._notes(plan)]
-            if record.backup and (warning := rounding_warning(self._session.connection)):
-                notes.append(warning)
+            if record.backup:
+                notes += inexact_column_warnings(self._session.connection)
             journal.record_skipped(self._session, plan.skipped)
             self._change_back(record, finished=True)
         except BaseException:

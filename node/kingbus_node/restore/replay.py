@@ -22,6 +22,10 @@ _RETRY_TIME: Final = 2.0  # after a failed attempt to connect
 _STALL_TIMEOUT: Final = 120.0
 _SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave it out too"
 _ADVICE: Final = {
+    1032: (  # ER_KEY_NOT_FOUND
+        "If that table has no primary key, the dump may have changed a FLOAT or JSON value of the row. Use a backup "
+        "from after this transaction, or a physical one"
+    ),
     1146: "If that is a temporary table that was open during the backup, use an older backup",  # ER_NO_SUCH_TABLE
     1397: "If that XA transaction was prepared during the backup, use an older backup",  # ER_XAER_NOTA
 }

@@ -245,6 +245,22 @@ def test_corrupt_backup_gives_way_to_an_older_one(accident: Accident) -> None:
     assert contents(server) == accident.after
 
 
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["mysql-5.7", "mysql-8.4"])
+def test_general_tablespace_is_asked_for(pool: Pool, release: str) -> None:
+    history, server = ArchivedSource(pool, release), pool.server(release)
+    create = "CREATE TABLESPACE shared ADD DATAFILE 'shared.ibd'"
+    history.source.sql(create, "CREATE DATABASE shop", "CREATE TABLE shop.t (id INT) TABLESPACE shared")
+    history.back_up()
+    history.source.sql("INSERT INTO shop.t VALUES (1)")
+    history.archive()
+    with pytest.raises(ProvisionError, match="CREATE TABLESPACE"):
+        history.restore(server)
+    server.sql(create)
+    history.restore(server)
+    assert server.sql("SELECT id FROM shop.t") == [(1,)]
+
+
 def test_half_loaded_backup_is_loaded_again(accident: Accident) -> None:
     server = accident.empty_server()
     before = settings(server) | {"event_scheduler": "OFF"}
