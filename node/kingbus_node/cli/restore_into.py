@@ -25,7 +25,7 @@ from kingbus_node.util.addresses import Address
 from kingbus_node.util.allocator import free_large_buffers
 from kingbus_node.util.signals import ShutdownSignal
 
-_AGAIN: Final = "Run the same command again to continue"
+_AGAIN: Final = "Run the same command again to continue; once a backup is loaded, it needs the source's login"
 _UNKNOWN_LOGIN: Final = (ER.ACCESS_DENIED_ERROR, ER.HOST_NOT_PRIVILEGED, 1524, 1698)
 """With ER_PLUGIN_IS_NOT_LOADED and ER_ACCESS_DENIED_NO_PASSWORD_ERROR: servers pick any plugin for an unknown user."""
 _MAX_ARCHIVE_WAIT: Final = 120.0
