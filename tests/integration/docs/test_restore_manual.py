@@ -56,7 +56,8 @@ class Accident:
             text = text.replace(f"{host}:3306", f"127.0.0.1:{server.port}")
             text = text.replace(f"-h {host} ", f"-h 127.0.0.1 -P {server.port} ")
         if self.source.flavor is Flavor.MARIADB:
-            text = text.replace("--set-gtid-purged=ON", "--master-data --gtid").replace("--set-gtid-purged=OFF", "")
+            text = text.replace("--set-gtid-purged=ON", "--master-data --gtid --skip-add-locks --dump-history")
+            text = text.replace("--set-gtid-purged=OFF", "")
             text = text.replace("mysqldump ", "mariadb-dump ").replace("mysql -h", "mariadb -h")
         admin = f"http://127.0.0.1:{self.node.admin_port}"
         return self.shell.run(f"set -o pipefail; export HOME=$PWD KINGBUS_ADMIN={admin}\n{text}")
