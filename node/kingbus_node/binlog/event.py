@@ -40,6 +40,7 @@ _FORMAT = Struct("<H50sIB")
 _GTID = Struct("<B16sq")
 _LOGICAL = Struct("<BQQ")
 _MARIADB_GTID = Struct("<QIB")
+_START_ALTER: Final = 2  # in the extra flags of MariaDB's GTID event
 _QUERY = Struct("<IIBHH")
 _XID_DATA = Struct("<BIII")
 _U16 = Struct("<H")
@@ -310,13 +311,17 @@ class MariadbGtidEvent:
     gtid: MariadbGtid
     flags: MariadbGtidFlag
     commit_id: int | None  # shared by the transactions of one group commit on the source
+    starts_alter: bool  # the first of the two transactions of an ALTER under binlog_alter_two_phase
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> MariadbGtidEvent:
         header, body = _split_event(event, checksum, EventType.MARIADB_GTID)
         sequence, domain, flags = body.unpack(_MARIADB_GTID, "GTID")
         commit_id = body.integer(_U64, "commit id") if flags & MariadbGtidFlag.GROUP_COMMIT_ID else None
-        return cls(header, MariadbGtid(domain, header.server_id, sequence), MariadbGtidFlag(flags), commit_id)
+        is_xa = flags & (MariadbGtidFlag.PREPARED_XA | MariadbGtidFlag.COMPLETED_XA)  # its id would come next
+        extra = body.read(1, "extra flags")[0] if body.remaining and not is_xa else 0
+        gtid = MariadbGtid(domain, header.server_id, sequence)
+        return cls(header, gtid, MariadbGtidFlag(flags), commit_id, bool(extra & _START_ALTER))
 
     @property
     def standalone(self) -> bool:

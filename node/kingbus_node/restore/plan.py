@@ -23,7 +23,7 @@ from kingbus_node.restore.choose_backup import Dump, choose_dump
 from kingbus_node.restore.journal import Journal, Phase, skipped_earlier
 from kingbus_node.restore.schema_changes import schema_changes
 from kingbus_node.restore.server import Restore
-from kingbus_node.restore.start import Start, find_replay_start, has_gtid, has_passed, has_reached, state_before
+from kingbus_node.restore.start import Start, find_replay_start, has_gtid, has_passed, has_reached, locate
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
@@ -129,14 +129,18 @@ class Planner:
             raise ProvisionError(f"--skip-gtid {error}", Reason.SKIP) from error
         places = {}
         for gtid in sorted(gtids):
-            place = has_gtid(end, gtid) and (
-                ((0, 0),) if isinstance(end, GtidSet) else state_before(self._restore, gtid)
-            )
-            if not place:
+            found = locate(self._restore, gtid) if isinstance(end, MariadbState) else None
+            if not has_gtid(end, gtid) or (isinstance(end, MariadbState) and found is None):
                 raise ProvisionError(
                     f"cannot leave out {gtid}: the archive has no such transaction before the target", Reason.SKIP
                 )
-            places[gtid] = place[0]
+            if found is not None and found.starts_alter:
+                raise ProvisionError(
+                    f"{gtid} only starts a two-phase ALTER, which would run without it. Leave out the later "
+                    "transaction that `kingbus binlogs search` lists with the same statement instead",
+                    Reason.SKIP,
+                )
+            places[gtid] = (0, 0) if found is None else found.place
         return sorted(places, key=places.__getitem__)
 
     def _continued(self, skipped: list[str]) -> Start | None:

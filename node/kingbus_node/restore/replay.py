@@ -13,7 +13,7 @@ from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.plan import Plan
 from kingbus_node.restore.server import Restore
-from kingbus_node.restore.start import has_passed, has_reached, state_before
+from kingbus_node.restore.start import has_passed, has_reached, locate
 from kingbus_node.util.addresses import Address
 
 _POLL_INTERVAL: Final = 0.2
@@ -63,9 +63,9 @@ class Replay:
             session.run("SET sql_log_bin = 1", f"SET gtid_next = '{gtid}'", "BEGIN", "COMMIT")
             session.run("SET gtid_next = AUTOMATIC", "SET sql_log_bin = 0")
             return
-        found = state_before(self._restore, gtid)
+        found = locate(self._restore, gtid)
         assert found is not None
-        self._replicate(found[1], until=found[1])
+        self._replicate(found.before, until=found.before)
         # The channel is only stopped, so it keeps its temporary tables.
         position = MariadbState.parse(str(session.position()))
         position.update(*MariadbGtid.parse(gtid))

@@ -65,7 +65,7 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
 
 def event_gtid(event: bytes) -> str:
     """Return the GTID of a GTID event, whose file's header need not be known."""
-    return (event and gtid_text(event, _has_checksum(event))) or ""
+    return (event and gtid_text(event, has_checksum(event))) or ""
 
 
 def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
@@ -80,7 +80,7 @@ def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
         rows[long].tolist(), starts[long].tolist(), fields["schema"][long].tolist(), strict=True
     ):
         event = view.event(row)
-        checksum = view.is_whole(row) and _has_checksum(event)
+        checksum = view.is_whole(row) and has_checksum(event)
         if event[4] == EventType.QUERY:
             text = event[start : min(start + _HEAD, len(event) - CHECKSUM_LENGTH * checksum)]
         elif view.is_whole(row):
@@ -90,7 +90,7 @@ def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
         yield row, _decode(event[start - 1 - length : start - 1]), _decode(text)
 
 
-def _has_checksum(event: bytes) -> bool:
+def has_checksum(event: bytes) -> bool:
     return crc32(event[:-CHECKSUM_LENGTH]) == int.from_bytes(event[-CHECKSUM_LENGTH:], "little")
 
 

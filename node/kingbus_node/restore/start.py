@@ -9,12 +9,13 @@ import numpy as np
 
 from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.binlog.constants import EventType
+from kingbus_node.binlog.event import MariadbGtidEvent
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.restore.schema_changes import event_gtid
+from kingbus_node.restore.schema_changes import has_checksum
 from kingbus_node.restore.server import Restore
 from kingbus_node.serve.dump.mariadb_filter import Position
 from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
@@ -31,6 +32,15 @@ class Start:
 
     position: ExecutedSet
     file: FileInfo
+
+
+@dataclass(frozen=True, slots=True)
+class Located:
+    """A MariaDB transaction: its `place` in the order of the log, and the GTIDs `before` it."""
+
+    place: tuple[int, int]
+    before: MariadbState
+    starts_alter: bool
 
 
 def find_replay_start(restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str] = ()) -> Start:
@@ -63,14 +73,12 @@ def has_passed(restore: Restore, position: ExecutedSet, gtid: str) -> bool:
     newest = position.newest(wanted.domain)
     if newest is None or newest.server == wanted.server:
         return position.has(wanted)
-    before = state_before(restore, gtid)
-    return before is None or not before[1].has(newest)
+    found = locate(restore, gtid)
+    return found is None or not found.before.has(newest)
 
 
-def state_before(restore: Restore, gtid: str) -> tuple[tuple[int, int], MariadbState] | None:
-    """Return a MariaDB transaction's place in the order of the log, and the GTIDs before it. Return None if the log
-    has no such transaction. Raises StoreError.
-    """
+def locate(restore: Restore, gtid: str) -> Located | None:
+    """Find a MariaDB transaction. Return None if the log has no such transaction. Raises StoreError."""
     wanted = MariadbGtid.parse(gtid)
     with restore.open_reader() as reader:
         index = reader.first_entry_where(lambda executed: isinstance(executed, MariadbState) and executed.has(wanted))
@@ -82,11 +90,11 @@ def state_before(restore: Restore, gtid: str) -> tuple[tuple[int, int], MariadbS
     assert isinstance(state, MariadbState)
     events = Events.gather(entry.payload, entry.packets)
     for row in np.flatnonzero(events.type == EventType.MARIADB_GTID).tolist():
-        event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
-        found = MariadbGtid.parse(event_gtid(bytes(event)))
-        if found == wanted:
-            return (index, row), state
-        state.update(*found)
+        event = bytes(event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])])))
+        found = MariadbGtidEvent.parse(event, has_checksum(event))
+        if found.gtid == wanted:
+            return Located((index, row), state, found.starts_alter)
+        state.update(*found.gtid)
     return None
 
 

@@ -119,7 +119,7 @@ def test_empty_server_needs_a_backup_and_a_skipped_drop_protects_its_table(pool:
 
 @pytest.mark.long(but="mariadb-10.11")
 @pytest.mark.parametrize("release", ["mariadb-10.11", "mariadb-11.8"])
-def test_sequences_and_row_history_are_restored(pool: Pool, release: str) -> None:
+def test_sequences_row_history_and_a_skipped_two_phase_alter(pool: Pool, release: str) -> None:
     history = ArchivedSource(pool, release, {"binlog-format": "MIXED"})
     source, server = history.source, pool.server(release)
     changes = ("INSERT INTO app.t (n) VALUES (1), (2), (3)", "UPDATE app.t SET n = n + 1")
@@ -130,12 +130,16 @@ def test_sequences_and_row_history_are_restored(pool: Pool, release: str) -> Non
         *changes,
     )
     history.back_up()
-    source.sql(*changes)
+    source.sql(*changes, "CREATE TABLE app.kept (id INT, n INT)")
+    alter_start = last_gtid(source, 1)
+    source.sql("SET binlog_alter_two_phase = ON", "ALTER TABLE app.kept DROP n")
     history.archive()
-    history.restore(server)
+    assert reason(history.restore, server, skip=[alter_start]) is Reason.SKIP
+    history.restore(server, skip=[last_gtid(source)])
+    assert server.sql("SELECT n FROM app.kept") == []
     rows = "SELECT id, n, row_start, row_end FROM app.t FOR SYSTEM_TIME ALL ORDER BY id, n"
     assert server.sql(rows) == source.sql(rows)
-    assert server.value("SELECT NEXT VALUE FOR app.ids") > 6  # a replica may leave a gap
+    assert server.value("SELECT NEXT VALUE FOR app.ids") > 6  # it may be ahead, but must not repeat an id
 
 
 @pytest.mark.long
