@@ -25,7 +25,7 @@ def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     perl = (loader, "--library-path", loader.parent, root / "usr/bin/perl")
     return subprocess.run(
         (*perl, root / "usr/bin" / program, "--no-version-check", *arguments),
-        env={**os.environ, "PERL5LIB": modules},
+        env={**os.environ, "PERL5LIB": modules, "MARIADB_PLUGIN_DIR": str(loader.parent / "libmariadb3/plugin")},
         capture_output=True,
         text=True,
         timeout=300,
