@@ -74,12 +74,6 @@ def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None)
     return found
 
 
-def newest_backup_before(listed: Sequence[ListedBackup], target: LogState) -> Backup | None:
-    """Return the newest dump from which the log's state `target` can be reached. Use `covers` to test another one."""
-    dumps = (item for item in reversed(listed) if item.backup and item.backup.kind is BackupKind.DUMP)
-    return next((item.backup for item in dumps if covers(item, target)), None)
-
-
 def covers(listed: ListedBackup, target: LogState) -> bool:
     """Return whether a backup is usable, is not past the log's state `target`, and has unbroken binlogs up to it."""
     if listed.backup is None or listed.range is None:

@@ -22,7 +22,7 @@ from kingbus_node.archive.bucket import Bucket, BucketError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.ranges import end_state, restorable_ranges
-from kingbus_node.archive.usable_backups import list_backups, newest_backup_before
+from kingbus_node.archive.usable_backups import covers, list_backups
 from kingbus_node.archive.verify import Verification
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import executed_from_json
@@ -162,9 +162,9 @@ def test_gap_ends_what_a_backup_restores(make, flavor: Flavor) -> None:
     listed, target = list_backups(archive.catalog), end_state(archive.catalog)
     assert listed[1].restorable[1] == archive.source.commits[1][1] / 1e6
     assert listed[4].restorable[1] == archive.source.commits[5][1] / 1e6
-    for number, expected in ((1, ids[1]), (3, None), (5, ids[5])):
+    for number, expected in ((1, [ids[1]]), (3, []), (5, [ids[5]])):
         target.executed = executed_from_json(flavor, gtids_up_to(archive.source, number))
-        assert getattr(newest_backup_before(listed, target), "id", None) == expected
+        assert [item.id for item in listed if covers(item, target)][-1:] == expected
 
 
 @pytest.mark.parametrize("flavor", Flavor)
@@ -187,10 +187,10 @@ def test_backups_that_cannot_be_rolled_forward(make, flavor: Flavor) -> None:
 def test_backup_is_not_rolled_forward_over_a_reset_that_reuses_its_gtids(make, flavor: Flavor) -> None:
     archive = make(flavor, ["three", "store", "anew", "three", "store"])
     archive.add(2)
-    assert newest_backup_before(list_backups(archive.catalog), end_state(archive.catalog)) is None
+    assert not any(covers(item, end_state(archive.catalog)) for item in list_backups(archive.catalog))
     later = archive.add(2, history=2)
     archive.add(2)
-    assert newest_backup_before(list_backups(archive.catalog), end_state(archive.catalog)).id == later
+    assert [item.id for item in list_backups(archive.catalog) if covers(item, end_state(archive.catalog))] == [later]
 
 
 @settings(max_examples=20, deadline=None)
