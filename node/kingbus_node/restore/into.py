@@ -202,7 +202,9 @@ def _next_journal(plan: Plan) -> Journal:
     record = plan.journal or Journal(Phase.LOADED, start)
     changed = [*plan.settings, "server_id"]
     if plan.dump is not None:
-        record = replace(record, phase=Phase.LOADING, start=start, backup=plan.dump.name, events=None)
+        record = replace(
+            record, phase=Phase.LOADING, start=start, backup=plan.dump.name, events=None, replayed_events=[]
+        )
         changed += [name for name in SET_BY_DUMPS if name in variables]
     return replace(
         record,

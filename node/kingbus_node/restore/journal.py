@@ -45,6 +45,7 @@ class Journal:
     filters: dict[str, str] = field(default_factory=dict)  # likewise, the replication filters
     fragile: bool = False  # with its original settings and filters, the server would apply the log wrongly
     events: list[tuple[str, str, bool | None]] | None = None  # schema, name and whether enabled, before the replay
+    replayed_events: list[tuple[str, str]] = field(default_factory=list)  # those that it has created or altered
 
     @classmethod
     def read(cls, session: Session) -> Self | None:

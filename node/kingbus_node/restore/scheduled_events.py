@@ -39,20 +39,24 @@ def restore_events(restore: Restore, session: Session, journal: Journal, tick: C
     """Give each event the status that it had at the target. Yield a note for each exception."""
     connection = session.connection
     states = {(schema, name): state for schema, name, state in journal.events or ()}
-    replicated = list_events(connection, REPLICATED)
+    replicated = {(schema, name) for schema, name in journal.replayed_events}
+    replicated.update(map(_key, list_events(connection, REPLICATED)))
     if replicated:
-        states = _states_at_target(restore, journal, states, {*map(_key, replicated)}, tick)
+        # Setting an event's status erases the only sign that the replay touched it, which a later run needs.
+        journal.replayed_events = sorted(replicated)
+        session.run(journal.statement())
+        states = _states_at_target(restore, journal, states, replicated, tick)
     # The source's scheduler disables an event after its last run, and does not log that.
     last_run = "UNIX_TIMESTAMP(CONVERT_TZ(IFNULL(EXECUTE_AT, ENDS), TIME_ZONE, 'SYSTEM'))"
     expired = list_events(connection, f"{last_run} <= {restore.state.timestamp}")
     for event in list_events(connection, "STATUS <> 'ENABLED'"):
         state = states.get(_key(event))
-        if state is None and event in replicated:
+        if state is None and _key(event) in replicated:
             yield f"The status of the event {event.name} on the source is unknown, so it is left disabled."
         elif state and event in expired:
             yield f"The event {event.name} was due before the target, so it is left disabled."
             set_enabled(connection, event, enabled=False)
-        elif state or event in replicated:
+        elif state or _key(event) in replicated:
             set_enabled(connection, event, enabled=bool(state))
 
 
