@@ -137,9 +137,13 @@ class Bucket:
             if self._directory is not None:
                 yield from _files(self._directory / directory, prefix)
                 return
-            for page in obstore.list(self._store, f"{directory}/", chunk_size=PAGE):
-                for item in page:
-                    name = str(item["path"]).removeprefix(f"{directory}/")
+            last, count = "", PAGE
+            while count >= PAGE:  # SeaweedFS can end a listing after its first page, so ask for what follows
+                after, count = last, 0
+                pages = obstore.list(self._store, f"{directory}/", offset=after or None, chunk_size=PAGE)
+                for item in (item for page in pages for item in page if item["path"] > after):
+                    last, count = max(last, item["path"]), count + 1
+                    name = item["path"].removeprefix(f"{directory}/")
                     if name.startswith(prefix) and "/" not in name:
                         yield name, item["last_modified"].timestamp()
         except (BaseError, OSError) as error:

@@ -105,6 +105,7 @@ def test_listing_starts_after_its_offset(bucket, monkeypatch):
     ]
     assert bucket.list_indexes("missing", 0) == []
     assert [name for name, _ in bucket.names("a", "no")] == ["note"]
+    assert len([*bucket.names("a")]) == 8
     assert bucket.directories() == ["a", "ab"]
 
 

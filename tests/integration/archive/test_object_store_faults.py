@@ -36,7 +36,7 @@ from support.servers.raw import dump, file_command
 from support.servers.s3_proxy import Fault, S3Proxy
 from support.servers.workload import Workload
 
-from kingbus_node.archive.bucket import Bucket, BucketError
+from kingbus_node.archive.bucket import PAGE, Bucket, BucketError
 from kingbus_node.archive.format import object_name
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import ArchiveSettings
@@ -83,6 +83,14 @@ def wait_health(node: NodeProcess, words: str) -> None:
 @pytest.mark.timeout(900)
 def test_each_entry_is_archived_once_despite_upload_and_leader_faults(pool: Pool, store: ObjectStore) -> None:
     archive_uploads.run_leader_faults(pool, store, Flavor.MYSQL, 3, 18, lambda _: None)
+
+
+def test_listing_has_every_object_beyond_the_first_page(store: ObjectStore) -> None:
+    bucket = Bucket(ArchiveSettings.model_validate(store.settings(url="s3://binlogs/pages")))
+    names = [f"id.{number:08d}" for number in range(PAGE + 10)]
+    with ThreadPoolExecutor(4) as threads:
+        assert all(threads.map(lambda name: bucket.create(f"backup-parts/{name}", b"x"), names))
+    assert sorted(name for name, _ in bucket.names("backup-parts")) == names
 
 
 def test_store_without_conditional_writes_is_refused(store: ObjectStore, gate: S3Proxy) -> None:
