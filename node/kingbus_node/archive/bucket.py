@@ -137,15 +137,17 @@ class Bucket:
             if self._directory is not None:
                 yield from _files(self._directory / directory, prefix)
                 return
-            last, count = "", PAGE
-            while count >= PAGE:  # SeaweedFS can end a listing after its first page, so ask for what follows
-                after, count = last, 0
+            after = ""
+            while True:  # one request for each page: SeaweedFS's own continuation can end early, or repeat a page
                 pages = obstore.list(self._store, f"{directory}/", offset=after or None, chunk_size=PAGE)
-                for item in (item for page in pages for item in page if item["path"] > after):
-                    last, count = max(last, item["path"]), count + 1
+                found = [*islice((item for page in pages for item in page if item["path"] > after), PAGE)]
+                for item in found:
                     name = item["path"].removeprefix(f"{directory}/")
                     if name.startswith(prefix) and "/" not in name:
                         yield name, item["last_modified"].timestamp()
+                if len(found) < PAGE:
+                    return
+                after = found[-1]["path"]
         except (BaseError, OSError) as error:
             raise self._error("list", error) from error
 
