@@ -88,7 +88,8 @@ def secrets(api: ApiServer) -> Iterator[bytes]:
     for (kind, _, _), body in list(api.objects.items()):
         data = dig(body, "data")
         for key, value in data.items() if kind == "Secret" and isinstance(data, dict) else ():
-            if not key.endswith(".crt"):
+            # An empty list of users is no secret, and the log quotes the fake server's malformed response `[]`.
+            if not key.endswith(".crt") and base64.b64decode(value).strip() != b"[]":
                 yield from (base64.b64decode(value), value.encode())
 
 
