@@ -1,4 +1,4 @@
-"""What ``kingbus restore --into`` prints: its plan, its progress and its result. Needs the ``node`` extra."""
+"""Prints the plan, the progress and the result of ``kingbus restore --into``. Needs the ``node`` extra."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ FILTERS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class ChannelStatus:
-    """What SHOW REPLICA STATUS says. `received` and `applied` are a file and position in the source's log."""
+    """A row of SHOW REPLICA STATUS. `received` and `applied` are a file and position in the source's log."""
 
     receiving: bool  # the receiver runs
     connecting: bool  # it runs, but has no connection

@@ -168,7 +168,7 @@ class RestoreInto:
         beyond = gtids_beyond(state, position) or (session.is_mariadb and gtids_beyond(state, session.binlog_state()))
         if beyond or not has_reached(position, plan.end):
             raise ProvisionError(
-                f"{session.address} is not at the target: somebody else wrote {beyond or position} on it. Keep all "
+                f"{session.address} is not at the target: another client wrote {beyond or position} on it. Keep all "
                 "clients away, and restore into a new server",
                 Reason.POSITION,
             )

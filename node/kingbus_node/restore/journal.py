@@ -34,7 +34,7 @@ class Phase(StrEnum):
 
 @dataclass(slots=True)
 class Journal:
-    """What a restore has done to a server. Each change is recorded before it is made. The field names are stored."""
+    """A restore's changes to a server. Each change is recorded before it is made. The field names are stored."""
 
     phase: Phase
     start: str  # the GTIDs before the replay

@@ -42,7 +42,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a restore will do to a server."""
+    """The steps of a restore on one server."""
 
     start: Start
     end: ExecutedSet

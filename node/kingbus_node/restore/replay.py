@@ -113,7 +113,7 @@ class Replay:
             error = self._worker_error() or error
         parts = (
             f"replication on {self._session.address} stopped at {str(position) or 'the start'}: "
-            + (f"{error.rstrip('. ')} (error {code})" if code else "somebody else stopped it"),
+            + (f"{error.rstrip('. ')} (error {code})" if code else "another client stopped it"),
             self._restore.last_error,
             _SKIP_ADVICE if self._plan.skipped else _ADVICE.get(code),
         )

@@ -33,7 +33,7 @@ class IncompleteError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Criteria:
-    """What to search for. Times are Unix microseconds."""
+    """The conditions of a search. Times are Unix microseconds."""
 
     tables: Sequence[TablePattern] = ()  # none: all tables
     kinds: frozenset[ChangeKind] = frozenset(ChangeKind)
@@ -50,7 +50,7 @@ class Criteria:
 
 @dataclass(slots=True)
 class Change:
-    """What one transaction did to one table, of one kind."""
+    """One transaction's changes of one kind to one table."""
 
     table: TableName
     kind: ChangeKind
