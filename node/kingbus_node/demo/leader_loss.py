@@ -44,7 +44,7 @@ from kingbus_node.demo.view import Host, Snapshot, View
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.writer import Workload
 
-__all__ = ["run", "run_scenario"]
+__all__ = ["report_differences", "run", "run_scenario"]
 
 _CHECK_SECONDS = 12.0
 _WATCH_SECONDS = 60.0
@@ -65,13 +65,18 @@ def run(*, flavor: Literal["mysql", "mariadb"], check: bool, seconds: float | No
     found = run_scenario(
         console, lambda directory, cleanup: _Demo(console, Flavor(flavor), directory, seconds, cleanup).run()
     )
+    return report_differences(console, found, "The replica has the same data as the source.")
+
+
+def report_differences(console: Console, found: list[str] | int, if_equal: str) -> int:
+    """Print the result of `run_scenario` for a demo that compares data, and return the exit code."""
     if isinstance(found, int):
         return found
     for difference in found:
         console.print(Text(f"DIFFERENT  {difference}", style="bold red"), soft_wrap=True)
     if found:
         return 1
-    console.print(Text("The replica has the same data as the source.", style="bold green"))
+    console.print(Text(if_equal, style="bold green"))
     return 0
 
 

@@ -23,7 +23,7 @@ from rich.text import Text
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments
-from kingbus_node.demo.leader_loss import run_scenario
+from kingbus_node.demo.leader_loss import report_differences, run_scenario
 from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server
@@ -45,14 +45,7 @@ def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
     console = Console(highlight=False)
     wanted, writes = Flavor(flavor), seconds or _WRITE_SECONDS
     found = run_scenario(console, lambda directory, cleanup: _Demo(console, wanted, directory, cleanup).run(writes))
-    if isinstance(found, int):
-        return found
-    for difference in found:
-        console.print(Text(f"DIFFERENT  {difference}", style="bold red"), soft_wrap=True)
-    if found:
-        return 1
-    console.print(Text("The new server has the data from just before the DELETE.", style="bold green"))
-    return 0
+    return report_differences(console, found, "The new server has the data from just before the DELETE.")
 
 
 class _Demo:
