@@ -98,6 +98,7 @@ def restore(
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
     with needs_node_extra():
         from kingbus_node.cli import restore_into
+        from kingbus_node.cli.provision import Progress
         from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
         from kingbus_node.provision.errors import ProvisionError
         from kingbus_node.provision.login import Login
@@ -135,10 +136,10 @@ def restore(
                 return
             server, login = Address.parse(into, MYSQL_PORT), Login.read(defaults_file)
             request = Request(backup, skip_gtid, configured_servers(path))
-            observer = restore_into.Progress(stop_signal)
+            observer = Progress(stop_signal, again=restore_into.AGAIN)
             with (
                 closing(restore_into.await_target(find_target, target, config.archive.interval, observer)) as recovery,
-                closing(restore_into.log_in(login, server)) as session,
+                closing(restore_into.log_in(login, server, observer)) as session,
             ):
                 restore_into.run(
                     recovery, session, request, observer, config.serve, address, Path(temp), dry_run=dry_run

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -12,6 +11,7 @@ import click
 from pymysql.constants import ER
 
 from kingbus_node.cli import output
+from kingbus_node.cli.provision import Progress
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
@@ -23,47 +23,11 @@ from kingbus_node.restore.target import RestoreTarget
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.allocator import free_large_buffers
-from kingbus_node.util.signals import ShutdownSignal
 
-_AGAIN: Final = "Run the same command again to continue; once a backup is loaded, it needs the source's login"
+AGAIN: Final = "Run the same command again to continue; once a backup is loaded, it needs the source's login"
 _UNKNOWN_LOGIN: Final = (ER.ACCESS_DENIED_ERROR, ER.HOST_NOT_PRIVILEGED, 1524, 1698)
 """With ER_PLUGIN_IS_NOT_LOADED and ER_ACCESS_DENIED_NO_PASSWORD_ERROR: servers pick any plugin for an unknown user."""
 _MAX_ARCHIVE_WAIT: Final = 120.0
-_LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go to a terminal
-
-
-class Progress:
-    """Prints how far a step is and the time left, and turns Ctrl-C into an error."""
-
-    def __init__(self, stop_signal: ShutdownSignal) -> None:
-        self._signal = stop_signal
-        self._is_terminal = sys.stderr.isatty()
-        self._what = ""
-        self._first = (0.0, 0)  # when the step had first done something, and how much
-        self._printed = 0.0
-
-    def check_interrupt(self, seconds: float = 0.0) -> None:
-        if self._signal.wait(seconds):
-            raise ProvisionError(f"interrupted. {_AGAIN}", Reason.INTERRUPTED)
-
-    def progress(self, what: str, done: int, total: int) -> None:
-        self.check_interrupt()
-        now = time.monotonic()
-        if what != self._what:
-            self._what, self._first, self._printed = what, (now, 0), 0.0
-        if not self._first[1]:
-            self._first = (now, done)
-        if now - self._printed < (0.5 if self._is_terminal else _LOG_INTERVAL):
-            return
-        self._printed, (began, base) = now, self._first
-        line = f"{what}: {100 * done // max(total, 1)} % of {output.size(total)}"
-        if done > base:
-            line += f", {output.seconds((now - began) * (total - done) / (done - base))} left"
-        click.echo(f"\r{line}\x1b[K" if self._is_terminal else line, nl=not self._is_terminal, err=True)
-
-    def clear(self) -> None:
-        if self._is_terminal:
-            click.echo("\r\x1b[K", nl=False, err=True)
 
 
 def await_target(find: Callable[[], Restore], target: RestoreTarget, interval: float, observer: Progress) -> Restore:
@@ -99,9 +63,9 @@ def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
         restore.close()
 
 
-def log_in(login: Login, server: Address) -> Session:
+def log_in(login: Login, server: Address, observer: Progress) -> Session:
     try:
-        return Session(login, server)
+        return Session(login, server, observer)
     except Refused as error:
         if error.code not in _UNKNOWN_LOGIN:
             raise
@@ -125,7 +89,7 @@ def run(
 ) -> None:
     """Print the plan, and unless `dry_run`, carry it out."""
     free_large_buffers()  # several threads download parts of the backup, and then others the binlogs
-    into = RestoreInto(restore, session, observer)
+    into = RestoreInto(restore, session)
     plan = into.plan(request, dry_run=dry_run)
     if restore.end is None:
         click.echo(f"The archive ends at {restore.describe_end()}, and all of it is restored.")
@@ -137,7 +101,7 @@ def run(
     try:
         notes = into.run(plan, serve, listen, directory)
     except Disconnected as error:
-        raise ProvisionError(f"lost the connection to {session.address}: {error}. {_AGAIN}") from error
+        raise ProvisionError(f"lost the connection to {session.address}: {error}. {AGAIN}") from error
     finally:
         observer.clear()
     for note in notes:

@@ -11,6 +11,7 @@ class Reason(StrEnum):
     OTHER = auto()
     PRIVILEGES = auto()
     BUSY = auto()  # another command is working on the server
+    UNFINISHED = auto()  # another command has left the server half changed
     IN_USE = auto()  # it is a source, a replica or a candidate
     SETTINGS = auto()  # it has a setting that only a restart can change
     NOT_EMPTY = auto()

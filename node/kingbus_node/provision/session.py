@@ -1,18 +1,19 @@
-"""The DBA's session on a server that is being filled. Nothing that it does enters the server's binlog."""
+"""The DBA's session on a server. Nothing that it does enters the server's binlog, unless it sets sql_log_bin."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.failover.server.base import global_privileges, old_variable
+from kingbus_node.failover.server.base import Statements, global_privileges, old_variable
 from kingbus_node.failover.server.channel import quote, quote_name
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
+from kingbus_node.provision.observer import Observer
 from kingbus_node.source.checks import flavor_of, version_number
 from kingbus_node.source.connection import QUERY_TIMEOUT
 from kingbus_node.util.addresses import Address
@@ -32,11 +33,18 @@ _SHOWN_LENGTH: Final = 1024  # SHOW VARIABLES cuts longer values
 
 
 class Session:
-    """A connection with the DBA's account. Methods raise SourceError. Not thread-safe. Call `close` once."""
+    """A connection with the DBA's account. Methods raise SourceError. Not thread-safe. Call `close` once.
 
-    def __init__(self, login: Login, address: Address) -> None:
+    Every change goes through `run` or `statements`, which in a dry run only show it. Queries go through `value` or
+    `connection`, and are always sent.
+    """
+
+    def __init__(self, login: Login, address: Address, observer: Observer | None = None) -> None:
         """Log in. Also raises ProvisionError, for an account that could not see or change the whole server."""
         self.login, self.address = login, address
+        self.observer = observer or Observer()
+        self.statements: Statements = _Statements(self)
+        self._unshown = ["SET SESSION sql_mode = '', sql_log_bin = 0"]  # what the shown statements depend on
         self.connection = login.connect(address)
         self.flavor, version = flavor_of(self.connection.server_version)
         self.version = version_number(version)
@@ -52,13 +60,14 @@ class Session:
                 )
             self._dynamic_privileges = set() if self.is_mariadb else {name for name in granted if "_" in name}
             self.connection.enable_multi_statements()
-            self.run(
+            setup = (
                 "SET SESSION autocommit = 1, sql_mode = '', sql_safe_updates = 0, time_zone = 'SYSTEM'",
                 f"SET SESSION sql_select_limit = {2**64 - 1}, sql_big_selects = 1, sql_log_bin = 0",
                 f"SET SESSION lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = {_IDLE_TIMEOUT}",
                 f"SET SESSION {self.no_time_limit}",
                 "SET SESSION TRANSACTION READ WRITE",
             )
+            self.connection.run(setup)
             self.id = int(self.value("SELECT CONNECTION_ID()"))
         except BaseException:
             self.close()
@@ -76,10 +85,29 @@ class Session:
         """The assignment that lifts a session's limit on the duration of statements."""
         return "max_statement_time = 0" if self.is_mariadb else "max_execution_time = 0"
 
-    def run(self, *statements: str) -> None:
-        """Run the statements as one batch, which the server finishes even if this process is killed."""
-        if statements:
+    @property
+    def dry_run(self) -> bool:
+        return self.observer.dry_run
+
+    def run(self, *statements: str, timeout: float = QUERY_TIMEOUT) -> None:
+        """Run the statements as one batch, which the server finishes even if this process is killed. A dry run only
+        shows them. `timeout`: the seconds to wait for each.
+        """
+        if not statements:
+            return
+        if self.dry_run:
+            self.observer.show(self.address, [*self._unshown, *statements])
+            self._unshown = []
+            return
+        self.connection.set_timeout(timeout)
+        try:
             self.connection.run(statements)
+        finally:
+            self.connection.set_timeout(QUERY_TIMEOUT)
+
+    def secret(self, value: str, name: str = "password") -> str:
+        """Return a password or its hash for use in a statement; in a dry run, a placeholder."""
+        return f"<{name}>" if self.dry_run else value
 
     def value(self, query: str) -> str:
         """Return the first value of a query's result; '' for NULL, or if there is no row."""
@@ -89,8 +117,13 @@ class Session:
     def keep_alive(self) -> None:
         """Keep the connection and its lock, and notice a lost server. Call this often during other work."""
         if time.monotonic() - self._pinged > _PING_INTERVAL:
-            self.run("DO 0")
+            self.connection.run(["DO 0"])
             self._pinged = time.monotonic()
+
+    def tick(self, seconds: float = 0.0) -> None:
+        """Wait for `seconds`, let the user interrupt the command, and `keep_alive`. Raises ProvisionError."""
+        self.observer.check_interrupt(seconds)
+        self.keep_alive()
 
     def lock(self, seconds: int = 5) -> None:
         """Become the only Kingbus command that works on this server. Raises ProvisionError."""
@@ -174,6 +207,12 @@ class Session:
         names = (str(name) for (name,) in self.connection.query("SHOW DATABASES"))
         return [name for name in names if name not in _SYSTEM_SCHEMAS and not name.startswith("#mysql50#")]
 
+    def has_table(self, table: str) -> bool:
+        """Return whether a table exists. Its name is ``schema.table``, without quotes."""
+        schema, name = map(quote, table.split("."))
+        where = f"TABLE_SCHEMA = {schema} AND TABLE_NAME = {name}"
+        return bool(self.value(f"SELECT 1 FROM information_schema.TABLES WHERE {where}"))
+
     def is_empty(self) -> bool:
         """Return whether `databases` have no table, view, routine or event."""
         names = ", ".join(map(quote, self.databases()))
@@ -184,21 +223,31 @@ class Session:
 
     def drop_databases(self) -> None:
         """Drop all `databases`, after rolling back the prepared XA transactions that would block that."""
-        self.connection.set_timeout(_DROP_TIMEOUT)
-        try:
-            self.run(
-                *(f"XA ROLLBACK {xid}" for xid in self.prepared_xa()),
-                "SET SESSION foreign_key_checks = 0",
-                *(f"DROP DATABASE {quote_name(name)}" for name in self.databases()),
-            )
-        finally:
-            self.connection.set_timeout(QUERY_TIMEOUT)
+        self.run(
+            *(f"XA ROLLBACK {xid}" for xid in self.prepared_xa()),
+            "SET SESSION foreign_key_checks = 0",
+            *(f"DROP DATABASE {quote_name(name)}" for name in self.databases()),
+            timeout=_DROP_TIMEOUT,
+        )
 
     def prepared_xa(self) -> list[str]:
         """Return the ids of the prepared XA transactions, as XA COMMIT takes them."""
         if self.is_mariadb:
             return [str(row["data"]) for row in self.connection.table("XA RECOVER FORMAT = 'SQL'")]
         return [_xid(row) for row in self.connection.table("XA RECOVER CONVERT XID")]
+
+
+class _Statements:
+    """A session in the form that `failover.server` takes."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
+        return self._session.connection.table(sql)
+
+    def run(self, statements: Sequence[str]) -> None:
+        self._session.run(*statements)
 
 
 def variable_name(variables: Mapping[str, object], name: str) -> str:

@@ -1,6 +1,6 @@
 """Carries out the plan of ``restore --into``: loads the backup, replays the binlogs, and checks the result.
 
-Each step is first recorded in the server's `Journal`, so that the command can be killed at any point and run again.
+Each step is first recorded in the server's `RestoreJournal`, so that the command can be killed at any point and run again.
 """
 
 from __future__ import annotations
@@ -11,19 +11,18 @@ import secrets
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.provision import channel
+from kingbus_node.provision import channel, journal
 from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.load import SET_BY_DUMPS, end_earlier_load, load_dump
 from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
 from kingbus_node.provision.settings import set_statements
-from kingbus_node.restore import journal
-from kingbus_node.restore.journal import Journal, Phase
 from kingbus_node.restore.plan import Plan, Planner, Request
+from kingbus_node.restore.record import FORGET_SKIPPED, Phase, RestoreJournal, record_skipped, skipped_earlier
 from kingbus_node.restore.replay import Replay
 from kingbus_node.restore.scheduled_events import disable_events, read_events, restore_events
 from kingbus_node.restore.server import Restore, one_time_account, serve_options
@@ -35,29 +34,20 @@ _ANY: Final = ("0.0.0.0", "::")
 _LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
 
 
-class Observer(Protocol):
-    """The user's view of a restore. Both methods may raise ProvisionError to interrupt it."""
-
-    def progress(self, what: str, done: int, total: int) -> None:
-        """Report how many bytes of a step are done."""
-
-    def check_interrupt(self) -> None: ...
-
-
 class RestoreInto:
     """The restore of one server. Methods raise ProvisionError, SourceError, StoreError and OSError."""
 
-    def __init__(self, restore: Restore, session: Session, observer: Observer) -> None:
-        self._restore, self._session, self._observer = restore, session, observer
+    def __init__(self, restore: Restore, session: Session) -> None:
+        self._restore, self._session, self._observer = restore, session, session.observer
         self._channel = channel.Channel(session)
 
     def plan(self, request: Request, *, dry_run: bool) -> Plan:
         """Check the server and the archive. The only change is to stop what a killed restore has left running."""
         self._session.lock()
         if not dry_run:
-            end_earlier_load(self._session, self._tick)
+            end_earlier_load(self._session, self._session.tick)
             self._channel.stop()
-        return Planner(self._restore, self._session, request, self._tick).plan()
+        return Planner(self._restore, self._session, request, self._session.tick).plan()
 
     def run(self, plan: Plan, serve: ServeSettings, listen: Address | None, directory: Path) -> list[str]:
         """Take the server to the target, and return notes for the user."""
@@ -71,10 +61,10 @@ class RestoreInto:
                 self._load(plan, record)
             self._replay(plan, record, listener, password)
             self._verify(plan)
-            notes = [*restore_events(self._restore, self._session, record, self._tick), *self._notes(plan)]
+            notes = [*restore_events(self._restore, self._session, record, self._session.tick), *self._notes(plan)]
             if record.backup:
                 notes += inexact_column_warnings(self._session.connection)
-            journal.record_skipped(self._session, plan.skipped)
+            record_skipped(self._session, plan.skipped)
             self._change_back(record, finished=True)
         except BaseException:
             with contextlib.suppress(SourceError):  # the next run will do it
@@ -83,10 +73,6 @@ class RestoreInto:
                     self._change_back(record, finished=False)
             raise
         return notes
-
-    def _tick(self) -> None:
-        self._observer.check_interrupt()
-        self._session.keep_alive()
 
     def _listen(self, serve: ServeSettings, listen: Address | None, directory: Path) -> tuple[Address, str]:
         """Start serving the log. Return the address that the server is to connect to, and the password."""
@@ -101,7 +87,7 @@ class RestoreInto:
             supervisor = self._restore.serve(replace(options, host=local))  # the address is forwarded to this machine
         return Address(local if listen.host in _ANY else listen.host, supervisor.address[1]), account.password
 
-    def _change_settings(self, plan: Plan, record: Journal) -> None:
+    def _change_settings(self, plan: Plan, record: RestoreJournal) -> None:
         """Write the journal, and change the settings."""
         wanted = dict(plan.settings)
         # The journal must not have the new server_id before the server does: that would look like a restart.
@@ -117,7 +103,7 @@ class RestoreInto:
             *set_statements(plan.variables, wanted),
         )
 
-    def _load(self, plan: Plan, record: Journal) -> None:
+    def _load(self, plan: Plan, record: RestoreJournal) -> None:
         session, dump = self._session, plan.dump
         assert dump is not None
         assert plan.client is not None
@@ -129,14 +115,14 @@ class RestoreInto:
         self._channel.remove()
         session.reset_gtids()
         session.drop_databases()
-        session.run(journal.FORGET_SKIPPED)
+        session.run(FORGET_SKIPPED)
         load_dump(session, plan.client, dump.chunks(), dump.taken, tick)
         self._channel.remove_default()
         session.reset_gtids(plan.start.position)  # only now: until here, the server must not look like a whole copy
         record.phase = Phase.LOADED
         session.run(record.statement())
 
-    def _replay(self, plan: Plan, record: Journal, listener: Address, password: str) -> None:
+    def _replay(self, plan: Plan, record: RestoreJournal, listener: Address, password: str) -> None:
         session = self._session
         if record.events is None:
             record.events = read_events(session)
@@ -176,10 +162,10 @@ class RestoreInto:
     def _notes(self, plan: Plan) -> Iterator[str]:
         for xid in self._session.prepared_xa():
             yield f"The XA transaction {xid} was prepared at the target, and still is: run XA COMMIT or XA ROLLBACK."
-        for gtid in sorted(journal.skipped_earlier(self._session).union(plan.skipped)):
+        for gtid in sorted(skipped_earlier(self._session).union(plan.skipped)):
             yield f"The transaction {gtid} is left out."
 
-    def _change_back(self, record: Journal, *, finished: bool) -> None:
+    def _change_back(self, record: RestoreJournal, *, finished: bool) -> None:
         """Delete the channel and restore the settings. If `finished`, delete the journal too."""
         session = self._session
         self._channel.remove()
@@ -196,10 +182,10 @@ class RestoreInto:
         )
 
 
-def _next_journal(plan: Plan) -> Journal:
+def _next_journal(plan: Plan) -> RestoreJournal:
     """Return the journal with which this run begins."""
     start, variables = str(plan.start.position), plan.variables
-    record = plan.journal or Journal(Phase.LOADED, start)
+    record = plan.journal or RestoreJournal(Phase.LOADED, start)
     changed = [*plan.settings, "server_id"]
     if plan.dump is not None:
         record = replace(

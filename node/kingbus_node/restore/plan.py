@@ -14,13 +14,14 @@ from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.failover.server.events import list_events
 from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import find_client
 from kingbus_node.provision.login import ClientProgram
 from kingbus_node.provision.roles import refuse_if_in_use
 from kingbus_node.provision.session import Session
 from kingbus_node.provision.settings import Settings, check_fixed_settings, exact_settings, working_settings
 from kingbus_node.restore.choose_backup import Dump, choose_dump
-from kingbus_node.restore.journal import Journal, Phase, skipped_earlier
+from kingbus_node.restore.record import Phase, RestoreJournal, skipped_earlier
 from kingbus_node.restore.schema_changes import schema_changes
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.start import Start, find_replay_start, has_gtid, has_passed, has_reached, locate
@@ -49,10 +50,10 @@ class Plan:
     skipped: list[str]  # in MariaDB's case, in the order of the log
     dump: Dump | None  # to load after emptying the server
     client: ClientProgram | None  # loads it
-    journal: Journal | None  # of an unfinished restore
+    journal: RestoreJournal | None  # of an unfinished restore
     variables: Settings  # as they are now
     settings: Settings  # to change
-    fragile: bool  # see `Journal.fragile`
+    fragile: bool  # see `RestoreJournal.fragile`
     is_done: bool  # the server is at the target, and nothing is left to do
 
 
@@ -63,7 +64,7 @@ class Planner:
         self._restore, self._session, self._request, self._tick = restore, session, request, tick
         self._name = str(session.address)
         self._variables = session.variables()
-        self._journal = Journal.read(session)
+        self._journal = RestoreJournal.read(session, Command.RESTORE)
         if self._journal is not None and self._journal.server_id not in ("", self._variables["server_id"]):
             # It has restarted, and so has its own settings again.
             self._journal = replace(self._journal, server_id="", settings={}, filters={})
@@ -251,7 +252,7 @@ class Planner:
                 Reason.POSITION,
             )
 
-    def _refuse_after_restart(self, journal: Journal, start: Start) -> None:
+    def _refuse_after_restart(self, journal: RestoreJournal, start: Start) -> None:
         """Refuse a server whose restart during the replay may have changed its data."""
         problem = ""
         if journal.fragile and not self._session.is_mariadb:  # MariaDB discards its relay logs
@@ -263,7 +264,7 @@ class Planner:
                 f"{self._name} restarted during the replay, and {problem}. Start again from the backup", Reason.POSITION
             )
 
-    def _creates_temporary_tables(self, journal: Journal, start: Start) -> bool:
+    def _creates_temporary_tables(self, journal: RestoreJournal, start: Start) -> bool:
         began = find_replay_start(self._restore, type(start.position).parse(journal.start), self._name, journal.skipped)
         with self._restore.open_reader() as reader:
             changes = schema_changes(reader, began.file.start_index, self._tick)

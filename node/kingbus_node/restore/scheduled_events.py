@@ -9,7 +9,7 @@ from typing import Final
 from kingbus_node.failover.server.events import REPLICATED, Event, list_events, set_enabled
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.event_states import EventKey, event_states
-from kingbus_node.restore.journal import Journal
+from kingbus_node.restore.record import RestoreJournal
 from kingbus_node.restore.schema_changes import SchemaChange, schema_changes
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.start import find_replay_start, has_gtid
@@ -20,7 +20,7 @@ _LOOK_BACK: Final = 4 << 30
 
 
 def read_events(session: Session) -> list[tuple[str, str, bool | None]]:
-    """Return the server's events in the form of `Journal.events`."""
+    """Return the server's events in the form of `RestoreJournal.events`."""
     conditions = {True: "STATUS = 'ENABLED'", False: "STATUS = 'DISABLED'", None: REPLICATED}
     return [
         (*_key(event), state)
@@ -35,7 +35,9 @@ def disable_events(session: Session) -> None:
         set_enabled(session.connection, event, enabled=False)
 
 
-def restore_events(restore: Restore, session: Session, journal: Journal, tick: Callable[[], None]) -> Iterator[str]:
+def restore_events(
+    restore: Restore, session: Session, journal: RestoreJournal, tick: Callable[[], None]
+) -> Iterator[str]:
     """Give each event the status that it had at the target. Yield a note for each exception."""
     connection = session.connection
     states = {(schema, name): state for schema, name, state in journal.events or ()}
@@ -62,7 +64,7 @@ def restore_events(restore: Restore, session: Session, journal: Journal, tick: C
 
 def _states_at_target(
     restore: Restore,
-    journal: Journal,
+    journal: RestoreJournal,
     before: dict[EventKey, bool | None],
     replicated: set[EventKey],
     tick: Callable[[], None],

@@ -25,7 +25,7 @@ from kingbus_node.demo.waiting import wait_until
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.session import LOCK, Session
-from kingbus_node.restore import journal
+from kingbus_node.restore import into as restore_into
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
@@ -284,7 +284,9 @@ def test_half_loaded_backup_is_loaded_again(accident: Accident) -> None:
 
 def test_events_get_their_status_again_after_a_late_interruption(accident: Accident) -> None:
     server = accident.loaded_server()
-    with mock.patch.object(journal, "record_skipped", side_effect=ProvisionError("interrupted", Reason.INTERRUPTED)):
+    with mock.patch.object(
+        restore_into, "record_skipped", side_effect=ProvisionError("interrupted", Reason.INTERRUPTED)
+    ):
         assert reason(accident.restore, server, accident.drop) is Reason.INTERRUPTED
     accident.restore(server, accident.drop)
     assert contents(server) == accident.before

@@ -18,6 +18,7 @@ from kingbus_node.config.loader import load_archive_config
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
+from kingbus_node.provision.observer import Observer
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.into import RestoreInto
 from kingbus_node.restore.plan import Request
@@ -46,14 +47,12 @@ def reason(call, *arguments, **options) -> Reason:
     return caught.value.reason
 
 
-class Watcher:
+class Watcher(Observer):
     """An observer that passes each report of progress to a function, which may raise to interrupt the restore."""
 
     def __init__(self, on_progress: Callable[[str, int, int], None] | None = None) -> None:
+        super().__init__()
         self.progress = on_progress or (lambda *_: None)
-
-    def check_interrupt(self) -> None:
-        pass
 
 
 class ArchivedSource:
@@ -96,8 +95,10 @@ class ArchivedSource:
             tempfile.TemporaryDirectory(dir=self.directory) as temp,
             mock.patch.dict(os.environ, PATH=self.environment["PATH"]),
             closing(Restore(open_archive(config.archive), Path(temp) / "log", config.archive.cache, target)) as restore,
-            closing(Session(Login.read(self.login), Address("127.0.0.1", server.port))) as session,
+            closing(
+                Session(Login.read(self.login), Address("127.0.0.1", server.port), Watcher(on_progress))
+            ) as session,
         ):
-            into = RestoreInto(restore, session, Watcher(on_progress))
+            into = RestoreInto(restore, session)
             plan = into.plan(Request(**request), dry_run=dry_run)
             return plan if dry_run else into.run(plan, config.serve, listen, Path(temp))

@@ -1,0 +1,83 @@
+"""The record of a command's unfinished work. It is kept on the server itself, outside its binlog, so that the command
+can continue from any machine, and no other command builds on half of its work.
+
+The table is InnoDB, so `Journal.statement` can be part of the transaction whose commit it records.
+"""
+
+from __future__ import annotations
+
+import json
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from typing import Any, Final, Self
+
+from kingbus_node.failover.server.channel import quote
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.session import JOURNAL_SCHEMA, Session
+
+_TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
+
+CREATE: Final = (
+    f"CREATE DATABASE IF NOT EXISTS {JOURNAL_SCHEMA}",
+    f"CREATE TABLE IF NOT EXISTS {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB",
+)
+DROP: Final = f"DROP DATABASE IF EXISTS {JOURNAL_SCHEMA}"
+
+
+class Command(StrEnum):
+    """The commands that keep a journal. The values are stored."""
+
+    RESTORE = "restore --into"
+    ADD = "replicas add"
+    REWIND = "source rejoin --rewind"
+    REBUILD = "source rejoin --rebuild"
+
+
+@dataclass(slots=True, kw_only=True)
+class Journal:
+    """The base of each command's record, whose fields are stored as JSON: an enum is read back as its value. Record
+    each change before it is made.
+    """
+
+    command: Command = Command.RESTORE
+
+    @classmethod
+    def read(cls, session: Session, command: Command) -> Self | None:
+        """Return the server's record, if it has one. Raises SourceError, and ProvisionError for another command's."""
+        values = _read(session)
+        if values is None:
+            return None
+        if values["command"] is not command:
+            raise ProvisionError(
+                f"`kingbus {values['command']}` has not finished on {session.address}. Run that command again",
+                Reason.UNFINISHED,
+            )
+        try:
+            return cls(**values)
+        except (ValueError, TypeError) as error:
+            raise _unreadable(session) from error
+
+    def statement(self) -> str:
+        """Return the statement that saves this record, in place of any other."""
+        return f"REPLACE INTO {_TABLE} VALUES (1, {quote(json.dumps(asdict(self)))})"
+
+
+def unfinished_command(session: Session) -> Command | None:
+    """Return the command that has begun to change the server, and not finished. Raises SourceError, ProvisionError."""
+    values = _read(session)
+    return None if values is None else Command(values["command"])
+
+
+def _read(session: Session) -> dict[str, Any] | None:
+    text = session.has_table(_TABLE) and session.value(f"SELECT json FROM {_TABLE}")
+    if not text:
+        return None
+    try:
+        values = dict(json.loads(text))
+        return values | {"command": Command(values.get("command", Command.RESTORE))}
+    except (ValueError, TypeError) as error:
+        raise _unreadable(session) from error
+
+
+def _unreadable(session: Session) -> ProvisionError:
+    return ProvisionError(f"cannot read {_TABLE} on {session.address}. Use a new server", Reason.UNFINISHED)
