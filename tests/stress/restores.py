@@ -9,16 +9,12 @@ from __future__ import annotations
 
 import argparse
 import json
-import os
 import random
 import signal
-import subprocess
-import time
-from collections import Counter
-from contextlib import suppress
 from datetime import UTC, datetime
 from typing import NamedTuple
 
+from support.killed_commands import Commands
 from support.servers.archives import TINY_STORAGE, last_gtid, wait_gtids_archived
 from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
@@ -30,10 +26,8 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments
 from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import status
-from kingbus_node.demo.waiting import wait_until
 from stress.restore_history import MISTAKEN_TABLE, History, State, differences, read_state
 
-_TIMEOUT = 120
 _BACKUP_EVERY = 7
 _FEWEST_ROWS = 10
 _CHANGED_BY_RESTORE = ("gtid_", "event_scheduler")
@@ -53,65 +47,6 @@ class Point(NamedTuple):
     mistake: tuple[str, int] | None
 
 
-class Commands:
-    """Runs commands, and kills them at random moments first."""
-
-    def __init__(self, dba: Dba, rng: random.Random) -> None:
-        self._dba = dba
-        self._rng = rng
-        self._longest: dict[str, float] = {}
-        self.kills: Counter[str] = Counter()
-        """The signals that reached a running command, by command and signal."""
-        self.transcript = ""
-        """The output of all runs of the last command."""
-
-    def run(self, arguments: list[str]) -> str:
-        """Run a command until it has succeeded without a signal, and return its standard output."""
-        name, groups, transcript = arguments[0], [], ""
-        # The first run of each command is not killed: it shows how long one takes.
-        for kills_left in reversed(range(self._rng.choice((2, 2, 3)) if name in self._longest else 1)):
-            output, errors = (self._dba.directory / f"{stream}-{kills_left}" for stream in ("stdout", "stderr"))
-            with output.open("w") as stdout, errors.open("w") as stderr:
-                process, started = self._dba.start(arguments, stdout, stderr), time.monotonic()
-            groups.append(process.pid)
-            try:
-                sent = self._kill_later(process, name) if kills_left else ""
-                process.wait(_TIMEOUT)
-            except subprocess.TimeoutExpired:
-                sent = ""
-            finally:
-                if process.poll() is None:
-                    os.killpg(process.pid, signal.SIGKILL)
-            took = time.monotonic() - started
-            transcript += f"\n--- {sent or 'no signal'}, exit code {process.wait()} after {took:.2f} s\n"
-            transcript += errors.read_text() + output.read_text()
-            assert sent or process.returncode == 0, f"kingbus {' '.join(arguments)}{transcript}"
-            if not sent:
-                self._longest[name] = max(took, 0.9 * self._longest.get(name, 0))
-        self.transcript = transcript
-        wait_until(lambda: not any(map(_is_running, groups)), _TIMEOUT, f"the children of {name} to end")
-        return output.read_text()
-
-    def _kill_later(self, process: subprocess.Popen[str], name: str) -> str:
-        """Send a signal at a random moment of a usual run. Return its name, or '' if the command ended before."""
-        with suppress(subprocess.TimeoutExpired):
-            process.wait(self._longest[name] * self._rng.uniform(0.15, 1))  # the start is spent on imports
-            return ""
-        number = self._rng.choice((signal.SIGKILL, signal.SIGINT))
-        # Ctrl-C reaches the whole group. The OOM killer ends one process, whose children then run on.
-        (os.killpg if number is signal.SIGINT else os.kill)(process.pid, number)
-        self.kills[f"{name} {number.name}"] += 1
-        return number.name
-
-
-def _is_running(group: int) -> bool:
-    try:
-        os.killpg(group, 0)
-    except ProcessLookupError:
-        return False
-    return True
-
-
 class Restores:
     """A source with its history, and one server that is emptied for each restore."""
 
@@ -122,7 +57,7 @@ class Restores:
         self._source = pool.server(SOURCE[flavor])
         self._history = History(self._source, random.Random(self._rng.random()))
         dba = Dba(pool.directory / "dba", self._source.binaries, self._archive)
-        self._commands = Commands(dba, random.Random(self._rng.random()))
+        self._commands = Commands(dba, random.Random(self._rng.random()), kills=(1, 1, 2))
 
     def run(self, rounds: int, report: Report) -> None:
         """Run `rounds` restores. Raise AssertionError or Timeout at the first wrong one."""

@@ -1,8 +1,10 @@
-"""Runs the recovery commands as a DBA would: with a login, the archive's settings and the servers' client programs."""
+"""Runs commands as a DBA would: with a login, the archive's settings and the servers' client programs."""
 
 from __future__ import annotations
 
 import os
+import shlex
+import signal
 import subprocess
 import sys
 from collections.abc import Mapping, Sequence
@@ -10,11 +12,14 @@ from pathlib import Path
 from typing import IO
 
 import yaml
+from rich.console import Console
+from rich.text import Text
 
+from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 
-__all__ = ["Dba", "backup_arguments", "restore_arguments", "search_arguments"]
+__all__ = ["Dba", "backup_arguments", "rejoin_arguments", "restore_arguments", "search_arguments"]
 
 _CONFIG = ("--config", "kingbus.yaml")
 _LOGIN = ("--defaults-file", "my.cnf")
@@ -23,10 +28,11 @@ _LOGIN = ("--defaults-file", "my.cnf")
 class Dba:
     """A working directory with ``kingbus.yaml`` and ``my.cnf``, in which commands run."""
 
-    def __init__(self, directory: Path, binaries: ServerBinaries, archive: Mapping[str, object]) -> None:
-        """`archive` is the nodes' ``archive`` section."""
+    def __init__(self, directory: Path, binaries: ServerBinaries, archive: Mapping[str, object] | None = None) -> None:
+        """`archive` is the nodes' ``archive`` section, if they have one."""
         directory.mkdir(parents=True)
-        (directory / "kingbus.yaml").write_text(yaml.safe_dump({"archive": dict(archive)}))
+        if archive is not None:
+            (directory / "kingbus.yaml").write_text(yaml.safe_dump({"archive": dict(archive)}))
         (directory / "my.cnf").touch(mode=0o600)
         (directory / "my.cnf").write_text("[client]\nuser = root\n")
         self.directory = directory
@@ -41,6 +47,25 @@ class Dba:
             stdin=subprocess.DEVNULL, stdout=stdout, stderr=stderr, text=True, start_new_session=True,
         )  # fmt: skip
 
+    def show(self, console: Console, arguments: Sequence[str]) -> str:
+        """Run a command, show it with its output, and return that output. Raises NodeFailed if it fails."""
+        command = shlex.join(["kingbus", *arguments])
+        console.print(Text(f"\n$ {command}", style="bold cyan"), soft_wrap=True)
+        output = ""
+        with self.start(arguments, subprocess.PIPE, subprocess.STDOUT) as process:
+            try:
+                for line in process.stdout or ():
+                    console.print(Text(line), end="", soft_wrap=True)
+                    output += line
+            except KeyboardInterrupt:
+                os.killpg(process.pid, signal.SIGKILL)
+                process.wait()
+                raise
+        console.print()
+        if process.returncode != 0:
+            raise NodeFailed(f"`{command}` exited with code {process.returncode}")
+        return output
+
 
 def backup_arguments(source: Server) -> list[str]:
     return ["backup", "create", *_CONFIG, *_LOGIN, "--from", f"127.0.0.1:{source.port}"]
@@ -52,3 +77,8 @@ def search_arguments(table: str, *options: str) -> list[str]:
 
 def restore_arguments(server: Server, *options: str) -> list[str]:
     return ["restore", *_CONFIG, *_LOGIN, "--into", f"127.0.0.1:{server.port}", *options]
+
+
+def rejoin_arguments(node: NodeProcess, name: str, *options: str) -> list[str]:
+    """Return the command that rejoins the server that the cluster of `node` knows as `name`."""
+    return ["source", "rejoin", name, *options, *_LOGIN, "--admin", f"http://{node.host}:{node.admin_port}"]

@@ -8,11 +8,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shlex
-import signal
-import subprocess
 import time
 from contextlib import ExitStack
 from pathlib import Path
@@ -24,7 +20,7 @@ from rich.text import Text
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments
 from kingbus_node.demo.leader_loss import report_differences, run_scenario
-from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import demo_release, ensure
@@ -73,7 +69,7 @@ class _Demo:
     def run(self, seconds: float) -> list[str]:
         """Run the recovery, and return one sentence per difference between the new server and the source's past."""
         source, new, workload = self._source, self._new, self._workload
-        self._type(backup_arguments(source))
+        self._dba.show(self._console, backup_arguments(source))
         self._report(f"writing to the source for {seconds:g} s")
         workload.start()
         time.sleep(seconds)
@@ -83,10 +79,12 @@ class _Demo:
         source.sql(f"DELETE FROM {_TABLE}", f"INSERT INTO {_TABLE} (customer, total) VALUES (1, 1)")
         self._report(f"the mistake: DELETE FROM {_TABLE} has removed {tables[_TABLE].rows} orders", "bold red")
         self._wait_archived()
-        found = _GTID.findall(self._type(search_arguments(_TABLE, "--type", "delete", "--time", "2h")))
+        found = _GTID.findall(
+            self._dba.show(self._console, search_arguments(_TABLE, "--type", "delete", "--time", "2h"))
+        )
         if len(found) != 1:
             return [f"the search found {len(found)} transactions, but only one deleted orders"]
-        self._type(restore_arguments(new, "--before-gtid", found[0]))
+        self._dba.show(self._console, restore_arguments(new, "--before-gtid", found[0]))
         restored = table_sums(new)
         rows = sum(table.rows for table in restored.values())
         self._report(f"compared {len(restored)} tables ({rows} rows) by checksum with the source before the DELETE")
@@ -110,22 +108,3 @@ class _Demo:
             return isinstance(status, dict) and (status.get("recoverable") or 0) > now
 
         wait_until(is_archived, _TIMEOUT, "the binlogs to be archived", found=node.log_tail)
-
-    def _type(self, arguments: list[str]) -> str:
-        """Run a command, show it with its output, and return that output. Raises NodeFailed if it fails."""
-        command = shlex.join(["kingbus", *arguments])
-        self._console.print(Text(f"\n$ {command}", style="bold cyan"), soft_wrap=True)
-        output = ""
-        with self._dba.start(arguments, subprocess.PIPE, subprocess.STDOUT) as process:
-            try:
-                for line in process.stdout or ():
-                    self._console.print(Text(line), end="", soft_wrap=True)
-                    output += line
-            except KeyboardInterrupt:
-                os.killpg(process.pid, signal.SIGKILL)
-                process.wait()
-                raise
-        self._console.print()
-        if process.returncode != 0:
-            raise NodeFailed(f"`{command}` exited with code {process.returncode}")
-        return output

@@ -12,6 +12,7 @@ from pathlib import Path
 import pymysql
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.dba import Dba, rejoin_arguments
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
@@ -40,6 +41,7 @@ class FailoverEnv:
     `proxies`: the proxies from the nodes to each server.
     `app_proxy`: routes applications to the source, bypassing those proxies.
     `settings`: the nodes' `source` settings.
+    `dba`: runs commands that log in to the servers.
     """
 
     directory: Path
@@ -49,6 +51,7 @@ class FailoverEnv:
     replicas: Forwarder
     app_proxy: Forwarder
     settings: dict[str, object]
+    dba: Dba
 
     @classmethod
     def start(cls, pool, release, directory, *, servers=2, nodes=3, mode="manual", options=None) -> FailoverEnv:
@@ -61,7 +64,8 @@ class FailoverEnv:
         settings = failover_settings(directory, databases, [proxy.port for proxy in proxies], mode)
         cluster = pool.cluster(proxied, nodes, {"source": settings})
         forwarders = Forwarder(lambda: stage.ready_node()), Forwarder(lambda: stage.primary())
-        stage = cls(directory, databases, proxies, cluster, *forwarders, settings)
+        dba = Dba(directory / "dba", databases[0].binaries)
+        stage = cls(directory, databases, proxies, cluster, *forwarders, settings, dba)
         for server in databases[1:]:
             stage.make_replica(server)
 
@@ -162,6 +166,10 @@ class FailoverEnv:
             node.kill()
             node.launch()
         self.cluster.wait_leader()
+
+    def rejoin_arguments(self, server: Server, *options: str) -> list[str]:
+        """Return the arguments of ``kingbus source rejoin``, for `dba`."""
+        return rejoin_arguments(self.cluster.running[0], self.name(server), *options)
 
     def rejoin(self, server: Server) -> None:
         """Make a server other than the source a replica again, and rebuild it if necessary."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import sys
 import tempfile
 import time
@@ -27,14 +28,26 @@ def progress_printer() -> Report:
 
 @contextmanager
 def temporary_pool(name: str) -> Iterator[Pool]:
-    """Yield a pool in a temporary directory. On failure, print the end of each log."""
+    """Yield a pool in a temporary directory. On failure, print the end of each log, and keep the logs."""
     with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-") as directory:
         pool = Pool(Path(directory))
         try:
             yield pool
-        except BaseException:
+        except BaseException as error:
             for title, text in pool.logs():
                 sys.stdout.write(f"--- {title}\n{text}\n")
+            if isinstance(error, Exception):
+                sys.stdout.write(f"--- the whole logs are in {_keep_logs(pool.directory)}\n")
             raise
         finally:
             pool.close()
+
+
+def _keep_logs(directory: Path) -> Path:
+    """Copy the log files below `directory` to a directory beside it, and return that."""
+    kept = directory.with_name(f"{directory.name}-logs")
+    kept.mkdir()
+    for log in directory.rglob("*.log"):
+        if "data" not in (parts := log.relative_to(directory).parts):
+            shutil.copyfile(log, kept / "-".join(parts))
+    return kept
