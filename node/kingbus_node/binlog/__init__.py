@@ -10,6 +10,7 @@ There is no I/O, clock, thread or global state here, so tests run in microsecond
 `event`         decodes single events; `build` creates artificial ones (rotate, heartbeat, ...)
 `stream`        splits the bytes of a file into events, and unpacks compressed ones
 `table_map`     a table's columns; `rows` splits row events into values, and `values` decodes those
+`invert`        builds the row events that undo others
 `changed_tables`  the tables that a statement changes; `table_names` has names and patterns
 
 Invalid input raises `errors.BinlogError`, which says what was expected, what was found, and where.

@@ -70,8 +70,8 @@ def heartbeat_event(name: str, position: int, *, server_id: int, version: int, c
     if version != 2:
         raise ValueError(f"expected heartbeat version 1 or 2, found {version}")
     raw = name.encode()
-    number = _lenenc_int(position)
-    body = b"\x01" + _lenenc_int(len(raw)) + raw + b"\x02" + _lenenc_int(len(number)) + number + b"\0"
+    number = lenenc_int(position)
+    body = b"\x01" + lenenc_int(len(raw)) + raw + b"\x02" + lenenc_int(len(number)) + number + b"\0"
     return make_event(EventType.HEARTBEAT_V2, body, server_id=server_id, checksum=checksum, log_pos=position)
 
 
@@ -125,7 +125,7 @@ def packetize(event: Buffer) -> bytes:
             return bytes(out)
 
 
-def _lenenc_int(value: int) -> bytes:
+def lenenc_int(value: int) -> bytes:
     """Encode a length-encoded integer of the client protocol."""
     if value < 0xFB:
         return bytes((value,))

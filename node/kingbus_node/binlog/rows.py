@@ -80,6 +80,11 @@ def read_rows(table: TableMap, event: Reader, limit: int) -> Iterator[Row]:
             raise BinlogError("expected no data in a row event without columns")
 
 
+def read_image(table: TableMap, image: bytes) -> list[Cell]:
+    """Return the whole values of one image that has all columns."""
+    return _read_image(Reader([image]), list(enumerate(table.columns)), len(image), frozenset())
+
+
 def _read_start(table: TableMap, event: Reader) -> tuple[int, tuple[bytes, ...]]:
     """Read up to the rows. Return the event's type, and the bitmap of columns for each image."""
     code = event.read(DEFINITION_AT)[4]

@@ -10,10 +10,12 @@ from __future__ import annotations
 
 import base64
 import codecs
+import json
 import math
 import struct
 from collections.abc import Sequence
 from datetime import UTC, datetime
+from decimal import Decimal
 from typing import Final, TypeAlias
 
 from kingbus_node.binlog.collations import codec_of
@@ -65,14 +67,15 @@ def _decode_cell(column: Column, cell: Cell) -> Value:
         size = int.from_bytes(data[1 : 1 + (data[0] & 7)], "big")
         text = Reader(unpack_zlib(Reader([data]))).read_up_to(MAX_BUFFERED)
         return _text(text, column.collation) if len(text) == size else _truncated(text, size, column)
-    return _decode(column, data)
+    return decode_value(column, data)
 
 
 def _truncated(start: bytes, size: int, column: Column) -> Value:
     return {"truncated": _text(start, column.collation, final=False), "bytes": size}
 
 
-def _decode(column: Column, data: bytes) -> Value:
+def decode_value(column: Column, data: bytes) -> Value:
+    """Decode a whole value that is not compressed."""
     kind = column.type
     if kind in INTEGERS:
         return int.from_bytes(data, "little", signed=not column.unsigned)
@@ -222,9 +225,12 @@ class _JsonDocument:
         if kind == _STRING:
             return _text(self._bytes(at), None)
         if kind == _OPAQUE:
-            return _json_opaque(self._data[at], self._bytes(at + 1))
+            return self._opaque(self._data[at], self._bytes(at + 1))
         number: float = struct.unpack_from(_NUMBERS[kind], self._data, at)[0]
         return _finite(number)
+
+    def _opaque(self, kind: int, data: bytes) -> Value:
+        return _json_opaque(kind, data)
 
     def _container(self, start: int, width: int, *, has_keys: bool) -> Value:
         """Decode: the count, the size, an (offset, u16 length) for each key, and a (type, offset) for each value."""
@@ -267,3 +273,47 @@ def _json_opaque(kind: int, data: bytes) -> str:
     if kind == _T.DATE:
         return _datetime(whole)[:10]
     return f"{'-' * (number < 0) + _time(whole) if kind == _T.TIME else _datetime(whole)}.{microseconds:06}"
+
+
+def json_text(data: bytes) -> str:
+    """Return a binary JSON document exactly as MySQL prints it."""
+    return _printed(_PrintableDocument(data).value(data[0], 1) if data else None)
+
+
+class _Digits(str):
+    """A DECIMAL in a document, which is printed without quotes."""
+
+    __slots__ = ()
+
+
+class _PrintableDocument(_JsonDocument):
+    def _opaque(self, kind: int, data: bytes) -> Value:
+        if kind == _T.DECIMAL:
+            return _Digits(_json_opaque(kind, data))
+        if kind in (_T.DATE, _T.DATETIME, _T.TIMESTAMP, _T.TIME):
+            return _json_opaque(kind, data)
+        if kind == _T.VAR_STRING:
+            return _text(data, None)
+        return f"base64:type{kind}:{base64.encodebytes(data).decode().strip()}"
+
+
+def _printed(value: Value) -> str:
+    match value:
+        case _Digits():
+            return value
+        case float():
+            return _printed_double(value)
+        case list():
+            return f"[{', '.join(map(_printed, value))}]"
+        case dict():
+            return "{" + ", ".join(f"{_printed(key)}: {_printed(item)}" for key, item in value.items()) + "}"
+        case _:
+            return json.dumps(value, ensure_ascii=False)
+
+
+def _printed_double(number: float) -> str:
+    """Print the shortest digits, with an exponent only beyond 15 leading zeros, or for whole numbers from 1e15."""
+    digits = Decimal(repr(number)).normalize()
+    if digits.adjusted() < -15 or (digits.adjusted() >= 15 and number.is_integer()):
+        return f"{digits:e}".replace("+", "")
+    return f"{digits:f}" + ".0" * number.is_integer()

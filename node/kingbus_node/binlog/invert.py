@@ -1,0 +1,143 @@
+"""Invert row events: build the events that take a table from the state after some changes to the state before them.
+
+1. An insert becomes a delete of the same image, a delete becomes an insert, and an update swaps its two images.
+2. The changes are inverted newest first, also within an event. So a table passes through its former states in reverse,
+   and no unique key is violated on the way.
+3. Only full images can be inverted. Any other lacks values that the change has overwritten.
+4. The inverse turns foreign keys off, because they would act on rows that the original did not change.
+
+`rows` describes the layout. Events are taken without their checksums. The functions raise BinlogError.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Final, NamedTuple
+
+from kingbus_node.binlog.build import lenenc_int, make_event
+from kingbus_node.binlog.constants import MAX_EVENT, EventType, Flavor
+from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.rows import Cell, read_image, read_rows
+from kingbus_node.binlog.stream import Reader
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap
+from kingbus_node.binlog.table_names import ChangeKind
+
+_E = EventType
+_TYPES: Final = {
+    Flavor.MYSQL: (_E.WRITE_ROWS, _E.UPDATE_ROWS, _E.DELETE_ROWS),
+    Flavor.MARIADB: (_E.WRITE_ROWS_V1, _E.UPDATE_ROWS_V1, _E.DELETE_ROWS_V1),
+}
+_TABLE_NUMBER: Final = (1).to_bytes(6, "little")  # each inverse maps its one table itself
+
+# The flags of a row event
+_STATEMENT_END: Final = 0x01
+_NO_FOREIGN_KEY_CHECKS: Final = 0x02
+_CASCADES_LOGGED: Final = 0x10  # MySQL since 9.6, unless it has innodb_native_foreign_keys
+_NO_CHECK_CONSTRAINTS: Final = 0x80  # MariaDB
+# The flags of a table map
+_EXACT_BIT_LENGTHS: Final = 0x01
+_HAS_TRIGGERS: Final = 0x4000  # MariaDB: triggers have run, so slave_run_triggers_for_rbr = YES does not run them
+
+
+class PartialImageError(BinlogError):
+    """A row image lacks columns."""
+
+
+class PartialJsonError(BinlogError):
+    """A row image has the modifications of a JSON document instead of the document."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class MappedTable:
+    """A table as a TABLE_MAP event describes it. `definition` is that event from `DEFINITION_AT` on."""
+
+    definition: bytes
+    map: TableMap
+
+    def values(self, image: bytes) -> list[bytes | None]:
+        """Split a full image into its values, without their lengths."""
+        return [cell.data for cell in read_image(self.map, image)]
+
+    def image(self, values: Sequence[bytes | None]) -> bytes:
+        """Join values into a full image. Equal values give equal bytes, which a server's own images do not promise."""
+        nulls = sum(1 << index for index, value in enumerate(values) if value is None)
+        parts = [nulls.to_bytes((len(values) + 7) // 8, "little")]
+        for column, value in zip(self.map.columns, values, strict=True):
+            if value is not None:
+                parts += (len(value).to_bytes(column.prefix, "little"), value) if column.prefix else (value,)
+        return b"".join(parts)
+
+
+class RowChange(NamedTuple):
+    """The change of one row, with full images. An insert has no `before`, and a delete no `after`."""
+
+    table: MappedTable
+    before: bytes | None
+    after: bytes | None
+    hides_cascades: bool = False  # foreign keys could act on it without their changes being logged
+
+    @property
+    def kind(self) -> ChangeKind:
+        if self.before is None:
+            return ChangeKind.INSERT
+        return ChangeKind.DELETE if self.after is None else ChangeKind.UPDATE
+
+    @property
+    def size(self) -> int:
+        return len(self.before or b"") + len(self.after or b"")
+
+
+def read_changes(table: MappedTable, event: bytes, flavor: Flavor) -> Iterator[RowChange]:
+    """Yield the changes of a row event, in order. Raises PartialImageError or PartialJsonError by rule 3."""
+    flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")
+    hides = not flags & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_LOGGED * (flavor is Flavor.MYSQL))
+    for row in read_rows(table.map, Reader([event]), MAX_EVENT):
+        yield RowChange(table, _full_image(table, row.before), _full_image(table, row.after), hides)
+
+
+def _full_image(table: MappedTable, cells: Sequence[Cell] | None) -> bytes | None:
+    if cells is None:
+        return None
+    if len(cells) < len(table.map.columns):
+        raise PartialImageError(f"expected all {len(table.map.columns)} columns of a row, found {len(cells)}")
+    if any(cell.partial for cell in cells):
+        raise PartialJsonError("expected a JSON document, found its modifications")
+    return table.image([cell.data for cell in cells])
+
+
+def inverse_events(changes: Sequence[RowChange], flavor: Flavor, *, checksum: bool, size: int) -> Iterator[bytes]:
+    """Yield the events that undo `changes`, which are oldest first. Each item is a whole statement: a TABLE_MAP and
+    one row event, which has at most `size` bytes of images, or else a single row.
+    """
+    inverses = (RowChange(change.table, change.after, change.before) for change in reversed(changes))
+    for (table, kind), run in groupby(inverses, lambda change: (change.table, change.kind)):
+        for images in _joined(run, size):
+            yield _table_map(table, flavor, checksum) + _rows_event(table, kind, images, flavor, checksum)
+
+
+def _joined(changes: Iterable[RowChange], size: int) -> Iterator[bytes]:
+    images = bytearray()
+    for change in changes:
+        if images and len(images) + change.size > size:
+            yield bytes(images)
+            images.clear()
+        images += (change.before or b"") + (change.after or b"")
+    yield bytes(images)
+
+
+def _table_map(table: MappedTable, flavor: Flavor, checksum: bool) -> bytes:
+    flags = _EXACT_BIT_LENGTHS | _HAS_TRIGGERS * (flavor is Flavor.MARIADB)
+    body = _TABLE_NUMBER + flags.to_bytes(2, "little") + table.definition
+    return make_event(_E.TABLE_MAP, body, server_id=1, checksum=checksum)
+
+
+def _rows_event(table: MappedTable, kind: ChangeKind, images: bytes, flavor: Flavor, checksum: bool) -> bytes:
+    # A row may have been stored while its CHECK constraints were off.
+    flags = _STATEMENT_END | _NO_FOREIGN_KEY_CHECKS | _NO_CHECK_CONSTRAINTS * (flavor is Flavor.MARIADB)
+    extra = b"\x02\0" if flavor is Flavor.MYSQL else b""  # none: the original's names the partitions of the original
+    width = len(table.map.columns)
+    bitmaps = b"\xff" * ((width + 7) // 8) * (2 if kind is ChangeKind.UPDATE else 1)
+    body = _TABLE_NUMBER + flags.to_bytes(2, "little") + extra + lenenc_int(width) + bitmaps + images
+    return make_event(_TYPES[flavor][list(ChangeKind).index(kind)], body, server_id=1, checksum=checksum)
