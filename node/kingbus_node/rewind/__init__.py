@@ -1,0 +1,1 @@
+"""Undo a server's last transactions exactly, or refuse to: `kingbus source rejoin`."""

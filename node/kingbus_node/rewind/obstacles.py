@@ -1,0 +1,39 @@
+"""The reasons for which transactions cannot be undone exactly."""
+
+from __future__ import annotations
+
+from enum import StrEnum, auto
+
+from kingbus_node.provision.errors import ProvisionError
+
+
+class Obstacle(StrEnum):
+    # In the binlog
+    NOT_IN_BINLOG = auto()
+    NOT_LAST = auto()
+    DDL = auto()  # or any other statement that is always logged as text, such as GRANT
+    STATEMENT = auto()  # rows were changed in statement format
+    ROW_IMAGE = auto()  # binlog_row_image was not FULL
+    PARTIAL_JSON = auto()
+    XA = auto()
+    UNSUPPORTED_EVENT = auto()  # an incident, or an event or a column type that Kingbus cannot read
+    TOO_LARGE = auto()
+    # In the tables
+    NON_TRANSACTIONAL = auto()
+    TABLE_TYPE = auto()  # a system-versioned table or a sequence
+    NO_KEY = auto()
+    CASCADE = auto()
+    TABLE_CHANGED = auto()
+    ROW_CHANGED = auto()
+    # In the server
+    SETTINGS = auto()  # another value of a setting would allow the rewind
+    BINLOG_FILTER = auto()
+    NOT_APPLIED = auto()  # the server rejected the inverse, or did not arrive at the former rows
+
+
+class CannotRewindError(ProvisionError):
+    """A refusal to undo transactions. The tables are unchanged."""
+
+    def __init__(self, message: str, obstacle: Obstacle) -> None:
+        super().__init__(message)
+        self.obstacle = obstacle

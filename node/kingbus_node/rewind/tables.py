@@ -1,0 +1,201 @@
+"""Read from the server what a rewind must know about a table, and refuse a table that cannot be rewound.
+
+Each query names its table, or reads InnoDB's list of foreign keys. None opens other tables.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final, NamedTuple, Self
+
+from kingbus_node.binlog.invert import MappedTable, RowChange
+from kingbus_node.binlog.table_map import Column, ColumnType
+from kingbus_node.failover.server.channel import quote, quote_name
+from kingbus_node.provision.session import Session
+from kingbus_node.rewind.obstacles import Obstacle
+from kingbus_node.rewind.transactions import Transaction
+
+_T = ColumnType
+_LOGGED_AS: Final = {
+    _T.TINY: "tinyint",
+    _T.SHORT: "smallint",
+    _T.INT24: "mediumint",
+    _T.LONG: "int",
+    _T.LONGLONG: "bigint",
+    _T.TIMESTAMP2: "timestamp",
+    _T.DATETIME2: "datetime",
+    _T.TIME2: "time",
+    **{kind: kind.name.lower() for kind in (_T.FLOAT, _T.DOUBLE, _T.DECIMAL, _T.DATE, _T.YEAR, _T.BIT)},
+    **{kind: kind.name.lower() for kind in (_T.ENUM, _T.SET, _T.JSON)},
+}
+"""The DATA_TYPE of the columns that are not strings of bytes."""
+_PADDED_TO: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
+_ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
+_MARIADB_IGNORES_INDEXES: Final = (10, 6)
+
+
+class Field(NamedTuple):
+    """A column that stores its values."""
+
+    position: int  # in a row image
+    name: str
+    column: Column  # with its sign, and without the members of an ENUM or a SET
+    charset: str
+    padded_to: int  # the bytes of a BINARY value, whose trailing zeros an image leaves out
+
+
+class Cascade(NamedTuple):
+    """A foreign key that changes other rows when a row that it refers to changes."""
+
+    child: str
+    positions: Sequence[int]  # of the columns that it refers to
+    on_delete: bool
+    on_update: bool
+
+    def acts_on(self, change: RowChange) -> bool:
+        """Return whether the foreign key may have changed rows. No row refers to a key that has a NULL."""
+        if change.before is None or not (self.on_delete if change.after is None else self.on_update):
+            return False
+        before = self._key(change.table, change.before)
+        return None not in before and (change.after is None or before != self._key(change.table, change.after))
+
+    def _key(self, table: MappedTable, image: bytes) -> list[bytes | None]:
+        values = table.values(image)
+        return [values[position] for position in self.positions]
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """A table whose rows can be found and changed by a unique key, inside a transaction."""
+
+    sql_name: str
+    fields: Sequence[Field]
+    index: str  # the name of that key
+    key: Sequence[Field]
+    cascades: Sequence[Cascade]
+    has_triggers: bool
+
+    @classmethod
+    def read(cls, session: Session, mapped: MappedTable, transaction: Transaction) -> Self:
+        """Describe a table that `transaction` has changed. Raises CannotRewindError and SourceError."""
+        name = mapped.map.name
+        database, table = name.database or "", name.table or ""
+        where = f"TABLE_SCHEMA = {quote(database)} AND TABLE_NAME = {quote(table)}"
+        found = session.connection.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {where}")
+        kind, engine = found[0] if found else (None, None)
+        if engine is None:
+            raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which does not exist now")
+        if kind != "BASE TABLE":
+            raise transaction.cannot_undo(Obstacle.TABLE_TYPE, f"changed {name}, whose type is {kind}")
+        if engine != "InnoDB":
+            raise transaction.cannot_undo(Obstacle.NON_TRANSACTIONAL, f"changed {name}, which is {engine}, not InnoDB")
+        columns = _read_columns(session, where)
+        indexes = _read_unique_indexes(session, where)
+        hidden = sum(index.is_hash for index in indexes)
+        if not _has_columns(mapped, columns, hidden):
+            raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
+        fields = {
+            column.name.lower(): _field(position, column, mapped.map.columns[position])
+            for position, column in enumerate(columns)
+            if not column.is_virtual
+        }
+        index = next((index for index in indexes if index.finds_rows and fields.keys() >= set(index.columns)), None)
+        if index is None:
+            raise transaction.cannot_undo(
+                Obstacle.NO_KEY, f"changed {name}, which has no primary key and no unique key of NOT NULL columns"
+            )
+        triggers = f"EVENT_OBJECT_SCHEMA = {quote(database)} AND EVENT_OBJECT_TABLE = {quote(table)}"
+        return cls(
+            f"{quote_name(database)}.{quote_name(table)}",
+            list(fields.values()),
+            index.name,
+            [fields[column] for column in index.columns],
+            _read_cascades(session, database, table, [column.name.lower() for column in columns]),
+            session.is_mariadb and bool(session.value(f"SELECT 1 FROM information_schema.TRIGGERS WHERE {triggers}")),
+        )
+
+
+class _Column(NamedTuple):
+    name: str
+    type: str
+    unsigned: bool
+    is_virtual: bool
+    charset: str
+    octets: int
+
+
+def _read_columns(session: Session, where: str) -> list[_Column]:
+    rows = session.connection.query(
+        "SELECT COLUMN_NAME, CAST(DATA_TYPE AS CHAR), COLUMN_TYPE LIKE '% unsigned%', "
+        "EXTRA LIKE '%VIRTUAL GENERATED%', CHARACTER_SET_NAME, CHARACTER_OCTET_LENGTH "
+        f"FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
+    )
+    return [
+        _Column(str(name), str(kind), unsigned == "1", virtual == "1", charset or "binary", int(octets or 0))
+        for name, kind, unsigned, virtual, charset, octets in rows
+    ]
+
+
+def _has_columns(mapped: MappedTable, columns: Sequence[_Column], hidden: int) -> bool:
+    """Return whether the table map describes `columns`, followed by that many `hidden` ones."""
+    return len(mapped.map.columns) == len(columns) + hidden and all(
+        _LOGGED_AS.get(logged.type) == (column.type if column.type in _LOGGED_AS.values() else None)
+        and logged.name in (None, column.name)
+        for logged, column in zip(mapped.map.columns, columns, strict=False)
+    )
+
+
+def _field(position: int, column: _Column, logged: Column) -> Field:
+    padded_to = column.octets if column.type == "binary" else _PADDED_TO.get(column.type, 0)
+    return Field(
+        position, column.name, replace(logged, unsigned=column.unsigned, members=()), column.charset, padded_to
+    )
+
+
+class _Index(NamedTuple):
+    name: str
+    columns: Sequence[str]  # in lower case; '' for an expression
+    is_hash: bool  # MariaDB keeps the hash of long values in a hidden column
+    finds_rows: bool
+
+
+def _read_unique_indexes(session: Session, where: str) -> list[_Index]:
+    """Return the unique indexes, with the primary key first."""
+    if session.is_mariadb:
+        visible = "IGNORED = 'NO'" if session.version >= _MARIADB_IGNORES_INDEXES else "TRUE"
+    else:
+        visible = "IS_VISIBLE = 'YES'"
+    rows = session.connection.query(
+        f"SELECT INDEX_NAME, COLUMN_NAME, INDEX_TYPE = 'HASH', NULLABLE = '' AND {visible} "
+        f"FROM information_schema.STATISTICS WHERE {where} AND NON_UNIQUE = 0 "
+        "ORDER BY INDEX_NAME <> 'PRIMARY', INDEX_NAME, SEQ_IN_INDEX"
+    )
+    indexes: dict[str | None, _Index] = {}
+    for name, column, is_hash, usable in rows:
+        index = indexes.get(name) or _Index(str(name), (), is_hash == "1", is_hash == "0")
+        columns = (*index.columns, (column or "").lower())
+        indexes[name] = index._replace(columns=columns, finds_rows=index.finds_rows and usable == "1")
+    return list(indexes.values())
+
+
+def _read_cascades(session: Session, database: str, table: str, columns: Sequence[str]) -> list[Cascade]:
+    """Return the foreign keys in any database that refer to a table and have actions."""
+    if session.is_mariadb:  # its other lists open every table, and this one has the names of the tables' files
+        view = "information_schema.INNODB_SYS_FOREIGN"
+        parts = (f"CAST(CONVERT({quote(part)} USING filename) AS BINARY)" for part in (database, table))
+        name = f"CONVERT(CONCAT_WS('/', {', '.join(parts)}) USING utf8mb4)"
+    else:
+        view, name = "information_schema.INNODB_FOREIGN", quote(f"{database}/{table}")
+    keys = session.connection.query(
+        f"SELECT ID, FOR_NAME, TYPE FROM {view} WHERE REF_NAME = {name} AND TYPE & {_ON_DELETE | _ON_UPDATE}"
+    )
+    cascades = []
+    for key, child, flags in keys:
+        rows = session.connection.query(f"SELECT REF_COL_NAME FROM {view}_COLS WHERE ID = {quote(str(key))}")
+        referenced = {str(column).lower() for (column,) in rows}
+        positions = [position for position, column in enumerate(columns) if column in referenced]
+        actions = int(flags or 0)
+        child_name = str(child).replace("/", ".", 1)
+        cascades.append(Cascade(child_name, positions, bool(actions & _ON_DELETE), bool(actions & _ON_UPDATE)))
+    return cascades

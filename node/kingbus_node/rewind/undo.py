@@ -1,0 +1,188 @@
+"""Undo a server's last transactions, in one transaction outside its binlog.
+
+The server applies the inverted row events through BINLOG statements. Before them, the rows must be what the
+transactions left behind. After them, the rows must be what the transactions found. Only then is the transaction
+committed, so no setting and no fault of the applier can lead to a wrong result in these rows.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, Self
+
+from kingbus_node.binlog.build import fix_format_description
+from kingbus_node.binlog.constants import ChecksumAlgorithm
+from kingbus_node.binlog.event import FormatDescription
+from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.provision.session import Session
+from kingbus_node.rewind.compare import ChangedRows
+from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
+from kingbus_node.rewind.tables import Table
+from kingbus_node.rewind.transactions import Transaction
+from kingbus_node.source.connection import QueryError
+from kingbus_node.source.errors import SourceError
+
+_EVENT_BYTES: Final = 256 << 10
+_PACKET_OVERHEAD: Final = 64  # bytes for a packet's header, and for the command
+
+
+@dataclass(frozen=True, slots=True)
+class Undo:
+    """The checked plan for undoing some transactions on one server."""
+
+    rows: int  # the number of row changes
+    _format_statement: str
+    _statements: Sequence[str]
+    _tables: Sequence[ChangedRows]
+
+    @classmethod
+    def plan(cls, session: Session, transactions: Sequence[Transaction]) -> Self:
+        """Check that `transactions`, oldest first, can be undone exactly. They must be the server's last.
+
+        Changes nothing. Raises CannotRewindError and SourceError.
+        """
+        for transaction in transactions:
+            if transaction.refusal is not None:
+                raise transaction.refusal
+        changes = [change for transaction in transactions for change in transaction.changes]
+        if not changes:
+            return cls(0, "", (), ())
+        tables = _changed_rows(session, transactions)
+        variables = session.variables()
+        _check_settings(session, variables, tables)
+        description = fix_format_description(transactions[-1].format_description, zero_create_timestamp=True)
+        checksum = FormatDescription.parse(description).checksum is ChecksumAlgorithm.CRC32
+        events = inverse_events(changes, session.flavor, checksum=checksum, size=_EVENT_BYTES)
+        undo = cls(len(changes), _binlog_statement(description), list(map(_binlog_statement, events)), tables)
+        undo._check_size(session)
+        undo._check_rows(session, lock=False)
+        return undo
+
+    def apply(self, session: Session, journal: Sequence[str] = ()) -> None:
+        """Undo the transactions, and commit the `journal` statements with that. super_read_only must be off.
+
+        Raises CannotRewindError or ProvisionError after a rollback. After a SourceError, only the journal tells whether
+        the server has committed.
+        """
+        try:
+            session.run(*self._opening(session))
+            self._check_rows(session, lock=True)
+            self._run_inverse(session)
+            self._check_result(session)
+            session.run(*journal, "COMMIT")
+        except BaseException:
+            with suppress(SourceError):  # a server that loses the connection rolls back by itself
+                session.run("ROLLBACK", _CLOSING)
+            raise
+        session.run(_CLOSING)
+
+    def _opening(self, session: Session) -> Iterator[str]:
+        if self._statements:
+            yield self._format_statement
+            if not session.is_mariadb:  # the description leaves gtid_next waiting for a GTID event
+                yield "SET SESSION gtid_next = AUTOMATIC, rbr_exec_mode = STRICT"
+        # If the applier rolls back and hides the error (slave_skip_errors), later statements must not commit either.
+        yield "SET SESSION autocommit = 0"
+        yield "START TRANSACTION"
+
+    def _check_size(self, session: Session) -> None:
+        needed = max(map(len, self._statements)) + _PACKET_OVERHEAD
+        if needed > int(session.value("SELECT @@SESSION.max_allowed_packet")):
+            raise CannotRewindError(
+                f"a row is too large for the max_allowed_packet of {session.address}. Set that to at least "
+                f"{-(-needed // 1024) * 1024}",
+                Obstacle.SETTINGS,
+            )
+
+    def _check_rows(self, session: Session, *, lock: bool) -> None:
+        if lock and session.dry_run:
+            return
+        for rows in self._tables:
+            if rows.fetch(session, lock=lock) != rows.after:
+                raise CannotRewindError(
+                    f"rows of {rows.name} on {session.address} are not what its binlog says, so they were changed "
+                    "outside the binlog",
+                    Obstacle.ROW_CHANGED,
+                )
+
+    def _run_inverse(self, session: Session) -> None:
+        for done, statement in enumerate(self._statements, 1):
+            try:
+                session.run(statement)
+            except QueryError as error:
+                raise CannotRewindError(
+                    f"{session.address} could not undo a change, and has undone none: {error}", Obstacle.NOT_APPLIED
+                ) from error
+            session.tick()
+            session.observer.progress("Undone", done, len(self._statements), "events")
+
+    def _check_result(self, session: Session) -> None:
+        for rows in () if session.dry_run else self._tables:
+            if rows.fetch(session, lock=True) != rows.before:
+                raise CannotRewindError(
+                    f"{session.address} did not arrive at the former rows of {rows.name}, and has undone nothing. A "
+                    "replication filter may exclude that table",
+                    Obstacle.NOT_APPLIED,
+                )
+
+
+_CLOSING: Final = "SET SESSION autocommit = 1, foreign_key_checks = 1, timestamp = DEFAULT"
+
+
+def _binlog_statement(events: bytes) -> str:
+    return f"BINLOG '{base64.b64encode(events).decode()}'"
+
+
+def _changed_rows(session: Session, transactions: Sequence[Transaction]) -> list[ChangedRows]:
+    """Check each change against its table and against the changes before it, and return the rows of each table."""
+    tables: dict[MappedTable, Table] = {}
+    changed: dict[TableName, ChangedRows] = {}
+    for transaction in transactions:
+        for change in transaction.changes:
+            mapped, name = change.table, change.table.map.name
+            if mapped not in tables:
+                tables[mapped] = Table.read(session, mapped, transaction)
+                changed.setdefault(name, ChangedRows(tables[mapped], mapped))
+            _check_cascades(tables[mapped], change, transaction)
+            if not changed[name].add(change):
+                raise transaction.cannot_undo(
+                    Obstacle.ROW_CHANGED, f"changed a row of {name} that had been changed outside the binlog"
+                )
+            session.keep_alive()
+    return list(changed.values())
+
+
+def _check_cascades(table: Table, change: RowChange, transaction: Transaction) -> None:
+    for cascade in table.cascades if change.hides_cascades else ():
+        if cascade.acts_on(change):
+            raise transaction.cannot_undo(
+                Obstacle.CASCADE,
+                f"changed a row of {change.table.map.name}, and a foreign key may have changed rows of {cascade.child} "
+                "with it, which the binlog does not show",
+            )
+
+
+def _check_settings(session: Session, variables: Mapping[str, str], tables: Sequence[ChangedRows]) -> None:
+    """Refuse the settings whose effects reach beyond the rows that are compared."""
+    show = "SHOW BINARY LOG STATUS" if not session.is_mariadb and session.version >= (8, 2) else "SHOW MASTER STATUS"
+    if any(row["Binlog_Do_DB"] or row["Binlog_Ignore_DB"] for row in session.connection.table(show)):
+        raise CannotRewindError(
+            f"{session.address} has binlog-do-db or binlog-ignore-db, so its binlog may lack a part of a transaction",
+            Obstacle.BINLOG_FILTER,
+        )
+    if not session.is_mariadb:
+        return
+    if variables["slave_exec_mode"] != "STRICT":
+        raise CannotRewindError(
+            f"slave_exec_mode on {session.address} lets an undone delete overwrite another row. Set it to STRICT",
+            Obstacle.SETTINGS,
+        )
+    if variables["slave_run_triggers_for_rbr"] == "ENFORCE" and any(rows.table.has_triggers for rows in tables):
+        raise CannotRewindError(
+            f"slave_run_triggers_for_rbr on {session.address} would run triggers during the rewind. Set it to NO",
+            Obstacle.SETTINGS,
+        )
