@@ -13,7 +13,8 @@ import re
 import shutil
 import ssl
 import subprocess
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import IO, Final, Self, get_args
@@ -31,6 +32,11 @@ from kingbus_node.util.memory_file import create_memory_file
 from kingbus_node.util.wakeup import Wakeup
 
 DEFAULT_FILE: Final = "~/.my.cnf"
+
+ROUTE: Final[ContextVar[Callable[[Address], Address]]] = ContextVar("route", default=lambda address: address)
+"""Returns where this machine reaches a server that the nodes know by an address. ``kubectl kingbus`` sets it to open a
+port-forward.
+"""
 
 _SWITCHES: Final = {"1": True, "on": True, "true": True, "0": False, "off": False, "false": False}
 _UNSUPPORTED: Final = ("ssl-crl", "ssl-crlpath", "ssl-fp", "ssl-fplist")
@@ -83,6 +89,7 @@ class Login:
     tls: SourceTls = field(default_factory=SourceTls)
     public_key_file: Path | None = None
     origin: str = ""
+    route: Callable[[Address], Address] = field(default_factory=ROUTE.get, repr=False, compare=False)
 
     @classmethod
     def read(cls, path: Path | None) -> Self:
@@ -105,6 +112,7 @@ class Login:
 
     def connect(self, address: Address) -> SourceConnection:
         """Log in over TCP. Raises Refused, with the server's error code, or Disconnected."""
+        address = self.route(address)
         # Like the mysql client, trust the server as far as the TLS options ask.
         settings = SourceSettings(
             endpoints=(address,), tls=self.tls, public_key_file=self.public_key_file, get_public_key=True
@@ -134,6 +142,7 @@ class Login:
         # MySQL's programs read ~/.mylogin.cnf in spite of --defaults-file.
         environment = {**os.environ, "MYSQL_TEST_LOGIN_FILE": os.devnull}
         environment.pop("MYSQL_PWD", None)
+        address = self.route(address)
         server = ["--protocol=tcp", f"--host={address.host}", f"--port={address.port}"]
         with self.option_file(program) as file:
             command = [program.path, f"--defaults-file=/proc/self/fd/{file}", *server, *arguments]
