@@ -13,9 +13,9 @@ from kingbus_node.demo.servers.instance import REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.failover.server.base import definer_privilege
+from kingbus_node.failover.server.base import FLUSH_AT_COMMIT, OPTIONAL_GRANT
 from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.status import FENCE_INIT_CONNECT
+from kingbus_node.failover.server.status import MARIADB_START_FENCED
 
 __all__ = [
     "ADMIN_PASSWORD",
@@ -33,10 +33,11 @@ ADMIN_USER = "kingbus_admin"
 ADMIN_PASSWORD = "secret"
 
 _TIMEOUT = 120.0
+_DURABLE: Options = {FLUSH_AT_COMMIT.replace("_", "-"): 1}
 
 START_FENCED: Mapping[Flavor, Options] = {
-    Flavor.MYSQL: {"plugin-load-add": "semisync_source.so", "innodb-flush-log-at-trx-commit": 1},
-    Flavor.MARIADB: {"read-only": "ON", "init-connect": FENCE_INIT_CONNECT, "innodb-flush-log-at-trx-commit": 1},
+    Flavor.MYSQL: {"plugin-load-add": "semisync_source.so", **_DURABLE},
+    Flavor.MARIADB: {**{name.replace("_", "-"): value for name, value in MARIADB_START_FENCED.items()}, **_DURABLE},
 }
 """Options for servers that only Kingbus makes writable. On MySQL, Kingbus persists the fencing settings itself."""
 
@@ -44,14 +45,12 @@ START_FENCED: Mapping[Flavor, Options] = {
 def accounts(binaries: ServerBinaries) -> list[str]:
     """Return the SQL that sets up the admin, replication and application accounts for servers of this release."""
     flavor = binaries.flavor
-    definer = [definer_privilege(binaries.version)] if flavor is Flavor.MYSQL else []
-    privileges = ", ".join([*SERVER_CLASSES[flavor].privileges, *definer])
-    connection_admin = "CONNECTION_ADMIN" if flavor is Flavor.MYSQL else "CONNECTION ADMIN"
+    privileges = ", ".join(SERVER_CLASSES[flavor].admin_privileges(binaries.version))
     return [
         f"CREATE USER {ADMIN_USER}@'%' IDENTIFIED BY '{ADMIN_PASSWORD}'",
         f"GRANT {privileges} ON *.* TO {ADMIN_USER}@'%'",
-        *([f"GRANT SELECT ON performance_schema.* TO {ADMIN_USER}@'%'"] if flavor is Flavor.MYSQL else []),
-        f"GRANT {connection_admin} ON *.* TO {REPLICATION_USER}@'%'",
+        *([f"GRANT {OPTIONAL_GRANT} TO {ADMIN_USER}@'%'"] if flavor is Flavor.MYSQL else []),
+        f"GRANT {SERVER_CLASSES[flavor].fence_privilege} ON *.* TO {REPLICATION_USER}@'%'",
         f"CREATE USER {APPLICATION}@'%' IDENTIFIED BY ''",
         f"GRANT SELECT, INSERT, UPDATE, DELETE, CREATE, DROP ON *.* TO {APPLICATION}@'%'",
     ]

@@ -42,7 +42,11 @@ _LATE: Final = "the change was not made in time, and another node may be the lea
 _GRANT: Final = re.compile(r"GRANT (.*?) ON \*\.\* TO ")
 _BINLOG_FILTERS: Final = ("Binlog_Do_DB", "Binlog_Ignore_DB")
 SEMI_SYNC: Final = "rpl_semi_sync_source_"
-_FLUSH: Final = "innodb_flush_log_at_trx_commit"
+FLUSH_AT_COMMIT: Final = "innodb_flush_log_at_trx_commit"
+LOSSY_FLUSH: Final = ("0", "2")
+"""With these values a crash loses transactions that the binlog keeps, which hides the loss."""
+OPTIONAL_GRANT: Final = "SELECT ON performance_schema.*"
+"""Lets the admin account on MySQL name the session that holds a lock, and read all settings of a replica."""
 _DEFINER_PRIVILEGES: Final = ("SET_USER_ID", "SET_ANY_DEFINER")
 """The privilege to alter another account's event: before MySQL 8.2, and since."""
 _SYSTEM_USERS: Final = frozenset({"system user", "event_scheduler"})
@@ -112,6 +116,15 @@ class ManagedServer(ABC):
     """The global privileges that the admin account needs on every version."""
     fence_privilege: ClassVar[str]
     """The privilege that allows logging in while the server is fenced."""
+    oldest: ClassVar[tuple[int, ...]]
+    """The oldest version that can be managed."""
+    required_on: ClassVar[tuple[str, ...]]
+    """The variables that must be ON."""
+
+    @classmethod
+    def admin_privileges(cls, version: str) -> tuple[str, ...]:
+        """Return the global privileges that the admin account needs on a server of this version."""
+        return (*cls.privileges, definer_privilege(version)) if cls.flavor is Flavor.MYSQL else cls.privileges
 
     def __init__(
         self,
@@ -180,15 +193,18 @@ class ManagedServer(ABC):
         risks = tuple(self._semi_sync_risks(variables, status))
         readers = self._other_readers()
         mode_changed, starts_fenced = self._startup_state(variables)
-        problems = [*self._blockers(variables), *self._missing_privileges()]
+        problems = [f"has {name} off" for name in self.required_on if variables.get(_new_terms(name)) != "ON"]
+        problems += [*self._blockers(variables), *self._missing_privileges()]
         lenient = (
             variables.get("replica_skip_errors", "OFF") != "OFF",
             variables.get("replica_exec_mode") == "IDEMPOTENT",
         )
         if any(lenient):
             problems.append("ignores replication errors: check slave_skip_errors and replica_exec_mode")
-        if variables.get(_FLUSH) in ("0", "2"):  # the binlog would keep the lost transactions, which hides the loss
-            problems.append(f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {_FLUSH} = 1, also in my.cnf")
+        if variables.get(FLUSH_AT_COMMIT) in LOSSY_FLUSH:
+            problems.append(
+                f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {FLUSH_AT_COMMIT} = 1, also in my.cnf"
+            )
         has_list = self._has_list()
         upstream, waits = self._upstream(has_list), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
         disabled = None
@@ -254,7 +270,7 @@ class ManagedServer(ABC):
 
     def _show_global(self, kind: str) -> dict[str, str]:
         """Return global VARIABLES or STATUS values by lower-case name, with source/replica for master/slave."""
-        names = "', '".join((*self._variables(), _FLUSH) if kind == "VARIABLES" else _STATUS_VARIABLES)
+        names = "', '".join((*self._variables(), FLUSH_AT_COMMIT) if kind == "VARIABLES" else _STATUS_VARIABLES)
         rows = self._statements.table(f"SHOW GLOBAL {kind} WHERE Variable_name IN ('{names}')")
         return {_new_terms(str(row["Variable_name"])): str(row["Value"]) for row in rows}
 
@@ -546,9 +562,10 @@ class ManagedServer(ABC):
     def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]: ...
 
 
-def global_privileges(statements: Statements) -> set[str]:
+def global_privileges(statements: Statements, account: str = "") -> set[str]:
+    """Return the privileges on ``*.*`` of the session's own account, or of `account`, which is SQL."""
     granted: set[str] = set()
-    for row in statements.table("SHOW GRANTS"):
+    for row in statements.table(f"SHOW GRANTS FOR {account}" if account else "SHOW GRANTS"):
         match = _GRANT.match(next(iter(row.values())) or "")
         granted |= {name.strip() for name in match[1].split(",")} if match else set()
     return granted

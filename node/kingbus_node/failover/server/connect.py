@@ -23,7 +23,6 @@ from kingbus_node.source.errors import Refused
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
-_OLDEST_MYSQL: Final = (8, 0, 26)
 SERVER_CLASSES: Final[Mapping[Flavor, type[ManagedServer]]] = {Flavor.MYSQL: MysqlServer, Flavor.MARIADB: MariadbServer}
 
 
@@ -50,7 +49,7 @@ def _log_in(
         connection.set_timeout(RESPONSE_TIMEOUT)
         connection.enable_multi_statements()
         flavor, version = flavor_of(connection.server_version)
-        if flavor is Flavor.MYSQL and version_number(version) < _OLDEST_MYSQL:
+        if flavor is Flavor.MYSQL and version_number(version) < MysqlServer.oldest:
             raise Refused(
                 f"{endpoint} is MySQL {version}, but failover needs MySQL 8.0.26 or newer: upgrade it, or set "
                 "source.failover.mode to off"

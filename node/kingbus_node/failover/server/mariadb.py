@@ -19,8 +19,6 @@ from kingbus_node.util.addresses import Address
 
 _IGNORED_KILL_ERRORS: Final = "1094, 1095"
 """ER_NO_SUCH_THREAD, ER_KILL_DENIED_ERROR: the session has already ended, or has more privileges than ours."""
-_OLDEST_MARIADB: Final = (10, 5, 9)
-"""The first version with the SLAVE MONITOR privilege."""
 _NUMBER_OPTIONS: Final = {
     "CONNECT_RETRY": "Connect_Retry",
     "SSL_VERIFY_SERVER_CERT": "Master_SSL_Verify_Server_Cert",
@@ -32,6 +30,8 @@ _NUMBER_OPTIONS: Final = {
 class MariadbServer(ManagedServer):
     flavor = Flavor.MARIADB
     fence_privilege = "CONNECTION ADMIN"
+    oldest = (10, 5, 9)  # the first with the SLAVE MONITOR privilege
+    required_on = ("log_bin", "log_slave_updates")
     privileges = (
         *("REPLICATION SLAVE", "BINLOG MONITOR", "RELOAD", "PROCESS", "EVENT", "SET USER", "SLAVE MONITOR"),
         *("CONNECTION ADMIN", "READ_ONLY ADMIN", "REPLICATION SLAVE ADMIN", "REPLICATION MASTER ADMIN"),
@@ -79,12 +79,9 @@ class MariadbServer(ManagedServer):
         ids = [int(row["Server_id"] or 0) for row in self._statements.table("SHOW SLAVE HOSTS")]
         return [(f"server_id {id_}", (id_ - self._cluster.server_id) % STRIDE == 0) for id_ in ids]
 
-    def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]:
-        if version_number(self.version) < _OLDEST_MARIADB:
+    def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]:  # noqa: ARG002
+        if version_number(self.version) < self.oldest:
             yield f"runs MariaDB {self.version}: expected 10.5.9 or newer"
-        for name in ("log_bin", "log_replica_updates"):
-            if variables.get(name) != "ON":
-                yield f"has {name.replace('replica', 'slave')} off"
 
     def _startup_state(self, variables: Mapping[str, str]) -> tuple[bool, bool | None]:
         changed = self._query_value(

@@ -48,11 +48,15 @@ _NUMBER_OPTIONS: Final = {
 }
 """The column of each option: in SHOW REPLICA STATUS, or in upper case, in replication_connection_configuration."""
 _POLL_INTERVAL: Final = 0.05
+SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
+INSTALL_SEMI_SYNC: Final = f"INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME 'semisync_source.so'"
 
 
 class MysqlServer(ManagedServer):
     flavor = Flavor.MYSQL
     fence_privilege = "CONNECTION_ADMIN"
+    oldest = (8, 0, 26)
+    required_on = ("log_bin", "gtid_mode", "log_replica_updates")
     privileges = (
         *("REPLICATION SLAVE", "REPLICATION CLIENT", "RELOAD", "PROCESS", "EVENT"),
         *("CONNECTION_ADMIN", "SYSTEM_VARIABLES_ADMIN", "PERSIST_RO_VARIABLES_ADMIN", "REPLICATION_SLAVE_ADMIN"),
@@ -155,11 +159,8 @@ class MysqlServer(ManagedServer):
         return changed != "0", fenced and variables.get("persisted_globals_load") == "ON"
 
     def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]:
-        for name in ("log_bin", "gtid_mode", "log_replica_updates"):
-            if variables.get(name) != "ON":
-                yield f"has {name} off"
         if f"{SEMI_SYNC}enabled" not in variables:
-            yield "lacks semi-sync: INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'"
+            yield f"lacks semi-sync: {INSTALL_SEMI_SYNC}"
 
     def persist_fencing(self) -> None:
         self.execute(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")

@@ -16,6 +16,8 @@ from kingbus_node.util.addresses import Address
 FENCE_INIT_CONNECT: Final = (
     "SIGNAL SQLSTATE '08004' SET MESSAGE_TEXT = 'closed: Kingbus opens this server when it is the source'"
 )
+MARIADB_START_FENCED: Final[Mapping[str, str]] = {"read_only": "ON", "init_connect": FENCE_INIT_CONNECT}
+"""The options with which MariaDB starts fenced."""
 START_FENCED_ADVICE: Final[Mapping[Flavor, str]] = {
     Flavor.MYSQL: "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON",
     Flavor.MARIADB: f'put read_only = 1 and init_connect = "{FENCE_INIT_CONNECT}" into its my.cnf, and restart it',
