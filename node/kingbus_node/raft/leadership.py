@@ -522,9 +522,10 @@ class Leadership:
             raise ChangeRefusedError(f"{chosen} is already the leader")
         if not raft.configuration.is_voter(chosen):
             raise ChangeRefusedError(f"{chosen} is not a voter of the cluster")
-        if self._is_unresponsive(self.progress[chosen]):
+        progress = self.progress[chosen]
+        if self._is_unresponsive(progress):
             raise ChangeRefusedError(f"{chosen} is not connected to the leader")
-        if not self.counts(chosen):
+        if progress.incarnation and not progress.counts:  # a new leader may still be waiting for its first response
             raise ChangeRefusedError(f"{chosen} has an empty data directory: wait until it has caught up")
         self.transfer_target = chosen
         self._transfer_deadline = raft.now + raft.settings.election_timeout
@@ -560,7 +561,7 @@ class Leadership:
 
     def _send_timeout_now(self) -> None:
         progress = self.progress.get(self.transfer_target or "")
-        if progress is not None and not self._timeout_now_sent and progress.match == self._storage.last_index:
+        if progress and progress.counts and not self._timeout_now_sent and progress.match == self._storage.last_index:
             self._timeout_now_sent = True
             self._raft.send(progress.address, TimeoutNow(self._raft.term))
 
