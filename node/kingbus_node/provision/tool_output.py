@@ -15,6 +15,7 @@ from typing import Final, Self
 from kingbus_node.provision.errors import ProvisionError
 
 _PIPE_BYTES: Final = 1 << 20  # the most that Linux allows by default; the tool then rarely waits for its reader
+_PAUSE: Final = 0.002  # seconds; a tool would have to write 500 MB/s to fill the pipe meanwhile
 _MAX_HEAD: Final = 8 << 20
 
 
@@ -29,8 +30,10 @@ class ToolOutput:
         self._group = group
         self._pipe = process.stdout
         self._head = b""
+        self._pause = 0.0
         with contextlib.suppress(OSError):
             fcntl.fcntl(self._pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
+            self._pause = _PAUSE
 
     def __enter__(self) -> Self:
         return self
@@ -66,12 +69,20 @@ class ToolOutput:
         """Yield the output in chunks of `size` bytes, and a shorter last one. Raises ProvisionError at the end if the
         tool failed.
         """
-        while True:
-            chunk, self._head = self._head[:size], self._head[size:]
-            if not (chunk := chunk + self._pipe.read(size - len(chunk))):
-                break
-            yield chunk
+        buffer = memoryview(bytearray(size))
+        while filled := self._fill(buffer):
+            yield bytes(buffer[:filled])
         self._check_exit()
+
+    def _fill(self, buffer: memoryview) -> int:
+        """Read until `buffer` is full or the output ends, and return the number of bytes."""
+        filled = min(len(self._head), len(buffer))
+        buffer[:filled], self._head = self._head[:filled], self._head[filled:]
+        while filled < len(buffer) and (got := os.readv(self._pipe.fileno(), [buffer[filled:]])):
+            filled += got
+            if got < _PIPE_BYTES // 2 and filled < len(buffer):
+                time.sleep(self._pause)  # the tools write 4 kB at a time, and waking a reader for each slows them
+        return filled
 
     def _check_exit(self) -> None:
         code = self._process.wait()
