@@ -18,7 +18,7 @@ from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.admin.peers import stranded_replicas
 from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
-from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, PurgeResult, RepairResult
+from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, PurgeResult, RepairResult, Serving
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.status import SourceDetails
@@ -127,6 +127,9 @@ class CommandHandlers:
 
     async def primary(self, _request: web.Request) -> web.Response:
         return json_response(Primary, await asyncio.to_thread(self._commands.primary))
+
+    async def serving(self, _request: web.Request) -> web.Response:
+        return json_response(Serving, await asyncio.to_thread(self._commands.serving))
 
     async def promote(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.Promotion)

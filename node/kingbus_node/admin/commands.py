@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hmac
+import json
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -10,6 +11,7 @@ from dataclasses import replace
 from http import HTTPStatus
 from typing import Final
 
+from kingbus_node.admin.views import Serving
 from kingbus_node.cluster.bootstrap import NewCluster
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import LeaderForwarder, LeaderlessError, leadership_errors
@@ -17,6 +19,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
+from kingbus_node.failover.nodes import replica_address, serving_nodes
 from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
@@ -275,6 +278,18 @@ class AdminCommands:
             self._failover.rejoin(server)
 
     # -- this node
+
+    def serving(self) -> Serving:
+        config, state = self._config, self._log.state
+        nodes = serving_nodes(self._cluster, config.raft.isolation)
+        if (own := replica_address(config)) is not None:
+            nodes[own] = True
+        return Serving(
+            nodes=[str(node) for node in sorted(nodes, key=lambda node: (not nodes[node], str(node)))],
+            server_id=config.serve.server_id,
+            source_server_id=settings.effective_settings(config, state.metadata).server_id,
+            log=json.dumps(state.to_json()),
+        )
 
     def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> NewCluster:
         """Bootstrap a new cluster on this node, whose data directory must be empty."""

@@ -241,6 +241,12 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "obstacle": "Why a candidate that is `up` cannot be promoted, or why one that is `detached` must be rebuilt; "
         "otherwise empty.",
     },
+    "Serving": {
+        "nodes": "The HOST:PORT at which replicas reach each node, where it is known. Nodes that are up come first.",
+        "server_id": "The `server_id` that replicas see.",
+        "source_server_id": "The `server_id` with which the cluster reads from its source.",
+        "log": "The state of the log, for `kingbus replicas add`. Its format is internal.",
+    },
     "Source": {
         "endpoint": "The source's HOST:PORT.",
         "state": "The state of replication. `connecting` retries by itself; `refused` needs an administrator.",

@@ -19,6 +19,7 @@ from kingbus_node.admin.views import (
     PurgeResult,
     RepairResult,
     Replica,
+    Serving,
     Status,
 )
 from kingbus_node.failover.state import Primary, PromotionResult
@@ -84,6 +85,7 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, by="all"),
         Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, by="all",
               former_query={"away": "forget"}),
+        Route("GET", "/v1/serving", "Get the addresses and ids that a new replica needs", commands.serving, Serving),
         Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog]),
         Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, BinlogPosition,
               query=search),

@@ -189,6 +189,16 @@ class Status:
 
 
 @dataclass(frozen=True, slots=True)
+class Serving:
+    """What a server needs to know in order to become a replica of the cluster."""
+
+    nodes: Sequence[str]
+    server_id: int
+    source_server_id: int
+    log: str
+
+
+@dataclass(frozen=True, slots=True)
 class BootstrapResult:
     """The result of bootstrapping a cluster."""
 

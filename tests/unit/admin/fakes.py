@@ -18,6 +18,7 @@ from kingbus_node.admin.views import (
     Readiness,
     RepairResult,
     Replica,
+    Serving,
     Status,
     Storage,
 )
@@ -226,6 +227,9 @@ class FakeCommands:
     def primary(self) -> Primary:
         self._record("primary")
         return PRIMARY
+
+    def serving(self) -> Serving:
+        return Serving(["10.0.0.1:3306"], 101, 100, "{}")
 
     def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> PromotionResult:
         self._record("promote", to, accept_loss, dry_run)
