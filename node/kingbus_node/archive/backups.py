@@ -30,7 +30,7 @@ from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 
-PART_BYTES: Final = 4 << 20  # of the tool's output in each part but the last
+PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
 _TRANSFERS: Final = 4  # parts in flight; each takes up to four times its size in memory
 _RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0)  # seconds; a server gives up on a dump that is not read for a minute

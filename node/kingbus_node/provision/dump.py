@@ -5,7 +5,8 @@ replica's position, and all ignore prepared XA transactions, DDL and tables outs
 
 1. Our own connection blocks commits, reads the GTIDs, and checks that no XA transaction is prepared.
 2. The tool starts. Once it has its snapshot, which its output shows, commits go on.
-3. When it has ended, nothing outside the snapshot may have changed. Locking all that for hours would stall the server.
+3. If it has rounded FLOAT values, their corrections follow, and only then the triggers, which these must not fire.
+4. When it has ended, nothing outside the snapshot may have changed. Locking all that for hours would stall the server.
 """
 
 from __future__ import annotations
@@ -30,16 +31,22 @@ from kingbus_node.provision.dump_source import (
     inspect_dump_source,
     read_gtids,
     read_unversioned,
+    schemas_with_triggers,
 )
 from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.provision.floats import corrections, read_float_tables
 from kingbus_node.provision.login import ClientProgram, Login
 from kingbus_node.provision.tool_output import ToolOutput
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.util.addresses import Address
 
 _OPTIONS: Final = (
-    *("--all-databases", "--single-transaction", "--routines", "--events", "--triggers", "--hex-blob"),
-    *("--default-character-set=utf8mb4", "--max-allowed-packet=1G"),
+    *("--all-databases", "--single-transaction", "--routines", "--events", "--hex-blob"),
+    "--max-allowed-packet=1G",
+)
+_ONLY_TRIGGERS: Final = ("--no-create-db", "--no-create-info", "--no-data", "--skip-lock-tables")
+_ALWAYS: Final = (
+    "--default-character-set=utf8mb4",
     "--no-tablespaces",  # those of NDB, whose query is slow and would run while commits are blocked
 )
 _NEW_SYNTAX: Final = (8, 4)  # up to this series, MySQL has removed things that the dump tool of the one before needs
@@ -47,6 +54,7 @@ _LOCK_WAIT: Final = 5  # seconds for which writes may queue behind our request f
 _START_WAIT: Final = 15.0  # seconds for which the tool may take to start, while commits are blocked
 _IDLE_LIMIT: Final = 30  # seconds after which the server releases the lock by itself, should this process be stopped
 _QUERY_TIMEOUT: Final = 86_400.0  # CHECKSUM TABLE reads a whole table
+_YEAR: Final = 31_536_000  # seconds; the longest timeout that the servers allow
 _ATTEMPTS: Final = 20
 _RETRY_DELAY: Final = 0.2
 _FIRST_DATABASE: Final = b"\n-- Current Database: "
@@ -70,6 +78,7 @@ class Dump:
     def __enter__(self) -> Self:
         with contextlib.closing(self._connect()) as connection:
             self._unversioned = read_unversioned(connection)
+            self._floats = [table for table in read_float_tables(connection) if table.key]
             connection.set_timeout(_IDLE_LIMIT)
             connection.query(f"SET SESSION lock_wait_timeout = {_LOCK_WAIT}, wait_timeout = {_IDLE_LIMIT}")
             problem = ""
@@ -80,16 +89,13 @@ class Dump:
         raise ProvisionError(f"{self._address} {problem}")
 
     def __exit__(self, *_: object) -> None:
-        self._output.close()
+        self._running.close()
 
     def chunks(self, size: int) -> Iterator[bytes]:
         """Yield the SQL in chunks of up to `size` bytes. It is right only if the iterator ends without an error."""
-        tail = b""
-        for chunk in self._output.chunks(size):
-            tail = (tail + chunk[-100:])[-100:]
-            yield chunk
-        if _LAST_LINE not in tail:
-            raise ProvisionError(f"{self._name} exited with 0, but its output is cut off")
+        yield from self._whole(self._output, size)
+        if self._floats:
+            yield from _in_chunks(self._ending(size), size)
         with contextlib.closing(self._connect()) as connection:
             if read_gtids(connection, self.server.flavor) == self.gtids:
                 return
@@ -99,6 +105,32 @@ class Dump:
                 f"the dump of {self._address} may not match its GTIDs, because meanwhile {changes[0]}. Try again, or "
                 "use a replica whose replication is stopped"
             )
+
+    def _whole(self, output: ToolOutput, size: int) -> Iterator[bytes]:
+        tail = b""
+        for chunk in output.chunks(size):
+            tail = (tail + chunk[-100:])[-100:]
+            yield chunk
+        if _LAST_LINE not in tail:
+            raise ProvisionError(f"{self._name} exited with 0, but its output is cut off")
+
+    def _ending(self, size: int) -> Iterator[bytes]:
+        """Yield the corrections of FLOAT values, the triggers, and the lines that a reader expects at the end."""
+        is_mysql = self.server.flavor is Flavor.MYSQL
+        if is_mysql:
+            yield b"SET sql_log_bin = 0;\n"  # as the tool does for the rows
+        yield from corrections(self._snapshot, self._floats, can_cast=self.server.series >= (8,))
+        if schemas := schemas_with_triggers(self._snapshot):
+            mysql = ["--set-gtid-purged=OFF", *self._statistics_options()] * is_mysql
+            with self._run([*_ONLY_TRIGGERS, *mysql, "--databases", "--", *schemas]) as output:
+                yield from self._whole(output, size)
+        if not is_mysql:
+            yield f"-- SET GLOBAL gtid_slave_pos='{self.gtids}';\n".encode()
+        yield _LAST_LINE + b"\n"
+
+    def _run(self, options: list[str]) -> ToolOutput:
+        process = self._login.start(self._program, self._address, [*_ALWAYS, *options], stdout=subprocess.PIPE)
+        return ToolOutput(self._name, process)
 
     def _connect(self) -> SourceConnection:
         connection = self._login.connect(self._address)
@@ -115,9 +147,12 @@ class Dump:
                 "has a prepared XA transaction, whose rows would be missing from the dump. Commit "
                 "it or roll it back (see XA RECOVER), and try again"
             )
-        process = self._login.start(self._program, self._address, self._options(connection), stdout=subprocess.PIPE)
         with contextlib.ExitStack() as stack:
-            self._output = stack.enter_context(ToolOutput(self._name, process))
+            triggers = "--skip-triggers" if self._floats else "--triggers"
+            self._output = stack.enter_context(self._run([*self._options(connection), triggers]))
+            if self._floats:
+                self._snapshot = stack.enter_context(contextlib.closing(self._connect()))
+                _begin_snapshot(self._snapshot, self.server.flavor)
             head = self._output.peek(_FIRST_DATABASE, _START_WAIT)
             # The lock does not stop XA PREPARE on every release, and MariaDB updates its position after the commit.
             moved = read_gtids(connection, self.server.flavor) != self.gtids
@@ -125,7 +160,7 @@ class Dump:
             if moved:
                 return "kept committing in spite of FLUSH TABLES WITH READ LOCK. Stop its replication, and try again"
             self._check_head(head)
-            stack.pop_all()
+            self._running = stack.pop_all()
         return ""
 
     def _options(self, connection: SourceConnection) -> list[str]:
@@ -135,13 +170,15 @@ class Dump:
             # Without --source-data, some releases log their FLUSH TABLES: an errant transaction on a replica.
             same_syntax = (tool < _NEW_SYNTAX) == (server.series < _NEW_SYNTAX)
             unlogged = ["--source-data=2"] * (has_binlog and same_syntax and tool >= (8, 0, 32))
-            statistics = ["--column-statistics=0"] * (server.series < (8,) <= tool)
-            return [*_OPTIONS, "--set-gtid-purged=ON", *unlogged, *statistics]
+            return [*_OPTIONS, "--set-gtid-purged=ON", *unlogged, *self._statistics_options()]
         # The position becomes a comment, for a person who loads the dump. The tool knows only that of the binlog.
         logged = has_binlog and connection.query("SELECT @@GLOBAL.gtid_binlog_pos")[0][0] == str(self.gtids)
         history = min(server.series, tool) >= (10, 11)  # of system-versioned tables
         # Under the dump's LOCK TABLES, a table whose default is a sequence's next value cannot be loaded.
         return [*_OPTIONS, "--skip-add-locks", *["--master-data=2", "--gtid"] * logged, *["--dump-history"] * history]
+
+    def _statistics_options(self) -> list[str]:
+        return ["--column-statistics=0"] * (self.server.series < (8,) <= self._program.version)
 
     def _check_head(self, head: bytes) -> None:
         """Check the GTIDs that the dump will set on a MySQL server."""
@@ -163,6 +200,28 @@ def _find_program(server: DumpSource) -> ClientProgram:
             f"of version {server.version}. Put that server's client programs first in PATH"
         )
     return program
+
+
+def _begin_snapshot(connection: SourceConnection, flavor: Flavor) -> None:
+    """Start a transaction that lasts as long as a dump may, and whose queries the server's settings do not limit."""
+    time_limit = "max_statement_time" if flavor is Flavor.MARIADB else "max_execution_time"
+    connection.query(
+        f"SET SESSION sql_mode = '', time_zone = '+00:00', sql_select_limit = {2**64 - 1}, sql_big_selects = 1, "
+        f"{time_limit} = 0, wait_timeout = {_YEAR}, net_write_timeout = {_YEAR}"
+    )
+    connection.query("SET SESSION TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+    connection.query("START TRANSACTION WITH CONSISTENT SNAPSHOT")
+
+
+def _in_chunks(pieces: Iterator[bytes], size: int) -> Iterator[bytes]:
+    buffer = bytearray()
+    for piece in pieces:
+        buffer += piece
+        while len(buffer) >= size:
+            yield bytes(buffer[:size])
+            del buffer[:size]
+    if buffer:
+        yield bytes(buffer)
 
 
 def _block_commits(connection: SourceConnection) -> None:

@@ -14,6 +14,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.provision.floats import SYSTEM_SCHEMAS, read_float_tables
 from kingbus_node.source.connection import SourceConnection
 
 _FILTER: Final = re.compile(r"Replicate_(Wild_)?(Do|Ignore|Rewrite)_(DB|Table|Domain_Ids)")
@@ -24,17 +25,11 @@ _DDL_COUNTER: Final = re.compile(
     r"Com_((alter|rename)_(table|db|sequence)|(create|alter|drop)_(index|view|trigger|procedure|function|event|package.*))"
 )
 """CREATE and DROP TABLE show in the list of tables instead, because MySQL counts temporary tables with them."""
-_SYSTEM_SCHEMAS: Final = "'information_schema', 'performance_schema', 'sys', 'mysql', 'ndbinfo'"
 _GRANT_TABLES: Final = (
     "'global_priv', 'user', 'db', 'tables_priv', 'columns_priv', 'procs_priv', 'proxies_priv', 'roles_mapping'"
 )
-_INEXACT_COLUMNS: Final = {
-    "DATA_TYPE = 'float' AND NUMERIC_SCALE IS NULL": "rounds FLOAT columns to six digits",
-    # Servers print definitions in utf8mb3, so a real question mark cannot be told from a lost character.
-    "DATA_TYPE IN ('enum', 'set') AND CHARACTER_SET_NAME = 'utf8mb4' AND COLUMN_TYPE LIKE '%?%'": (
-        "loses ENUM and SET values with four-byte characters such as emoji, which these columns may have"
-    ),
-}
+_MAY_HAVE_EMOJI: Final = "DATA_TYPE IN ('enum', 'set') AND CHARACTER_SET_NAME = 'utf8mb4' AND COLUMN_TYPE LIKE '%?%'"
+"""Servers print definitions in utf8mb3, so a real question mark cannot be told from a lost character."""
 _NOT_COPIED_OR_TRANSACTIONAL: Final = frozenset({"InnoDB", "ROCKSDB", "BLACKHOLE", "FEDERATED", "MRG_MyISAM"})
 
 
@@ -107,21 +102,33 @@ def has_prepared_xa(connection: SourceConnection) -> bool:
     return bool(connection.query("XA RECOVER /*!50705 CONVERT XID */"))  # MySQL would send binary ids as text
 
 
-def inexact_column_warnings(connection: SourceConnection) -> list[str]:
-    """Return a warning for each kind of column that the server has and a dump changes. Raises SourceError."""
-    warnings = []
-    for condition, loss in _INEXACT_COLUMNS.items():
-        columns = connection.query(
-            "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS "
-            f"WHERE {condition} AND TABLE_SCHEMA NOT IN ({_SYSTEM_SCHEMAS}) ORDER BY 1"
-        )
-        if columns:
-            more = f" and {len(columns) - 1} more" if columns[1:] else ""
-            warnings.append(
-                f"A dump {loss}: {columns[0][0]}{more}. To keep every bit, use a physical tool with "
-                "`kingbus backup create --command`."
-            )
-    return warnings
+def inexact_column_warnings(connection: SourceConnection, *, foreign: bool = False) -> list[str]:
+    """Return a warning for each kind of column that the server has and a dump changes. A `foreign` dump is one that
+    Kingbus did not take. Raises SourceError.
+    """
+    rounded = [table for table in read_float_tables(connection) if foreign or not table.key]
+    enums = connection.query(
+        "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME, COLUMN_NAME) FROM information_schema.COLUMNS "
+        f"WHERE {_MAY_HAVE_EMOJI} AND TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS}) ORDER BY 1"
+    )
+    losses = {
+        "rounds these FLOAT columns to six digits": [f"{t.schema}.{t.name}.{c}" for t in rounded for c in t.floats],
+        "loses ENUM and SET values with four-byte characters such as emoji, which these columns may have": [
+            str(name) for (name,) in enums
+        ],
+    }
+    return [
+        f"A dump {loss}: {columns[0]}{f' and {len(columns) - 1} more' if columns[1:] else ''}. To keep every bit, use "
+        "a physical tool with `kingbus backup create --command`."
+        for loss, columns in losses.items()
+        if columns
+    ]
+
+
+def schemas_with_triggers(connection: SourceConnection) -> list[str]:
+    """Return the databases, other than the server's own, that have a trigger. Raises SourceError."""
+    query = f"SELECT TRIGGER_SCHEMA FROM information_schema.TRIGGERS WHERE TRIGGER_SCHEMA NOT IN ({SYSTEM_SCHEMAS})"
+    return sorted({str(name) for (name,) in connection.query(query)})
 
 
 def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:
@@ -139,7 +146,7 @@ def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:
     tables = connection.query(
         "SELECT TABLE_SCHEMA, TABLE_NAME, ENGINE, CREATE_TIME, IF(ENGINE = 'MyISAM', UPDATE_TIME, NULL), TABLE_TYPE "
         "FROM information_schema.TABLES WHERE TABLE_TYPE NOT IN ('VIEW', 'SYSTEM VIEW') AND "
-        f"(TABLE_SCHEMA NOT IN ({_SYSTEM_SCHEMAS}) OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME IN ({_GRANT_TABLES}))"
+        f"(TABLE_SCHEMA NOT IN ({SYSTEM_SCHEMAS}) OR TABLE_SCHEMA = 'mysql' AND TABLE_NAME IN ({_GRANT_TABLES}))"
     )
     for schema, table, engine, created, updated, kind in tables:
         found[f"the table {schema}.{table} was created or dropped"] = created

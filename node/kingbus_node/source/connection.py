@@ -199,7 +199,7 @@ class _Client(Connection):
             self.client_flag &= ~CLIENT.SSL
 
     def connect(self, sock: socket.socket | None = None) -> None:
-        self._reset_reply_limits()
+        self.reset_reply_limits()
         clear_tls_errors()  # left by an earlier connection in this thread
         super().connect(sock)
 
@@ -277,10 +277,15 @@ class _Client(Connection):
 
     def _write_bytes(self, data: bytes) -> None:
         super()._write_bytes(data if self.stream is None else self.stream.command(data))  # type: ignore[misc]
-        self._reset_reply_limits()
+        self.reset_reply_limits()
 
-    def _reset_reply_limits(self) -> None:
+    def reset_reply_limits(self) -> None:
         self._left, self._deadline = MAX_REPLY, time.monotonic() + (self._read_timeout or QUERY_TIMEOUT)
+
+    def abandon_result(self) -> None:
+        """Keep PyMySQL from reading the rest of an unbuffered result when its cursor closes."""
+        if result := self._result:  # type: ignore[attr-defined]
+            result.unbuffered_active = False
 
     def _read_bytes(self, count: int) -> bytes:
         """Read part of a reply, within the size and time limits. PyMySQL alone would buffer an endless reply."""
@@ -464,6 +469,19 @@ class SourceConnection:
         names, rows = self._fetch(sql)
         return [dict(zip(names, row, strict=True)) for row in rows]
 
+    def stream(self, sql: str) -> Iterator[Row]:
+        """Run a query like `query`, and yield its rows as they arrive. The limits on a reply apply to each row.
+        A caller that stops early must close the connection.
+        """
+        with self._cursor(pymysql.cursors.SSCursor) as cursor:
+            cursor.execute(sql)
+            try:
+                for row in cursor:
+                    yield _as_text(row)
+                    self._client.reset_reply_limits()
+            finally:
+                self._client.abandon_result()
+
     def enable_multi_statements(self) -> None:
         """Enable multiple statements per query (COM_SET_OPTION), which `run` needs."""
         self.execute(b"\x1b\0\0")
@@ -482,12 +500,12 @@ class SourceConnection:
             cursor.execute(sql)
             names = [column[0] for column in cursor.description or ()]
             rows = cursor.fetchall()
-        return names, tuple(tuple(None if value is None else str(value) for value in row) for row in rows)
+        return names, tuple(map(_as_text, rows))
 
     @contextlib.contextmanager
-    def _cursor(self) -> Iterator[pymysql.cursors.Cursor]:
+    def _cursor(self, kind: type[pymysql.cursors.Cursor] = pymysql.cursors.Cursor) -> Iterator[pymysql.cursors.Cursor]:
         try:
-            with self._client.cursor() as cursor:
+            with self._client.cursor(kind) as cursor:
                 yield cursor
         except pymysql.err.MySQLError as error:
             translated = _translate_error(error, "a statement failed")
@@ -551,6 +569,10 @@ def read_password(path: Path | None) -> bytes:
         raise Refused(
             f"source.password_file {str(path)!r}: expected a file that can be read ({error.strerror})"
         ) from error
+
+
+def _as_text(row: Sequence[object]) -> Row:
+    return tuple(None if value is None else str(value) for value in row)
 
 
 class _TlsSocket(ssl.SSLSocket):
