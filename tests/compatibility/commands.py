@@ -13,7 +13,7 @@ from click.testing import CliRunner
 
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
-from compatibility.versions import FIRST, VersionedNode
+from compatibility.versions import FIRST, Version, VersionedNode
 from kingbus_node.cli.app import main
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.replication import wait_caught_up
@@ -94,6 +94,15 @@ def switchover(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNo
     call(follower, "POST", "/v1/source/readmit", {"server": _address(former)})
     mixed.workload.small(1)
     wait_caught_up(target, former, TIMEOUT)
+
+
+@_forwards("order/check_rejoin", "order/attach")
+def rewind_needs_the_new_version(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
+    # An older node must refuse, and not take the request for a plain rejoin.
+    server = {"server": _address(mixed.replica)}
+    check = follower.request("POST", "/v1/source/rejoin/check", server | {"identity": "uuid:0", "server_id": 9})
+    attach = follower.request("POST", "/v1/source/readmit", server | {"provisioning": True})
+    assert (check[0], attach[0]) == ((501, 501) if leader.version is Version.OLD else (404, 422))
 
 
 @_forwards("order/purge", "sql-purge/purge")

@@ -147,6 +147,19 @@ class RejoinRequest(_Body):
     """A request to make a former source a replica of the cluster."""
 
     server: _ServerAddress = Field(description="The server's HOST:PORT.")
+    provisioning: bool = Field(
+        default=False,
+        description="Only for `--rewind` and `--rebuild`, which are still working on the server: start replication, "
+        "but do not check its server_id or unfence it.",
+    )
+
+
+class RejoinCheckRequest(_Body):
+    """A server that `kingbus source rejoin` has logged in to, in order to rewind or rebuild it."""
+
+    server: _ServerAddress = Field(description="The server's HOST:PORT.")
+    identity: str = Field(description="`uuid:` and its server_uuid; on MariaDB, `server_id:` and its server_id.")
+    server_id: int = Field(ge=0, lt=2**32, description="Its server_id.")
 
 
 class PurgeRequest(_Body):

@@ -20,6 +20,7 @@ from kingbus_node.admin.problems import problem
 from kingbus_node.admin.query_handlers import QueryHandlers, json_response
 from kingbus_node.admin.views import BinlogPosition, BootstrapResult, Node, PurgeResult, RepairResult, Serving
 from kingbus_node.cluster.forwarding import LeaderlessError
+from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.status import SourceDetails
 from kingbus_node.util.adapters import adapter
@@ -140,7 +141,13 @@ class CommandHandlers:
 
     async def rejoin(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.RejoinRequest)
-        return await self._run_no_content(request, lambda: self._commands.rejoin(body.server))
+        rejoin = self._commands.attach if body.provisioning else self._commands.rejoin
+        return await self._run_no_content(request, lambda: rejoin(body.server))
+
+    async def check_rejoin(self, request: web.Request) -> web.Response:
+        body = await bodies.read_body(request, bodies.RejoinCheckRequest)
+        check = partial(self._commands.check_rejoin, body.server, body.identity, str(body.server_id))
+        return json_response(RejoinCheck, await self._run(request, check))
 
     async def purge(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.PurgeRequest)

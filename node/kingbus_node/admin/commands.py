@@ -20,6 +20,7 @@ from kingbus_node.cluster.members import MemberKind
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import replica_address, serving_nodes
+from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
@@ -82,6 +83,8 @@ class AdminCommands:
             "switch_source": self._switch_source,
             "promote": self._promote,
             "readmit": self._rejoin,
+            "check_rejoin": self._check_rejoin,
+            "attach": self._attach,
             "add_member": self._add_member,
             "remove_member": self._remove_member,
             "transfer": self._transfer,
@@ -132,6 +135,13 @@ class AdminCommands:
 
     def rejoin(self, server: str) -> None:
         self._forward(self._rejoin, server)
+
+    def check_rejoin(self, server: str, identity: str, server_id: str) -> RejoinCheck:
+        return self._forward(self._check_rejoin, server, identity, server_id)
+
+    def attach(self, server: str) -> None:
+        """Start replication on a server for the command that is rewinding or rebuilding it."""
+        self._forward(self._attach, server)
 
     def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
         """Add a member and wait for the commit. The member catches up before it gets a vote."""
@@ -276,6 +286,14 @@ class AdminCommands:
     def _rejoin(self, server: str) -> None:
         with as_rejection():
             self._failover.rejoin(server)
+
+    def _check_rejoin(self, server: str, identity: str, server_id: str) -> RejoinCheck:
+        with as_rejection():
+            return self._failover.check_rejoin(server, identity, server_id)
+
+    def _attach(self, server: str) -> None:
+        with as_rejection():
+            self._failover.rejoin(server, provisioning=True)
 
     # -- this node
 

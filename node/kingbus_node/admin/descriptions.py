@@ -38,6 +38,7 @@ SCHEMAS: Final[Mapping[str, str]] = {
     "Primary": "The server that takes writes, and the candidates for promotion.",
     "Promoted": "The result of a promotion, or of its dry run.",
     "Protection": "Whether the source could fail now without losing a commit, and a candidate could replace it.",
+    "RejoinCheck": "What the cluster knows about a server that may be rewound or rebuilt.",
     "ServerHealth": "The state of a managed server: the source or a candidate.",
     "Source": "The state of replication from the source.",
     "SourceDetails": "The source's settings and replication status.",
@@ -203,6 +204,12 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "open": "The number of client sessions that have a connection to the source.",
         "limit": "The setting `serve.max_query_connections`.",
     },
+    "RejoinCheck": {
+        "was_source": "The server has been the source.",
+        "accounts": "The users with which the cluster logs in to the server.",
+        "statements": "The SQL with which the leader would point the server at the cluster, without the password.",
+        "obstacle": "Why the leader cannot point the server at the cluster; empty if it can.",
+    },
     "Replica": {
         "id": "Identifies the replica here, in metrics and for `DELETE`: its server_uuid, else `server-<id>`, else "
         "`connection-<number>@<node>`. The first two forms survive a reconnect to any node. It reveals no address or "
@@ -238,8 +245,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "the leader has not polled it yet.",
         "error": "Why it cannot be polled; empty if it can.",
         "errant_gtids": "Its transactions that are not in the log; empty if there are none, or if it cannot be polled.",
-        "obstacle": "Why a candidate that is `up` cannot be promoted, or why one that is `detached` must be rebuilt; "
-        "otherwise empty.",
+        "obstacle": "Why a candidate that is `up` cannot be promoted, or why one that is `detached` cannot simply "
+        "rejoin; otherwise empty.",
     },
     "Serving": {
         "nodes": "The HOST:PORT at which replicas reach each node, where it is known. Nodes that are up come first.",

@@ -174,7 +174,7 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
         elif server.state == "refused":
             yield Finding(f"{name} cannot be polled", server.error, f"Fix that, or {_RETIRE_ADVICE}")
         elif server.errant_gtids:
-            advice = f"Rebuild it (docs/failover.md#the-former-source), or {_RETIRE_ADVICE}"
+            advice = f"Run `kingbus source rejoin {server.server} --rewind`, or {_RETIRE_ADVICE}"
             yield Finding(f"{name} has errant transactions", server.errant_gtids, advice)
         elif server.state == "detached" and server.obstacle:
             yield Finding(f"{name} cannot become a replica", f"it {server.obstacle}")

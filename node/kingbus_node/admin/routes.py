@@ -22,6 +22,7 @@ from kingbus_node.admin.views import (
     Serving,
     Status,
 )
+from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.status import SourceDetails
 
@@ -82,6 +83,8 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
               PromotionResult, bodies.Promotion, by="leader"),
         Route("POST", "/v1/source/rejoin", "Make a former source a replica of the cluster", commands.rejoin,
               body=bodies.RejoinRequest, by="leader", former_path="/v1/source/readmit"),
+        Route("POST", "/v1/source/rejoin/check", "Check that a server may be rewound or rebuilt, and change nothing",
+              commands.check_rejoin, RejoinCheck, bodies.RejoinCheckRequest, by="leader"),
         Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, by="all"),
         Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, by="all",
               former_query={"away": "forget"}),

@@ -46,7 +46,7 @@ from kingbus_node.failover.protection import (
     unprotected_reasons,
 )
 from kingbus_node.failover.reconciler import TopologyReconciler
-from kingbus_node.failover.rejoin import rejoin_server
+from kingbus_node.failover.rejoin import RejoinCheck, check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
     KEY_LAST_PROMOTION,
@@ -254,20 +254,29 @@ class FailoverController:
                 warnings.append((sessions := server.long_writes()) and blocked_message(former, sessions))
         return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, warnings)))
 
-    def rejoin(self, name: str) -> None:
-        """Make a former source a replica of this cluster. Raises CommandRejected, for instance for errant
-        transactions.
-        """
+    def check_rejoin(self, name: str, identity: str, server_id: str) -> RejoinCheck:
+        """Return what a rewind or rebuild of a server needs. Raises CommandRejected if there must be none."""
+        self._cluster.leader_term()
+        refuse_source(self._topology, name, identity)
+        endpoint = self._topology.resolve(name)
+        self._refuse_rejoin(endpoint)
+        return check_rejoin(self._topology, endpoint, identity, server_id)
+
+    def _refuse_rejoin(self, endpoint: Address) -> None:
+        if Promotion.current(self._topology.state.metadata) is not None:  # first: it may be changing the source
+            raise CommandRejected(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
+        if endpoint == self._topology.source():
+            raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
+
+    def rejoin(self, name: str, *, provisioning: bool = False) -> None:
+        """Make a former source a replica of this cluster: see `rejoin_server`. Raises CommandRejected."""
         leader_term = self._cluster.leader_term()
         endpoint = self._topology.resolve(name)
         with as_rejection(), self._switcher.lock.hold(f"{endpoint} is being made a replica"):
-            if endpoint == self._topology.source():
-                raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
-            if Promotion.current(self._topology.state.metadata) is not None:
-                raise CommandRejected(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
+            self._refuse_rejoin(endpoint)
             try:
                 with self._topology.connect_for_changes(endpoint) as server:
-                    rejoin_server(self._topology, leader_term, endpoint, server)
+                    rejoin_server(self._topology, leader_term, endpoint, server, provisioning=provisioning)
             except DeadlineMissedError as error:
                 raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
             skipped: list[Json] = [

@@ -47,11 +47,11 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
 
     seconds = {Stage.CHECK: check_seconds, Stage.DRAIN: lag, Stage.APPLY: apply_seconds}
     statements = {
-        Stage.READ_ONLY: _statements(source, lambda server: server.set_read_only()),
-        Stage.PREPARE: _statements(candidate, prepare),
-        Stage.RESET: _statements(candidate, lambda server: server.reset_replication()),
-        Stage.WRITABLE: _statements(candidate, lambda server: server.make_writable(events=events)),
-        Stage.REJOIN: _statements(source, rejoin),
+        Stage.READ_ONLY: statements_of(source, lambda server: server.set_read_only()),
+        Stage.PREPARE: statements_of(candidate, prepare),
+        Stage.RESET: statements_of(candidate, lambda server: server.reset_replication()),
+        Stage.WRITABLE: statements_of(candidate, lambda server: server.make_writable(events=events)),
+        Stage.REJOIN: statements_of(source, rejoin),
     }
     return [
         stage.step(former, target, seconds.get(stage), statements.get(stage, ()))
@@ -60,7 +60,7 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     ]
 
 
-def _statements(status: ServerStatus, action: Callable[[ManagedServer], object]) -> list[str]:
+def statements_of(status: ServerStatus, action: Callable[[ManagedServer], object]) -> list[str]:
     """Return the SQL that `action` would send to a server with the flavor and semi-sync plugin of `status`."""
     script = Script()
     action(SERVER_CLASSES[status.flavor](script, old_plugin=status.old_plugin))

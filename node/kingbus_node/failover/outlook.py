@@ -74,7 +74,7 @@ def _server_health(
     errant = topology.errant_gtids(status) if is_comparable else ""
     if status.upstream is not None:
         return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle)
-    refusal = why_not_replica(status, state) if is_comparable else None
+    refusal = why_not_replica(endpoint, status, state) if is_comparable else None
     return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=refusal or "")
 
 

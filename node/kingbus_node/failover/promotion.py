@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.history import announce_failover
-from kingbus_node.failover.protection import is_repointing, stored_list, why_not_replica
+from kingbus_node.failover.protection import describe_errant, is_repointing, stored_list, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
@@ -269,11 +269,11 @@ class PromotionRunner:
         failed: Address | None,
     ) -> None:
         target, status = Address.parse(request.to), server.poll()
-        errant, lost = self._topology.errant_gtids(status), why_not_replica(status, self._topology.state)
+        errant, lost = self._topology.errant_gtids(status), why_not_replica(target, status, self._topology.state)
         reasons = [
             *status.blockers,
             *status.other_readers,
-            *filter(None, [status.backup, lost, errant and f"has errant transactions: {errant}"]),
+            *filter(None, [status.backup, lost, errant and describe_errant(target, errant)]),
         ]
         if reasons:
             raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")

@@ -13,10 +13,11 @@ from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.failover.server.status import START_FENCED_ADVICE, AccessMode, ServerStatus, Upstream
-from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
 from kingbus_node.util.addresses import Address
 
@@ -33,6 +34,10 @@ COMMITS_WAIT: Final = (
 
 WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON"
 """Writes to a candidate would be errant transactions, which block its promotion."""
+
+UNFINISHED: Final = (
+    "is being changed by `kingbus source rejoin` or `kingbus replicas add`. If that was interrupted, run it again"
+)
 
 KEY_SERVER_IDS: Final = "server_ids"
 """For the server_id of each past or present source: its `ServerStatus.identity` and address."""
@@ -95,10 +100,10 @@ def candidate_problems(
         yield unfenced
     if str(endpoint) in stored_list(state, KEY_SKIPPED):
         yield (
-            "has run with the source's server_id, and so has skipped the source's transactions: rebuild it, then run "
-            f"`kingbus source rejoin {endpoint}`"
+            "has run with the source's server_id, and so has skipped the source's transactions: give it another "
+            f"server_id, and run `kingbus source rejoin {endpoint} --rebuild`"
         )
-    if lost := why_not_replica(status, state):
+    if lost := why_not_replica(endpoint, status, state):
         yield lost
         return
     log_gtids = state.executed
@@ -109,27 +114,50 @@ def candidate_problems(
     if status.access_mode is AccessMode.READ_WRITE:
         yield WRITABLE
     if errant:
-        yield f"has errant transactions: {errant}"
+        yield describe_errant(endpoint, errant)
     elif log_gtids is not None and earlier and status.unapplied_gtids(earlier):
         yield Reason.BEHIND
 
 
-def why_not_replica(status: ServerStatus, state: LogState) -> str | None:
+def describe_errant(endpoint: Address, errant: str) -> str:
+    return f"has errant transactions: {errant}. To undo them, run `kingbus source rejoin {endpoint} --rewind`"
+
+
+def why_not_replica(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
     """Return why a server cannot be a replica, or None. A replica silently skips events with its own server_id."""
-    sources = state.metadata.get(KEY_SERVER_IDS)
-    known = sources.get(status.server_id) if isinstance(sources, dict) else None
-    former = known[0] if isinstance(known, list) else None
-    if former is not None and former != status.identity:
+    if status.unfinished:
+        return UNFINISHED
+    former = source_identities(state).get(status.server_id, status.identity)
+    skips = f"has the same server_id {status.server_id} as"
+    if former != status.identity and former == source_identity(state):
         return (
-            f"has the same server_id {status.server_id} as a former source ({former}), and would silently skip that "
-            "server's transactions. Give it another server_id and rebuild it"
+            f"{skips} the source, and would silently skip its transactions. Give it another server_id, and run "
+            f"`kingbus source rejoin {endpoint} --rebuild`"
+        )
+    if former != status.identity and _lacks_writes_of(former, status, state):
+        return (
+            f"{skips} a former source ({former}), and would silently skip that server's transactions. Run "
+            f"`kingbus source rejoin {endpoint} --rebuild`"
         )
     if state.executed is not None and (lost := status.lost_own_writes(state.executed)):
         return (
-            f"has lost transactions that it wrote itself, and would skip them as a replica: {lost}. Give it another "
-            "server_id and rebuild it"
+            f"has lost transactions that it wrote itself, and would skip them as a replica: {lost}. Run "
+            f"`kingbus source rejoin {endpoint} --rewind`, or else --rebuild"
         )
     return None
+
+
+def _lacks_writes_of(identity: str, status: ServerStatus, state: LogState) -> bool:
+    if not (isinstance(state.executed, GtidSet) and isinstance(status.executed, GtidSet)):
+        return True
+    return bool((state.executed - status.executed).only(parse_uuid(identity.removeprefix("uuid:"))))
+
+
+def source_identities(state: LogState) -> dict[str, str]:
+    """Return the identity of each past or present source, by its server_id."""
+    sources = state.metadata.get(KEY_SERVER_IDS)
+    found = sources.items() if isinstance(sources, dict) else ()
+    return {server_id: str(known[0]) for server_id, known in found if isinstance(known, list)}
 
 
 def why_starts_unfenced(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:

@@ -166,6 +166,8 @@ class TopologyReconciler:
             return False
         if status.identity == source_identity(self._topology.state):
             return True  # it may be the source under another name
+        if status.unfinished and status.read_only:
+            return True  # fencing would kill the command's session, and unfencing would show half of its work
         if self._topology.needs_fencing(endpoint, status):
             return (
                 status.access_mode is AccessMode.FENCED

@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.failover.protection import why_not_replica
+from kingbus_node.failover.dry_run import statements_of
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
 from kingbus_node.failover.repoint import await_connected, repoint
-from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer
-from kingbus_node.failover.server.status import Receiver, ServerStatus, Upstream
+from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
+from kingbus_node.failover.server.status import AccessMode, Receiver, ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
 from kingbus_node.serve.users import plaintext_password
-from kingbus_node.source.connection import QueryError
+from kingbus_node.source.connection import QueryError, read_user
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
@@ -25,19 +29,72 @@ _MAX_WATCH: Final = 5.0
 _POLL_INTERVAL: Final = 0.1
 
 
-def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer) -> None:
+@dataclass(frozen=True, slots=True)
+class RejoinCheck:
+    """The response to ``POST /v1/source/rejoin/check``. `admin.descriptions` has the fields."""
+
+    was_source: bool
+    accounts: Sequence[str]
+    statements: Sequence[str]
+    obstacle: str
+
+
+def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id: str) -> RejoinCheck:
+    """Return what a command needs to rewind or rebuild a server, which the leader may be unable to log in to. The
+    command has read `identity` and `server_id` from it. Raises CommandRejected.
+    """
+    state, source = topology.state, source_identity(topology.state)
+    if state.flavor is None or state.executed is None or source is None:
+        raise _conflict("the cluster has read nothing from its source yet: see `kingbus source show`")
+    polled, sources = topology.polls.get(endpoint, LastPoll()).current, source_identities(state)
+    if polled is not None and polled.identity != identity:
+        raise _conflict(
+            f"{endpoint} is the server {polled.identity} for the cluster, but {identity} for this command. Run it on "
+            "a machine where that address leads to the same server"
+        )
+    if sources.get(server_id) == source or server_id == str(topology.config.serve.server_id):
+        raise _conflict(f"{endpoint} has the server_id {server_id} of the source or the cluster: give it another")
+    # The command deletes the server's channel, so only the settings that the cluster has stored count.
+    unpolled = ServerStatus(state.flavor, "", server_id, identity, AccessMode.FENCED, state.executed)
+    status, statements, obstacle = replace(polled or unpolled, upstream=None), [], ""
+    try:
+        upstream, _ = _upstream(topology, endpoint, status)
+        statements = statements_of(status, lambda server: server.replicate(upstream, "<password>", lambda: None))
+    except CommandRejected as refusal:
+        obstacle = str(refusal)
+    settings = topology.settings()
+    return RejoinCheck(
+        was_source=topology.was_source(endpoint, status),
+        accounts=sorted({read_user(settings), read_user(admin_settings(settings))}),
+        statements=statements,
+        obstacle=obstacle,
+    )
+
+
+def refuse_source(topology: Topology, name: object, identity: str) -> None:
+    if identity == source_identity(topology.state):
+        raise _conflict(f"{name} is the source, perhaps under another name, or has a copy of its data directory")
+
+
+def rejoin_server(
+    topology: Topology, leader_term: LeaderTerm, endpoint: Address, server: ManagedServer, *, provisioning: bool = False
+) -> None:
     """Make the server a read-only replica of the cluster. Raises `CommandRejected` unless it then replicates, and for
     errant transactions. An old source is fenced first. Any other server keeps its clients, and is changed only after
     all checks passed.
+
+    `provisioning`: the command that is rewinding or rebuilding the server asks for this. It takes care of the server_id
+    and of fencing, which would kill its session.
     """
     leader_term.check()
     status = server.poll()
     topology.record_startup(leader_term, endpoint, status)
-    if status.identity == source_identity(topology.state):
-        raise _conflict(f"{endpoint} is the source under another name, or has a copy of its data directory")
-    if topology.needs_fencing(endpoint, status):
+    refuse_source(topology, endpoint, status.identity)
+    if topology.needs_fencing(endpoint, status) and not status.unfinished:
         server.fence(topology.deadline())
         status = server.poll()
+    if not provisioning and (why := why_not_replica(endpoint, status, topology.state)):
+        raise _conflict(f"{endpoint} {why}")
     _refuse_errant(topology, endpoint, status)
     if status.backup:
         raise _conflict(f"{endpoint} {status.backup}")
@@ -49,7 +106,7 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
         if error.code != ER_LOCK_WAIT_TIMEOUT:
             raise
         if status.commits_waiting:
-            text = f"commits on {endpoint} are still waiting for a semi-sync acknowledgement: restart it and try again"
+            text = f"commits on {endpoint} are still waiting for a semi-sync acknowledgement: add --rewind"
         else:
             text = f"{endpoint} cannot be made read-only because of {server.read_only_blockers()}. End that first"
         raise _conflict(text) from error
@@ -62,7 +119,8 @@ def rejoin_server(topology: Topology, leader_term: LeaderTerm, endpoint: Address
         if topology.is_stranded(endpoint, server.poll()):
             repoint(topology, leader_term, endpoint, server, urgent=True)
     _verify_replicating(topology, endpoint, server)
-    server.unfence(topology.deadline())
+    if not provisioning:
+        server.unfence(topology.deadline())
 
 
 def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedServer) -> None:
@@ -83,15 +141,8 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
 
 
 def _refuse_errant(topology: Topology, endpoint: Address, status: ServerStatus) -> None:
-    if lost := why_not_replica(status, topology.state):
-        raise _conflict(f"{endpoint} {lost}")
     if errant := topology.errant_gtids(status):
-        raise CommandRejected(
-            HTTPStatus.CONFLICT,
-            f"{endpoint} has errant transactions: {errant}. If it was a protected source, no client saw "
-            "them commit. docs/failover.md explains how to inspect them and rebuild the server",
-            own=errant,
-        )
+        raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} {describe_errant(endpoint, errant)}", own=errant)
 
 
 def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tuple[Upstream, str]:
@@ -103,7 +154,10 @@ def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tu
         missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
     else:
         return upstream, password
-    raise _conflict(f"cannot configure replication on {endpoint}: {missing}. Make it a replica yourself")
+    raise _conflict(
+        f"cannot configure replication on {endpoint}: {missing}. Give `kingbus source rejoin --rewind` or --rebuild "
+        "the options --user and --password-file"
+    )
 
 
 def _conflict(text: str) -> CommandRejected:

@@ -154,7 +154,7 @@ def test_refused_rejoin_leaves_replica_online(begin):
     (stage.cluster.nodes[0].directory / "users.yaml").write_text("- {user: someone_else, password: other}\n")
     candidate.sql("STOP REPLICA", "RESET REPLICA ALL")
     with application(candidate) as reader:
-        with pytest.raises(CommandRefused, match="Make it a replica yourself"):
+        with pytest.raises(CommandRefused, match="--user and --password-file"):
             stage.try_rejoin(candidate)
         reader.query("SELECT 1")
     assert candidate.value("SELECT @@offline_mode") == 0

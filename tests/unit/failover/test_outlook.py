@@ -123,7 +123,7 @@ def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
     made.state.metadata[KEY_SERVER_IDS] = {"2": ["id:other", "db0:3306"]}
     (finding,) = assess(replace(STATUS, servers=server_health(made))).findings
     assert finding.summary == "the candidate db2:3306 cannot become a replica"
-    assert str(finding).endswith("Give it another server_id and rebuild it")
+    assert str(finding).endswith("Run `kingbus source rejoin db2:3306 --rebuild`")
 
 
 def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():

@@ -18,7 +18,15 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover import blockers
 from kingbus_node.failover.server.channel import Row, channel_rows, parse_upstream
 from kingbus_node.failover.server.events import REPLICATED, list_events, set_enabled
-from kingbus_node.failover.server.status import FILTERED, AccessMode, Options, ServerStatus, Upstream
+from kingbus_node.failover.server.status import (
+    FILTERED,
+    JOURNAL_SCHEMA,
+    PROVISION_LOCK,
+    AccessMode,
+    Options,
+    ServerStatus,
+    Upstream,
+)
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connection import QueryError, SourceConnection, read_user
 from kingbus_node.source.errors import DeadlineMissedError, Disconnected, Refused, StillStopping
@@ -55,6 +63,10 @@ _ACK_WAIT_STATE: Final = "semi-sync ACK"
 """Part of the processlist state of a session that waits for a semi-sync acknowledgement."""
 _PROBE: Final = "FOR CHANNEL 'kingbus_"
 """Part of the statements with which Kingbus tests a MySQL server. They do not concern its replication."""
+_UNFINISHED: Final = (
+    f"SELECT 1 FROM DUAL WHERE IS_USED_LOCK('{PROVISION_LOCK}') "
+    f"OR EXISTS (SELECT 1 FROM information_schema.SCHEMATA WHERE SCHEMA_NAME = '{JOURNAL_SCHEMA}')"
+)
 _KILL_ROUNDS: Final = 20
 _STATUS_VARIABLES: Final = (
     "Threads_connected",
@@ -242,6 +254,7 @@ class ManagedServer(ABC):
             stopping="" if upstream is None else self._stopping(),
             old_plugin=self._has_old_plugin(),
             unproven_boot=self._unproven_boot(),
+            unfinished=bool(self._statements.table(_UNFINISHED)),
         )
 
     def _backup_blocker(self) -> str:
@@ -307,7 +320,7 @@ class ManagedServer(ABC):
         return (f"has other readers of its binlog ({', '.join(others)}): point them at this cluster",)
 
     def _readers(self) -> list[str]:
-        return [s.user for s in self._sessions() if s.command.startswith(_DUMP)]
+        return [s.user for s in self.binlog_readers()]
 
     def _missing_privileges(self) -> Iterable[str]:
         granted = global_privileges(self._statements)
@@ -404,6 +417,13 @@ class ManagedServer(ABC):
             self._set(deadline, {"event_scheduler": "0"})
         if not is_read_only(variables) and not int(self._show_global("STATUS").get(f"{SEMI_SYNC}wait_sessions", "0")):
             self.set_read_only(deadline)
+
+    def has_active_clients(self) -> bool:
+        """Return whether a client that has not been killed is running a statement, which may be a commit."""
+        return any(s.command != "Sleep" for s in self._clients())
+
+    def binlog_readers(self) -> list[Session]:
+        return [s for s in self._sessions() if s.command.startswith(_DUMP)]
 
     def _clients(self) -> list[Session]:
         """Return the client sessions: all except this cluster's and the server's own."""

@@ -22,6 +22,10 @@ START_FENCED_ADVICE: Final[Mapping[Flavor, str]] = {
     Flavor.MYSQL: "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON",
     Flavor.MARIADB: f'put read_only = 1 and init_connect = "{FENCE_INIT_CONNECT}" into its my.cnf, and restart it',
 }
+PROVISION_LOCK: Final = "kingbus_provision"
+"""The named lock that a command holds while it changes a server with the DBA's account."""
+JOURNAL_SCHEMA: Final = "kingbus_restore"
+"""The database in which such a command records its work until it has finished."""
 FILTERED: Final = "filters writes out of its binlog"
 """Prefix of the risk that a binlog filter causes: the only one in `ServerStatus.risks` that fencing does not end."""
 
@@ -110,6 +114,8 @@ class ServerStatus:
     """Start time (Unix seconds) of a MySQL server that shows no sign of reading option files. With ``--no-defaults`` it
     would ignore ``SET PERSIST``, and that cannot be distinguished from an empty my.cnf.
     """
+    unfinished: bool = False
+    """The server has `PROVISION_LOCK` or `JOURNAL_SCHEMA`, so its GTIDs may not describe its data."""
 
     def unapplied_gtids(self, log_gtids: ExecutedSet) -> str:
         if isinstance(log_gtids, GtidSet) and isinstance(self.executed, GtidSet):
