@@ -3,7 +3,8 @@
 1. An insert becomes a delete of the same image, a delete becomes an insert, and an update swaps its two images.
 2. The changes are inverted newest first, also within an event. So a table passes through its former states in reverse,
    and no unique key is violated on the way.
-3. Only full images can be inverted. Any other lacks values that the change has overwritten.
+3. The inverse has the columns that both images of the original have. It is exact only if the server derives all the
+   others: MariaDB 11.8 leaves generated columns out of updates and deletes, even with binlog_row_image = FULL.
 4. The inverse turns foreign keys off, because they would act on rows that the original did not change.
 
 `rows` describes the layout. Events are taken without their checksums. The functions raise BinlogError.
@@ -11,8 +12,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Final, NamedTuple
 
@@ -21,7 +22,7 @@ from kingbus_node.binlog.constants import MAX_EVENT, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.rows import Cell, read_image, read_rows
 from kingbus_node.binlog.stream import Reader
-from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, TableMap
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, Column, TableMap
 from kingbus_node.binlog.table_names import ChangeKind
 
 _E = EventType
@@ -41,37 +42,41 @@ _EXACT_BIT_LENGTHS: Final = 0x01
 _HAS_TRIGGERS: Final = 0x4000  # MariaDB: triggers have run, so slave_run_triggers_for_rbr = YES does not run them
 
 
-class PartialImageError(BinlogError):
-    """A row image lacks columns."""
-
-
 class PartialJsonError(BinlogError):
     """A row image has the modifications of a JSON document instead of the document."""
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, slots=True)
 class MappedTable:
-    """A table as a TABLE_MAP event describes it. `definition` is that event from `DEFINITION_AT` on."""
+    """A table as its events describe it. `definition` is its TABLE_MAP event from `DEFINITION_AT` on."""
 
     definition: bytes
-    map: TableMap
+    map: TableMap = field(compare=False)
+    absent: frozenset[int] = frozenset()  # the columns that the images lack
 
-    def values(self, image: bytes) -> list[bytes | None]:
-        """Split a full image into its values, without their lengths."""
-        return [cell.data for cell in read_image(self.map, image)]
+    @property
+    def columns(self) -> list[tuple[int, Column]]:
+        """The columns that the images have, with their positions in the table."""
+        return [(index, column) for index, column in enumerate(self.map.columns) if index not in self.absent]
 
-    def image(self, values: Sequence[bytes | None]) -> bytes:
-        """Join values into a full image. Equal values give equal bytes, which a server's own images do not promise."""
-        nulls = sum(1 << index for index, value in enumerate(values) if value is None)
-        parts = [nulls.to_bytes((len(values) + 7) // 8, "little")]
-        for column, value in zip(self.map.columns, values, strict=True):
-            if value is not None:
-                parts += (len(value).to_bytes(column.prefix, "little"), value) if column.prefix else (value,)
-        return b"".join(parts)
+    def values(self, image: bytes) -> dict[int, bytes | None]:
+        """Split an image into its values without their lengths, by column."""
+        return {cell.column: cell.data for cell in read_image(self.columns, image)}
+
+    def image(self, values: Mapping[int, bytes | None]) -> bytes:
+        """Join values into an image."""
+        columns, nulls, parts = self.columns, 0, []
+        for number, (index, column) in enumerate(columns):
+            value = values[index]
+            if value is None:
+                nulls |= 1 << number
+            else:
+                parts.append(len(value).to_bytes(column.prefix, "little") + value if column.prefix else value)
+        return nulls.to_bytes((len(columns) + 7) // 8, "little") + b"".join(parts)
 
 
 class RowChange(NamedTuple):
-    """The change of one row, with full images. An insert has no `before`, and a delete no `after`."""
+    """The change of one row. An insert has no `before`, and a delete no `after`."""
 
     table: MappedTable
     before: bytes | None
@@ -90,21 +95,22 @@ class RowChange(NamedTuple):
 
 
 def read_changes(table: MappedTable, event: bytes, flavor: Flavor) -> Iterator[RowChange]:
-    """Yield the changes of a row event, in order. Raises PartialImageError or PartialJsonError by rule 3."""
+    """Yield the changes of a row event, in order. Also raises PartialJsonError."""
     flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")
     hides = not flags & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_LOGGED * (flavor is Flavor.MYSQL))
-    for row in read_rows(table.map, Reader([event]), MAX_EVENT):
-        yield RowChange(table, _full_image(table, row.before), _full_image(table, row.after), hides)
+    for number, row in enumerate(read_rows(table.map, Reader([event]), MAX_EVENT)):
+        if number == 0:  # all rows of an event have the same columns
+            logged = ({cell.column for cell in cells} for cells in row if cells is not None)
+            table = replace(table, absent=frozenset(range(len(table.map.columns))) - set.intersection(*logged))
+        yield RowChange(table, _image(table, row.before), _image(table, row.after), hides)
 
 
-def _full_image(table: MappedTable, cells: Sequence[Cell] | None) -> bytes | None:
+def _image(table: MappedTable, cells: Sequence[Cell] | None) -> bytes | None:
     if cells is None:
         return None
-    if len(cells) < len(table.map.columns):
-        raise PartialImageError(f"expected all {len(table.map.columns)} columns of a row, found {len(cells)}")
     if any(cell.partial for cell in cells):
         raise PartialJsonError("expected a JSON document, found its modifications")
-    return table.image([cell.data for cell in cells])
+    return table.image({cell.column: cell.data for cell in cells})
 
 
 def inverse_events(changes: Sequence[RowChange], flavor: Flavor, *, checksum: bool, size: int) -> Iterator[bytes]:
@@ -138,6 +144,7 @@ def _rows_event(table: MappedTable, kind: ChangeKind, images: bytes, flavor: Fla
     flags = _STATEMENT_END | _NO_FOREIGN_KEY_CHECKS | _NO_CHECK_CONSTRAINTS * (flavor is Flavor.MARIADB)
     extra = b"\x02\0" if flavor is Flavor.MYSQL else b""  # none: the original's names the partitions of the original
     width = len(table.map.columns)
-    bitmaps = b"\xff" * ((width + 7) // 8) * (2 if kind is ChangeKind.UPDATE else 1)
+    bitmap = sum(1 << index for index, _ in table.columns).to_bytes((width + 7) // 8, "little")
+    bitmaps = bitmap * (2 if kind is ChangeKind.UPDATE else 1)
     body = _TABLE_NUMBER + flags.to_bytes(2, "little") + extra + lenenc_int(width) + bitmaps + images
     return make_event(_TYPES[flavor][list(ChangeKind).index(kind)], body, server_id=1, checksum=checksum)

@@ -80,9 +80,9 @@ def read_rows(table: TableMap, event: Reader, limit: int) -> Iterator[Row]:
             raise BinlogError("expected no data in a row event without columns")
 
 
-def read_image(table: TableMap, image: bytes) -> list[Cell]:
-    """Return the whole values of one image that has all columns."""
-    return _read_image(Reader([image]), list(enumerate(table.columns)), len(image), frozenset())
+def read_image(columns: Sequence[tuple[int, Column]], image: bytes) -> list[Cell]:
+    """Return the whole values of one image, which has these columns. Each comes with its index in the table map."""
+    return _read_image(Reader([image]), columns, len(image), frozenset())
 
 
 def _read_start(table: TableMap, event: Reader) -> tuple[int, tuple[bytes, ...]]:

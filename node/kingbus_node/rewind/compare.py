@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import hashlib
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from decimal import Decimal
 from typing import Final, TypeAlias
 
-from kingbus_node.binlog.invert import MappedTable, RowChange
+from kingbus_node.binlog.invert import RowChange
 from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.table_map import INTEGERS, ColumnType
 from kingbus_node.binlog.values import decode_value, json_text
@@ -38,8 +38,8 @@ _Form: TypeAlias = tuple[str | None, ...]
 class ChangedRows:
     """The rows of one table that some changes have touched: as they were before the first, and are after the last."""
 
-    def __init__(self, table: Table, mapped: MappedTable) -> None:
-        self.table, self.name = table, mapped.map.name
+    def __init__(self, table: Table) -> None:
+        self.table = table
         self.before: set[bytes] = set()  # the digests of the rows' forms
         self.after: set[bytes] = set()
         self._keys: dict[str, None] = {}  # a condition for each key that a row had at any time
@@ -61,7 +61,7 @@ class ChangedRows:
             self.after.add(row)
         return True
 
-    def _take(self, values: Sequence[bytes | None]) -> bytes:
+    def _take(self, values: Mapping[int, bytes | None]) -> bytes:
         key = (f"{quote_name(field.name)} = {_literal(field, values[field.position])}" for field in self.table.key)
         self._keys[" AND ".join(key)] = None
         return _digest(tuple(_form_of_image(field, values[field.position]) for field in self.table.fields))
@@ -70,7 +70,8 @@ class ChangedRows:
         """Return the rows that have any of the keys now, for comparison with `before` or `after`."""
         table, rows = self.table, set()
         columns = ", ".join(map(_expression, table.fields))
-        select = f"SELECT {columns} FROM {table.sql_name} FORCE INDEX ({quote_name(table.index)})"
+        name = ".".join(quote_name(part or "") for part in table.name)
+        select = f"SELECT {columns} FROM {name} FORCE INDEX ({quote_name(table.index)})"
         with _reading_keys_exactly(session):
             for keys in _batches(self._keys):
                 for row in session.connection.query(f"{select} WHERE {' OR '.join(keys)}{' FOR UPDATE' * lock}"):
@@ -157,6 +158,8 @@ def _literal(field: Field, data: bytes | None) -> str:
         return str(decode_value(field.column, data))
     if kind in _FLOATS:
         return f"{struct.unpack(_FLOATS[kind], data)[0]:.17e}"
+    if kind is _T.SET and len(data) == 8:  # = takes the 64th member for a sign
+        return str(int.from_bytes(data, "little", signed=True))
     if kind in _BITS:
         return str(_form_of_image(field, data))
     if kind in _TIMES:

@@ -5,13 +5,14 @@ Each query names its table, or reads InnoDB's list of foreign keys. None opens o
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, Self
 
 from kingbus_node.binlog.invert import MappedTable, RowChange
 from kingbus_node.binlog.table_map import Column, ColumnType
-from kingbus_node.failover.server.channel import quote, quote_name
+from kingbus_node.binlog.table_names import TableName
+from kingbus_node.failover.server.channel import quote
 from kingbus_node.provision.session import Session
 from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.transactions import Transaction
@@ -32,11 +33,12 @@ _LOGGED_AS: Final = {
 """The DATA_TYPE of the columns that are not strings of bytes."""
 _PADDED_TO: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
 _ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
+_MYSQL_GENERATES_KEYS: Final = (8, 0, 30)
 _MARIADB_IGNORES_INDEXES: Final = (10, 6)
 
 
 class Field(NamedTuple):
-    """A column that stores its values."""
+    """A column whose values are stored in the table and logged."""
 
     position: int  # in a row image
     name: str
@@ -54,11 +56,15 @@ class Cascade(NamedTuple):
     on_update: bool
 
     def acts_on(self, change: RowChange) -> bool:
-        """Return whether the foreign key may have changed rows. No row refers to a key that has a NULL."""
+        """Return whether the foreign key may have changed rows."""
         if change.before is None or not (self.on_delete if change.after is None else self.on_update):
             return False
+        if not self.positions or change.table.absent.intersection(self.positions):
+            return True
         before = self._key(change.table, change.before)
-        return None not in before and (change.after is None or before != self._key(change.table, change.after))
+        if None in before:  # no row refers to such a key
+            return False
+        return change.after is None or before != self._key(change.table, change.after)
 
     def _key(self, table: MappedTable, image: bytes) -> list[bytes | None]:
         values = table.values(image)
@@ -69,7 +75,7 @@ class Cascade(NamedTuple):
 class Table:
     """A table whose rows can be found and changed by a unique key, inside a transaction."""
 
-    sql_name: str
+    name: TableName
     fields: Sequence[Field]
     index: str  # the name of that key
     key: Sequence[Field]
@@ -77,28 +83,23 @@ class Table:
     has_triggers: bool
 
     @classmethod
-    def read(cls, session: Session, mapped: MappedTable, transaction: Transaction) -> Self:
-        """Describe a table that `transaction` has changed. Raises CannotRewindError and SourceError."""
+    def read(cls, session: Session, maps: Mapping[MappedTable, Transaction]) -> Self:
+        """Describe one table, given each way in which events describe it, and the first transaction to do so.
+
+        Raises CannotRewindError and SourceError.
+        """
+        mapped, transaction = next(iter(maps.items()))
         name = mapped.map.name
         database, table = name.database or "", name.table or ""
         where = f"TABLE_SCHEMA = {quote(database)} AND TABLE_NAME = {quote(table)}"
-        found = session.connection.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {where}")
-        kind, engine = found[0] if found else (None, None)
-        if engine is None:
-            raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which does not exist now")
-        if kind != "BASE TABLE":
-            raise transaction.cannot_undo(Obstacle.TABLE_TYPE, f"changed {name}, whose type is {kind}")
-        if engine != "InnoDB":
-            raise transaction.cannot_undo(Obstacle.NON_TRANSACTIONAL, f"changed {name}, which is {engine}, not InnoDB")
-        columns = _read_columns(session, where)
-        indexes = _read_unique_indexes(session, where)
-        hidden = sum(index.is_hash for index in indexes)
-        if not _has_columns(mapped, columns, hidden):
-            raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
+        _check_kind(session, where, name, transaction)
+        columns, indexes = _read_columns(session, where), _read_unique_indexes(session, where)
+        for described, user in maps.items():
+            _check_columns(described, columns, sum(index.is_hash for index in indexes), user)
         fields = {
             column.name.lower(): _field(position, column, mapped.map.columns[position])
             for position, column in enumerate(columns)
-            if not column.is_virtual
+            if not column.is_virtual and not any(position in described.absent for described in maps)
         }
         index = next((index for index in indexes if index.finds_rows and fields.keys() >= set(index.columns)), None)
         if index is None:
@@ -107,7 +108,7 @@ class Table:
             )
         triggers = f"EVENT_OBJECT_SCHEMA = {quote(database)} AND EVENT_OBJECT_TABLE = {quote(table)}"
         return cls(
-            f"{quote_name(database)}.{quote_name(table)}",
+            name,
             list(fields.values()),
             index.name,
             [fields[column] for column in index.columns],
@@ -116,34 +117,55 @@ class Table:
         )
 
 
+def _check_kind(session: Session, where: str, name: TableName, transaction: Transaction) -> None:
+    found = session.connection.query(f"SELECT TABLE_TYPE, ENGINE FROM information_schema.TABLES WHERE {where}")
+    kind, engine = found[0] if found else (None, None)
+    if engine is None:
+        raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which does not exist now")
+    if kind != "BASE TABLE":
+        raise transaction.cannot_undo(Obstacle.TABLE_TYPE, f"changed {name}, whose type is {kind}")
+    if engine != "InnoDB":
+        raise transaction.cannot_undo(Obstacle.NON_TRANSACTIONAL, f"changed {name}, which is {engine}, not InnoDB")
+
+
 class _Column(NamedTuple):
     name: str
     type: str
     unsigned: bool
     is_virtual: bool
+    may_be_absent: bool  # from a full image: a generated column of MariaDB, whose applier computes it
     charset: str
     octets: int
 
 
 def _read_columns(session: Session, where: str) -> list[_Column]:
+    if not session.is_mariadb and session.version >= _MYSQL_GENERATES_KEYS:
+        session.connection.run(["SET SESSION show_gipk_in_create_table_and_information_schema = ON"])
     rows = session.connection.query(
         "SELECT COLUMN_NAME, CAST(DATA_TYPE AS CHAR), COLUMN_TYPE LIKE '% unsigned%', "
-        "EXTRA LIKE '%VIRTUAL GENERATED%', CHARACTER_SET_NAME, CHARACTER_OCTET_LENGTH "
-        f"FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
+        f"EXTRA LIKE '%VIRTUAL GENERATED%', {'IS_GENERATED' if session.is_mariadb else 'NULL'}, CHARACTER_SET_NAME, "
+        f"CHARACTER_OCTET_LENGTH FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
     )
     return [
-        _Column(str(name), str(kind), unsigned == "1", virtual == "1", charset or "binary", int(octets or 0))
-        for name, kind, unsigned, virtual, charset, octets in rows
+        _Column(
+            str(name), str(kind), sign == "1", virtual == "1", made == "ALWAYS", charset or "binary", int(size or 0)
+        )
+        for name, kind, sign, virtual, made, charset, size in rows
     ]
 
 
-def _has_columns(mapped: MappedTable, columns: Sequence[_Column], hidden: int) -> bool:
-    """Return whether the table map describes `columns`, followed by that many `hidden` ones."""
-    return len(mapped.map.columns) == len(columns) + hidden and all(
-        _LOGGED_AS.get(logged.type) == (column.type if column.type in _LOGGED_AS.values() else None)
-        and logged.name in (None, column.name)
-        for logged, column in zip(mapped.map.columns, columns, strict=False)
-    )
+def _check_columns(mapped: MappedTable, columns: Sequence[_Column], hidden: int, transaction: Transaction) -> None:
+    """Check that the events have `columns`, followed by that many `hidden` ones."""
+    name = mapped.map.name
+    if len(mapped.map.columns) != len(columns) + hidden or not all(map(_is_same, mapped.map.columns, columns)):
+        raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
+    if any(position in mapped.absent and not column.may_be_absent for position, column in enumerate(columns)):
+        raise transaction.cannot_undo(Obstacle.ROW_IMAGE, f"changed {name} while binlog_row_image was not FULL")
+
+
+def _is_same(logged: Column, column: _Column) -> bool:
+    kind = column.type if column.type in _LOGGED_AS.values() else None
+    return _LOGGED_AS.get(logged.type) == kind and logged.name in (None, column.name)
 
 
 def _field(position: int, column: _Column, logged: Column) -> Field:

@@ -20,7 +20,7 @@ from kingbus_node.binlog.constants import (
 )
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription, MariadbGtidEvent, gtid_text
-from kingbus_node.binlog.invert import MappedTable, PartialImageError, PartialJsonError, RowChange, read_changes
+from kingbus_node.binlog.invert import MappedTable, PartialJsonError, RowChange, read_changes
 from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
 from kingbus_node.binlog.stream import LargeEvent, Reader, split_events, unpack_payload
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, ColumnType, TableMap, mapped_name
@@ -183,8 +183,6 @@ class _TransactionReader:
             transaction.counts[name, ROW_EVENTS[event[4]]] += RowCounter(table.map).count(event)
             if transaction.refusal is None:
                 self._keep(transaction, read_changes(table, event, self._flavor))
-        except PartialImageError:
-            self._refuse(transaction, Obstacle.ROW_IMAGE, f"changed {name} while binlog_row_image was not FULL")
         except PartialJsonError:
             self._refuse(transaction, Obstacle.PARTIAL_JSON, f"logged a partial update of a JSON value in {name}")
         except BinlogError as error:

@@ -104,7 +104,7 @@ class Undo:
         for rows in self._tables:
             if rows.fetch(session, lock=lock) != rows.after:
                 raise CannotRewindError(
-                    f"rows of {rows.name} on {session.address} are not what its binlog says, so they were changed "
+                    f"rows of {rows.table.name} on {session.address} are not what its binlog says, so they were changed "
                     "outside the binlog",
                     Obstacle.ROW_CHANGED,
                 )
@@ -124,7 +124,7 @@ class Undo:
         for rows in () if session.dry_run else self._tables:
             if rows.fetch(session, lock=True) != rows.before:
                 raise CannotRewindError(
-                    f"{session.address} did not arrive at the former rows of {rows.name}, and has undone nothing. A "
+                    f"{session.address} did not arrive at the former rows of {rows.table.name}, and has undone nothing. A "
                     "replication filter may exclude that table",
                     Obstacle.NOT_APPLIED,
                 )
@@ -139,21 +139,21 @@ def _binlog_statement(events: bytes) -> str:
 
 def _changed_rows(session: Session, transactions: Sequence[Transaction]) -> list[ChangedRows]:
     """Check each change against its table and against the changes before it, and return the rows of each table."""
-    tables: dict[MappedTable, Table] = {}
-    changed: dict[TableName, ChangedRows] = {}
+    maps: dict[TableName, dict[MappedTable, Transaction]] = {}
     for transaction in transactions:
         for change in transaction.changes:
-            mapped, name = change.table, change.table.map.name
-            if mapped not in tables:
-                tables[mapped] = Table.read(session, mapped, transaction)
-                changed.setdefault(name, ChangedRows(tables[mapped], mapped))
-            _check_cascades(tables[mapped], change, transaction)
-            if not changed[name].add(change):
+            maps.setdefault(change.table.map.name, {}).setdefault(change.table, transaction)
+    tables = {name: ChangedRows(Table.read(session, described)) for name, described in maps.items()}
+    for transaction in transactions:
+        for change in transaction.changes:
+            rows = tables[change.table.map.name]
+            _check_cascades(rows.table, change, transaction)
+            if not rows.add(change):
                 raise transaction.cannot_undo(
-                    Obstacle.ROW_CHANGED, f"changed a row of {name} that had been changed outside the binlog"
+                    Obstacle.ROW_CHANGED, f"changed a row of {rows.table.name} that had been changed outside the binlog"
                 )
             session.keep_alive()
-    return list(changed.values())
+    return list(tables.values())
 
 
 def _check_cascades(table: Table, change: RowChange, transaction: Transaction) -> None:
@@ -161,7 +161,7 @@ def _check_cascades(table: Table, change: RowChange, transaction: Transaction) -
         if cascade.acts_on(change):
             raise transaction.cannot_undo(
                 Obstacle.CASCADE,
-                f"changed a row of {change.table.map.name}, and a foreign key may have changed rows of {cascade.child} "
+                f"changed a row of {table.name}, and a foreign key may have changed rows of {cascade.child} "
                 "with it, which the binlog does not show",
             )
 

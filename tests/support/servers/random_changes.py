@@ -172,7 +172,7 @@ def tables(flavor: Flavor, *, every_key_type: bool = False) -> list[Table]:
             "derived",
             {"id": _ID, "n": _SMALL, "t": text, "unseen": _SMALL._replace(type="INT INVISIBLE")},
             "v INT AS (n + 1) VIRTUAL, s VARCHAR(50) CHARACTER SET utf8mb4 AS (CONCAT(t, n)) STORED, "
-            "w TEXT CHARACTER SET utf8mb4 AS (REPEAT(t, 3)) VIRTUAL, PRIMARY KEY (id), UNIQUE (v), KEY (s), KEY (w(4))",
+            "w TEXT CHARACTER SET utf8mb4 AS (REPEAT(t, 3)) VIRTUAL, PRIMARY KEY (id), UNIQUE (v), KEY (s)",
         ),
         Table(
             "partitioned", {"id": _ID, "n": _SMALL}, "PRIMARY KEY (id), KEY (n)", "PARTITION BY HASH (id) PARTITIONS 3"
