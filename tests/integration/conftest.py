@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 from support.servers.chain import SOURCE, Chain
-from support.servers.documents import statements
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 from support.servers.shell import Shell
@@ -37,7 +36,6 @@ def chain(pool: Pool, flavor: Flavor) -> Chain:
 def shell(request: pytest.FixtureRequest, pool: Pool, tmp_path: Path) -> Iterator[Shell]:
     """Yield a shell with a MySQL source, or with the flavour given as an indirect parameter."""
     source = pool.server(SOURCE[getattr(request, "param", Flavor.MYSQL)])
-    source.sql(*statements("docs/quickstart.md", "## One node")[0])
     shell = Shell(tmp_path, source)
     yield shell
     shell.end()

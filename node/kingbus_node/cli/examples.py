@@ -39,6 +39,7 @@ kingbus replicas kill 3e11fa47-71ca-11e1-9e33-c80aa9429562
 kingbus replicas list
 kingbus restore --config /etc/kingbus/kingbus.yaml --into new:3306 --until '2026-12-15 14:03:07'
 kingbus setup
+kingbus source prepare db1:3306 --candidate db2:3306
 kingbus source primary
 kingbus source promote db2:3306 --dry-run
 kingbus source rejoin db1:3306

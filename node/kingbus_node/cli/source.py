@@ -11,6 +11,7 @@ import click
 
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, text
+from kingbus_node.cli.prepare import prepare_source
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -77,6 +78,9 @@ def _settings_options(command: Callable[_P, _R]) -> Callable[..., _R]:
 @click.group()
 def source() -> None:
     """Manage replication from the source, switchover and failover."""
+
+
+source.add_command(prepare_source)
 
 
 @source.command("show")

@@ -10,6 +10,7 @@ class Reason(StrEnum):
 
     OTHER = auto()
     PRIVILEGES = auto()
+    ACCOUNT = auto()  # an account exists with another password, or could not log in
     BUSY = auto()  # another command is working on the server
     UNFINISHED = auto()  # another command has left the server half changed
     IN_USE = auto()  # it is a source, a replica or a candidate

@@ -128,7 +128,7 @@ class _FullAuthPlugin:
         """Encrypt the password for the server's key `pem`: append NUL, XOR with the scramble, then RSA-OAEP."""
         client = self._client
         file = client.settings.public_key_file
-        keys = _keys(pem)
+        keys = parse_keys(pem)
         if not keys or (file is not None and keys[0] not in pinned_keys(file)):
             raise Refused(
                 f"{client.host} has a public key that is not in source.public_key_file. If it is the right server, "
@@ -180,7 +180,7 @@ class Parsec:
 def pinned_keys(file: Path) -> list[RSAPublicKey]:
     """Return the keys in ``source.public_key_file``. Raises Refused."""
     try:
-        keys = _keys(read_pem(file))
+        keys = parse_keys(read_pem(file))
     except OSError as error:
         raise Refused(
             f"source.public_key_file {str(file)!r}: expected a file that can be read ({error.strerror})"
@@ -190,7 +190,8 @@ def pinned_keys(file: Path) -> list[RSAPublicKey]:
     return keys
 
 
-def _keys(text: bytes) -> list[RSAPublicKey]:
+def parse_keys(text: bytes) -> list[RSAPublicKey]:
+    """Return the RSA public keys in PEM text, and ignore the rest."""
     found = []
     for pem in _PEM.findall(text):
         try:

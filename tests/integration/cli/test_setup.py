@@ -21,9 +21,10 @@ from support.tools import haproxy
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cli import main
-from kingbus_node.cli.setup.hosts import SharedSettings, known_hosts, write
+from kingbus_node.cli.setup.hosts import SharedSettings, write
 from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.prepare.files import known_hosts
 
 COMMON = SharedSettings(
     3306,
@@ -39,16 +40,14 @@ COMMON = SharedSettings(
 
 def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: Shell, pool: Pool) -> None:
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
-    shell.run("echo reads-the-source > source.password")
-    output = shell.run(
-        f"kingbus setup {' '.join(hosts)} --source 127.0.0.1:3306 --user kingbus --password-file source.password"
-    )
+    output = shell.run(f"kingbus setup {' '.join(hosts)} {shell.create_account()}")
     started = shell.run(MACHINES + output.partition("start the nodes:\n\n")[2])
     assert re.findall(r"^Cluster +(\w+):", started, re.MULTILINE) == ["Healthy"]
     first = shell.directory / "cluster" / hosts[0]
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     shell.wait_voters(3)
-    assert "chown -R root:kingbus /etc/kingbus" in output
+    script = (shell.directory / "cluster/install.sh").read_text()
+    assert "chown -R root:kingbus /etc/kingbus" in script
     assert (shell.directory / "machines" / hosts[0] / "etc/kingbus/source.password").stat().st_mode & 0o777 == 0o640
 
     (text,) = blocks("docs/clients.md", "## When a node dies", "haproxy")
@@ -56,7 +55,7 @@ def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: She
     (shell.directory / "haproxy.cfg").write_text(text.replace("/etc/haproxy/kingbus.crt", f"{first}/peer/ca.crt"))
     replica = pool.server("mysql-8.4")
     password = (first / "repl.password").read_text()
-    assert re.search(rf"{password}|reads-the-source", output) is None
+    assert re.search(rf"{password}|reads-the-source", output + script) is None
     with haproxy.running(shell.directory / "haproxy.cfg"):
         replicate(replica, Upstream(3307, password=password, host=f"{shell.network}9"))
         shell.source.sql("CREATE DATABASE w", "CREATE TABLE w.t (a INT PRIMARY KEY)", "INSERT INTO w.t VALUES (1)")
@@ -70,8 +69,7 @@ def test_setup_creates_cluster_and_haproxy_replica_survives_node_loss(shell: She
 
 def test_commands_for_one_machine_end_on_a_healthy_cluster(shell: Shell) -> None:
     hosts = [f"{shell.network}{number}" for number in (1, 2, 3)]
-    shell.run("echo reads-the-source > source.password")
-    source = f"--source 127.0.0.1:{shell.source.port} --user kingbus --password-file source.password"
+    source = shell.create_account()
     printed = shell.run(f"kingbus setup {' '.join(hosts)} --to 'my cluster' {source}")
     output = shell.run(printed.partition("To try the cluster here, run:\n\n")[2].partition("\n\n")[0])
     assert re.findall(r"^Cluster +(\w+):", output, re.MULTILINE) == ["Healthy"]
@@ -143,15 +141,17 @@ def test_setup_rejects_bad_input_and_extends_existing_cluster(pool: Pool, flavor
     assert f"{network}1 and" in again.output
     assert "are the same machine" in again.output
     later = setup(f"{network}2", f"{network}3")  # extends the same cluster, without prompts
-    assert f"kingbus members add {network}2:7401 {network}3:7401" in later.output
-    assert "kingbus init" not in later.output
+    script = directory / "update.sh"
+    assert f"\n{script}\n" in later.output
+    assert f"kingbus members add {network}2:7401 {network}3:7401" in script.read_text()
+    assert "kingbus init" not in script.read_text()
     admin = ",".join(f"https://{network}{number}:8080" for number in (1, 2, 3))
-    assert f"export KINGBUS_ADMIN={admin}\n" in later.output
+    assert f"export KINGBUS_ADMIN={admin}\n" in (directory / "env").read_text()
     before = (directory / f"{network}2/kingbus.yaml").read_bytes()
-    same = setup(f"{network}2").output  # a replacement machine with the same name
-    assert "the same node on a new machine" in same
-    assert f"for host in {network}2; do" in same
-    assert "kingbus members add" not in same
+    assert setup(f"{network}2").exit_code == 0  # a replacement machine with the same name
+    assert f"for host in {network}2; do" in script.read_text()
+    assert "kingbus members add" not in script.read_text()
+    assert "kingbus init" in (directory / "install.sh").read_text()
     assert (directory / f"{network}2/kingbus.yaml").read_bytes() == before
     assert "kingbus source switch HOST:PORT" in setup("192.0.2.1").output  # the source is at 127.0.0.1
     texts = [(directory / f"{network}{number}/kingbus.yaml").read_text() for number in (1, 2)]

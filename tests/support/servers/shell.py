@@ -29,13 +29,13 @@ class Shell:
         commands = os.pathsep.join(map(str, directories))
         kept = {name: value for name, value in os.environ.items() if not name.startswith("KINGBUS_")}
         self._environment = {**kept, "PATH": commands, "KINGBUS_ADMIN": f"http://{self.network}1:8080"}
-        self._environment["HERE"] = f"{self.network}1"
+        self._environment |= {"HERE": f"{self.network}1", "HOME": str(directory)}
+        (directory / ".my.cnf").write_text("[client]\nuser = root\n")
 
     def run(self, text: str) -> str:
         """Run a block of commands and return its output. Background jobs keep running until ``end``."""
         text = text.replace(".venv/bin/", "").replace("127.0.0.1:3306", f"127.0.0.1:{self.source.port}")
         text = text.replace("-P3306", f"-P{self.source.port}")
-        text = text.replace("127.0.0.1:3308", f"{self.network}1:3308")
         text = re.sub(r"127\.0\.0\.(?=[1-3]:(7401|8080)|\$n)", self.network, text)
         output = self.directory / f"output-{len(self._processes)}"
         with output.open("wb") as file:
@@ -48,6 +48,15 @@ class Shell:
         assert wait_until(lambda: process.poll() is not None, 120, f"{text!r} to be done", found=read_output)
         assert process.returncode == 0, f"{text}\n{read_output()}"
         return read_output()
+
+    def create_account(self) -> str:
+        """Create the source's account by hand, and return the options that give it to `kingbus setup`."""
+        self.source.sql(
+            "CREATE USER kingbus IDENTIFIED BY 'reads-the-source'",
+            "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO kingbus",
+        )
+        (self.directory / "source.password").write_text("reads-the-source\n")
+        return f"--source 127.0.0.1:{self.source.port} --user kingbus --password-file source.password"
 
     def use_files(self, token: str, ca: str) -> None:
         """Use HTTPS for the admin API, with these token and CA files."""
@@ -127,14 +136,20 @@ chown() { :; }
 pip() { :; }
 systemctl() {
   [ "$1" = daemon-reload ] && return
+  if [ "$1" != restart ] && kill -0 $(cat pid 2>/dev/null) 2>/dev/null; then
+    echo active
+    return
+  fi
+  [ "$1" = is-active ] && return 3
   if [ "$1" = restart ]; then
     kill $(cat pid)
     while kill -0 $(cat pid) 2>/dev/null; do sleep 0.1; done
   fi
   local command=$(sed -n 's,^ExecStart=/opt/kingbus/bin/,,p' etc/systemd/system/kingbus.service)
-  KINGBUS_NODE__DATA_DIR=$PWD/data ${command//\\/etc\\//$PWD/etc/} &
+  KINGBUS_NODE__DATA_DIR=$PWD/data ${command//\\/etc\\//$PWD/etc/} >> log 2>&1 &
   echo $! > pid
   until (exec 3<>/dev/tcp/${PWD##*/}/8080) 2>/dev/null; do sleep 0.1; done
 }
+export -f ssh scp sudo id chown systemctl  # for the scripts of `kingbus setup`
 """
 """Shell functions that simulate several machines with systemd. `sudo` runs on the machine named by HERE."""

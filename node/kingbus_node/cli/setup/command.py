@@ -1,8 +1,7 @@
-"""``kingbus setup``: writes the files for each host, and prints the commands that start the cluster."""
+"""``kingbus setup``: writes the files for each host, and the script that installs them."""
 
 from __future__ import annotations
 
-import shlex
 import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -11,52 +10,18 @@ import click
 
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.output import printable
+from kingbus_node.cli.prepare import DIRECTORY
 from kingbus_node.util.addresses import MYSQL_PORT
 
 if TYPE_CHECKING:
     from kingbus_node.cli.setup.hosts import SharedSettings
 
-_INSTALL = """\
-id kingbus >/dev/null 2>&1 || useradd --system --home-dir /var/lib/kingbus --shell /usr/sbin/nologin kingbus
-chown -R root:kingbus /etc/kingbus
-chmod -R u=rwX,g=rX,o= /etc/kingbus
-mv /etc/kingbus/kingbus.service /etc/systemd/system
-systemctl daemon-reload
-systemctl enable --now kingbus"""
-_INSTALL_LOCAL = """\
-sudo mkdir -p /etc/kingbus
-sudo cp -r {directory}/{first}/. /etc/kingbus
-sudo sh -c '
-{install}'
-"""
-_INSTALL_REMOTE = """\
-for host in {hosts}; do
-ssh -n root@$host mkdir -p /etc/kingbus
-scp -r {directory}/$host/* root@$host:/etc/kingbus
-ssh -n root@$host '
-{install}'
-done
-"""
-_CLIENT_ENV = """\
-export KINGBUS_ADMIN={nodes}
-export KINGBUS_ADMIN_CA_FILE={directory}/{first}/peer/ca.crt
-export KINGBUS_ADMIN_TOKEN_FILE={directory}/{first}/token
-"""
-# Unlike systemctl, `&` returns before the node listens.
-_WAIT_STARTED = """\
-for node in {started}; do
-for try in $(seq 60); do kingbus status --admin $node >/dev/null 2>&1 && break; sleep 1; done
-done
-"""
-# A cluster is degraded until its new nodes have caught up. The wait is bounded, because it may have other problems.
-_STATUS = """\
-for try in $(seq 30); do kingbus status --check >/dev/null && break; sleep 1; done
-kingbus status"""
-
 
 @click.command()
 @click.argument("hosts", metavar="[HOST]...", nargs=-1)
-@click.option("--source", metavar="HOST:PORT", help="The MySQL or MariaDB server to replicate from.")
+@click.option(
+    "--source", metavar="HOST:PORT", help="The server to replicate from, if `kingbus source prepare` was not used."
+)
 @click.option("--user", help="The replication user on the source.")
 @click.option(
     "--password-file",
@@ -74,28 +39,36 @@ kingbus status"""
 @click.option(
     "--to",
     "directory",
-    default="cluster",
+    default=DIRECTORY,
     show_default=True,
     metavar="DIR",
     type=click.Path(file_okay=False, path_type=Path),
-    help="The directory to write the files to.",
+    help="The directory to write the files to, and in which `kingbus source prepare` has left its own.",
 )
 def setup(
     hosts: tuple[str, ...], source: str | None, user: str | None, password_file: Path | None, port: int, directory: Path
 ) -> None:
-    """Write the configuration for a cluster on one or three hosts, and print the commands that start it.
+    """Write the configuration for a cluster on one or three hosts, and a script that installs and starts it.
 
-    The command prompts for missing options, and checks that it can replicate from the source. If --to names the
-    directory of an earlier setup, the hosts are added to that cluster without prompts. If a HOST already has files
-    there, nothing is written: the printed commands install the same node on a replacement machine.
+    The command takes the result of `kingbus source prepare` from --to, or else prompts for the source and its account.
+    It checks that it can replicate from the source. If --to names the directory of an earlier setup, the hosts are
+    added to that cluster. If the HOSTs already have files there, the script installs those again, one host at a time:
+    after a change, or on a replacement machine.
     """
     with needs_node_extra():
         from kingbus_node.cli.setup import hosts as parts
+        from kingbus_node.cli.setup.scripts import INSTALL_SCRIPT, Scripts
         from kingbus_node.cluster.transport.certificates import CertificatesError
         from kingbus_node.config.loader import ConfigError
+        from kingbus_node.prepare.files import CONFIGURATION, REPLICAS_PASSWORD, REPLICAS_USER, known_hosts
         from kingbus_node.source.errors import SourceError
-        from kingbus_node.util.addresses import Address
-    known = parts.known_hosts(directory)
+    known = known_hosts(directory)
+    is_prepared = not known and (directory / CONFIGURATION).exists()
+    if is_prepared and (source or user or password_file):
+        raise click.UsageError(
+            f"{directory / CONFIGURATION} already names the source and its account. Leave out --source, --user and "
+            "--password-file, or choose another directory with --to"
+        )
     if not hosts:
         answer = click.prompt("Hosts of the nodes (one or three), by names or addresses that all of them can reach")
         hosts = tuple(answer.replace(",", " ").split())
@@ -121,42 +94,42 @@ def setup(
         else:
             local = parts.resolve_hosts(hosts, port)
             parts.check_reachable(hosts)
-            shared = _prompt_for_source(source, user, password_file, port, has_remote=bool(set(hosts) - set(local)))
+            has_remote = bool(set(hosts) - set(local))
+            if is_prepared:
+                shared = _take_prepared(directory, port, has_remote=has_remote)
+            else:
+                shared = _prompt_for_source(source, user, password_file, port, has_remote=has_remote)
         if not reinstall:
             parts.write(directory, hosts, shared)
+        scripts = Scripts(directory, known, hosts, shared)
+        commands = scripts.write(on_this_machine=len(hosts) == len(local) == 1 and not known)
     except (parts.SetupError, SourceError, CertificatesError, ConfigError, ValueError, OSError) as error:
         raise click.ClickException(str(error)) from error
 
-    first = (known or hosts)[0]
     if reinstall:
-        click.echo(f"{directory} already has files for {', '.join(hosts)}: they set up the same node on a new machine.")
+        click.echo(f"{directory} already has files for {', '.join(hosts)}. Running nodes restart one at a time.")
+        if (directory / INSTALL_SCRIPT).exists():
+            click.echo(f"If the cluster has never been started, run {directory / INSTALL_SCRIPT} instead.")
     click.echo(f"Keep {directory} private: it contains passwords, and the cluster's CA in {directory}/certs.")
-    click.echo(f"Replicas log in as {parts.REPLICAS_USER}; the password is in {directory}/{first}/repl.password.")
-    urls = {
-        host: f"https://{Address(host, parts.read_shared(directory / host).admin_port)}" for host in (*known, *hosts)
-    }
-    joining = [str(Address(host, shared.raft_port)) for host in (hosts if known else hosts[1:]) if not reinstall]
-    join = "" if known else f"kingbus init --voters {len(hosts)}\n"
-    join += f"kingbus members add {' '.join(joining)}\n" if joining else ""
-    values = {
-        "hosts": " ".join(hosts),
-        "first": first,
-        "directory": shlex.quote(str(directory.absolute())),
-        "install": _INSTALL,
-        "nodes": ",".join(urls.values()),
-        "started": " ".join(urls[host] for host in hosts),
-    }
+    password = directory / (known or hosts)[0] / REPLICAS_PASSWORD
+    click.echo(f"Replicas log in as {REPLICAS_USER}; the password is in {password}.")
     if len(local) > 1 and len(local) == len(hosts):
-        click.echo(f"{', '.join(local)} are all this machine. To try the cluster here, run:\n")
-        for host in hosts:
-            # A node would resolve a relative path against its configuration file.
-            home = shlex.quote(str(directory.absolute() / host))
-            click.echo(f"KINGBUS_NODE__DATA_DIR={home}/{parts.TRIAL_DATA} kingbus node --config {home}/kingbus.yaml &")
-        click.echo((_CLIENT_ENV + _WAIT_STARTED + join + _STATUS).format(**values))
-        click.echo("\nThe commands below are for one machine each.")
-    click.echo("Install Kingbus in /opt/kingbus on each host, then start the nodes:\n")
-    single_host = not known and local == list(hosts) and len(hosts) == 1
-    click.echo(((_INSTALL_LOCAL if single_host else _INSTALL_REMOTE) + _CLIENT_ENV + join + _STATUS).format(**values))
+        click.echo(f"{', '.join(local)} are all this machine. To try the cluster here, run:\n\n{scripts.trial()}")
+        click.echo("The commands below are for one machine each.")
+    click.echo(f"Install Kingbus in /opt/kingbus on each host, then start the nodes:\n\n{commands}")
+
+
+def _take_prepared(directory: Path, port: int, *, has_remote: bool) -> SharedSettings:
+    """Return the settings from ``source prepare``, if they work. `has_remote`: some nodes are on other machines."""
+    from kingbus_node.cli.setup import hosts as parts
+
+    version, shared = parts.take_prepared(directory, port)
+    if shared.source_is_loopback and has_remote:
+        raise parts.SetupError(
+            f"{directory}/kingbus.yaml names a server by a loopback address, which other hosts cannot reach"
+        )
+    click.echo(printable(f"Kingbus can replicate from {shared.source.endpoints[0]}. It is {version}."))
+    return shared
 
 
 def _prompt_for_source(

@@ -9,42 +9,43 @@ from __future__ import annotations
 import contextlib
 import errno
 import ipaddress
-import itertools
-import os
 import secrets
 import socket
 import tempfile
-import uuid
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-import yaml
+from pydantic import BaseModel
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.cluster.transport import certificates
 from kingbus_node.config.loader import parse, read_document
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.checks import ReplicaIdentity, check_and_register
-from kingbus_node.source.connection import QueryError, SourceConnection
+from kingbus_node.prepare import check
+from kingbus_node.prepare.files import (
+    CONFIGURATION,
+    PUBLIC_KEYS,
+    SOURCE_PASSWORD,
+    TRIAL_DATA,
+    Document,
+    create_private_directory,
+    known_hosts,
+    replicas_account,
+    to_yaml,
+    write_private,
+)
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Refused
 from kingbus_node.util import text_files
 from kingbus_node.util.addresses import ADMIN_PORT, RAFT_PORT, Address
-from kingbus_node.util.wakeup import Wakeup
 
-REPLICAS_USER: Final = "repl"
 UNIT: Final = "kingbus.service"
-TRIAL_DATA: Final = "data"
-"""The data directory, within its host's directory, of a node that is tried without being installed."""
 
-_CONFIGURATION = "kingbus.yaml"
 _CERTIFICATES = "certs"
 _PEER = "peer"
 _TLS = {"ca": f"{_PEER}/ca.crt", "cert": f"{_PEER}/tls.crt", "key": f"{_PEER}/tls.key"}
-_PUBLIC_KEY_QUERY = "SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key'"
-_HEARTBEAT = 30.0  # required by `check_and_register`, though no dump is started
 
 
 class SetupError(Exception):
@@ -62,9 +63,13 @@ class SharedSettings:
     admin_port: int = ADMIN_PORT
 
     @property
+    def source(self) -> SourceSettings:
+        return SourceSettings.model_validate(self.settings["source"], context={"base": Path()})
+
+    @property
     def source_is_loopback(self) -> bool:
-        """Whether the source has a loopback address, so that only nodes on its machine can reach it."""
-        return any(endpoint.is_loopback for endpoint in parse(self.settings, Path(), {}).source.endpoints)
+        """Whether the source or a candidate has a loopback address, which only nodes on its machine can reach."""
+        return any(server.is_loopback for server in self.source.servers)
 
 
 def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tuple[str, SharedSettings]:
@@ -73,64 +78,66 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
     The server's public key is trusted on first use, as `mysql` does, and is pinned from then on. Raises SourceError.
     """
     settings = SourceSettings(endpoints=(endpoint,), user=user, password_file=password, get_public_key=True)
-    connection = SourceConnection.open(endpoint, settings, Wakeup())
-    try:
-        taken = _used_server_ids(connection)
-        ids = (number for number in itertools.count(100) if number not in taken)
-        settings = settings.model_copy(update={"server_id": next(ids)})
-        info = check_and_register(
-            connection, settings, ReplicaIdentity(settings.server_id, str(uuid.uuid4())), _HEARTBEAT, None
-        )
-        _check_monitor_privilege(connection, info.flavor)
-        keys = connection.query(_PUBLIC_KEY_QUERY) if info.flavor is Flavor.MYSQL else ()
-    except Refused as error:
-        if error.code is None:
-            raise
-        grant = f"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {user}"
-        raise SetupError(f"{error}. Run on the source: {grant}") from error
-    finally:
-        connection.close()
-    source: dict[str, object] = {"endpoints": [str(endpoint)], "user": user, "password_file": "source.password"}
-    allowed = "REPLICATION SLAVE, REPLICATION CLIENT"
-    replicas = f"- {{user: {REPLICAS_USER}, password_file: {REPLICAS_USER}.password, privileges: [{allowed}]}}\n"
-    written = {
-        "source.password": text_files.read_password(password),
-        f"{REPLICAS_USER}.password": secrets.token_urlsafe(18).encode(),
-        "users.yaml": replicas.encode(),
-        "token": secrets.token_urlsafe(24).encode(),
-        UNIT: files("kingbus_node.cli.setup").joinpath(UNIT).read_bytes(),
-    }
-    if keys and keys[0][1]:
-        source["public_key_file"] = "source.pem"
-        written["source.pem"] = keys[0][1].encode()
-    description = "; ".join((f"{info.flavor} {info.version}", *info.warnings))
-    shared: dict[str, Mapping[str, object]] = {
+    with check.log_in(endpoint, settings) as connection:
+        try:
+            reading, serving = check.cluster_server_ids(check.used_server_ids(connection))
+            info = check.check_source(connection, settings.model_copy(update={"server_id": reading}))
+            key = check.public_key(connection)
+        except Refused as error:
+            if error.code is None:
+                raise
+            grant = f"GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO {user}"
+            raise SetupError(f"{error}. Run on the source: {grant}") from error
+    source = {"endpoints": [str(endpoint)], "user": user, "password_file": SOURCE_PASSWORD, "server_id": reading}
+    written = {SOURCE_PASSWORD: text_files.read_password(password), **replicas_account()}
+    if key:
+        source["public_key_file"] = PUBLIC_KEYS
+        written[PUBLIC_KEYS] = key.encode()
+    return _describe(info), _for_hosts(port, {"serve": {"server_id": serving}, "source": source}, written)
+
+
+def take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
+    """Like `probe_source`, for the files that ``source prepare`` has written. Also raises ConfigError."""
+    home, document = directory.absolute(), read_document(directory / CONFIGURATION)
+    config = parse(document, home, {}, where=str(directory / CONFIGURATION))
+    assert isinstance(document, dict)  # or `parse` would have refused it
+    with check.log_in(config.source.endpoints[0], config.source) as connection:
+        info = check.check_source(connection, config.source)
+    # The directory may hold other things. The users file names more passwords.
+    named = (path for path in (*_paths(config), *home.glob("*.password")) if path.is_file() and home in path.parents)
+    written = {str(path.relative_to(home)): path.read_bytes() for path in named}
+    return _describe(info), _for_hosts(port, _shared_sections(document), written)
+
+
+def _paths(section: BaseModel) -> Iterator[Path]:
+    for _, value in section:
+        if isinstance(value, BaseModel):
+            yield from _paths(value)
+        elif isinstance(value, Path):
+            yield value
+
+
+def _shared_sections(document: Document) -> Document:
+    for section in ("admin", "serve"):  # each node has its own
+        (document.get(section) or {}).pop("advertise", None)
+    return {section: values or {} for section, values in document.items()}
+
+
+def _describe(info: SourceInfo) -> str:
+    return "; ".join((f"{info.flavor} {info.version}", *info.warnings))
+
+
+def _for_hosts(port: int, settings: Mapping[str, Mapping[str, object]], written: Mapping[str, bytes]) -> SharedSettings:
+    """Return the settings and files of a node, with what it needs to be installed on a host."""
+    installed: dict[str, Mapping[str, object]] = {
         "node": {"data_dir": "/var/lib/kingbus"},
         "raft": {"tls": _TLS},
-        "serve": {"server_id": next(ids)},
+        "serve": {},
         "admin": {"token_file": "token", "tls": dict(_TLS)},
-        "source": source | {"server_id": settings.server_id},
     }
-    return description, SharedSettings(port, shared, written)
-
-
-def _check_monitor_privilege(connection: SourceConnection, flavor: Flavor) -> None:
-    """Raise Refused if the account lacks REPLICATION CLIENT, which MariaDB calls BINLOG MONITOR."""
-    if flavor is Flavor.MYSQL:
-        connection.query("SHOW BINARY LOGS")
-        return
-    # MariaDB blocks statements about existing binlogs while its commits wait for a semi-sync replica.
-    with contextlib.suppress(QueryError):
-        connection.query("SHOW BINLOG EVENTS IN 'no such file'")
-
-
-def _used_server_ids(connection: SourceConnection) -> set[int]:
-    """Return the server IDs of the source and, if the account may list them, of its replicas."""
-    ids = {int(connection.query("SELECT @@GLOBAL.server_id")[0][0] or 0)}
-    for statement in ("SHOW REPLICAS", "SHOW SLAVE HOSTS"):
-        with contextlib.suppress(QueryError, Refused):
-            return ids | {int(row[0] or 0) for row in connection.query(statement)}
-    return ids
+    merged = {name: {**settings.get(name, {}), **installed.get(name, {})} for name in (*installed, *settings)}
+    unit = files("kingbus_node.cli.setup").joinpath(UNIT).read_bytes()
+    return SharedSettings(port, merged, {**written, "token": secrets.token_urlsafe(24).encode(), UNIT: unit})
 
 
 def resolve_hosts(hosts: Sequence[str], port: int, known: Sequence[str] = ()) -> list[str]:
@@ -197,22 +204,15 @@ def _listen_host(host: str) -> str:
     return "::" if all(family == socket.AF_INET6 for family, *_ in found) else "0.0.0.0"
 
 
-def known_hosts(directory: Path) -> list[str]:
-    """Return the hosts that earlier setups have written to this directory."""
-    return sorted(path.parent.name for path in directory.glob(f"*/{_CONFIGURATION}"))
-
-
 def read_shared(home: Path) -> SharedSettings:
-    file = home / _CONFIGURATION
+    file = home / CONFIGURATION
     document = read_document(file)
     config = parse(document, home, {}, where=str(file))
     assert isinstance(document, dict)  # or `parse` would have refused it
-    for section in ("admin", "serve"):  # each node has its own
-        (document.get(section) or {}).pop("advertise", None)
-    shared = (path for path in home.iterdir() if path.name not in (_PEER, _CONFIGURATION, TRIAL_DATA))
+    shared = (path for path in home.iterdir() if path.name not in (_PEER, CONFIGURATION, TRIAL_DATA))
     paths = (path for top in shared for path in (top, *top.rglob("*")) if path.is_file())
     written = {str(path.relative_to(home)): path.read_bytes() for path in paths}
-    settings = {section: values or {} for section, values in document.items()}
+    settings = _shared_sections(document)
     raft_port = RAFT_PORT if config.raft.listen is None else config.raft.listen.port
     return SharedSettings(config.serve.listen.port, settings, written, raft_port, config.admin.listen.port)
 
@@ -226,19 +226,15 @@ def write(directory: Path, hosts: Sequence[str], shared: SharedSettings) -> None
         taken.add(name)
         documents[host] = _configuration(host, name, shared)
         parse(documents[host], directory / host, {})  # validate before writing anything
-    directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    (directory / ".gitignore").write_text("*\n")  # keeps the secrets out of a surrounding Git repository
+    create_private_directory(directory)
     with tempfile.TemporaryDirectory(dir=directory) as staging:
         for host, document in documents.items():
             home = Path(staging) / host
             home.mkdir(mode=0o700)
             certificates.create_certificates(directory / _CERTIFICATES, [host])
             (directory / _CERTIFICATES / host).rename(home / _PEER)
-            text = yaml.safe_dump(document, sort_keys=False, default_flow_style=None, width=1000)
-            for file, content in {**shared.files, _CONFIGURATION: text.encode()}.items():
-                (home / file).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                with os.fdopen(os.open(home / file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as new:
-                    new.write(content)
+            for file, content in {**shared.files, CONFIGURATION: to_yaml(document)}.items():
+                write_private(home / file, content)
         for host in hosts:
             (Path(staging) / host).rename(directory / host)
 

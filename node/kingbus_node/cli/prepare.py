@@ -1,0 +1,144 @@
+"""``kingbus source prepare``: its options, and the work and the commands that it leaves to the user."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from kingbus_node.cli.defaults_file_option import defaults_file_option
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.output import printable
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+
+if TYPE_CHECKING:
+    from kingbus_node.prepare.steps import Result
+
+WORK_LEFT: Final = 3
+"""The exit code if a server needs a restart, or another change that is left to the DBA."""
+DIRECTORY: Final = "cluster"
+
+
+def _address(text: str) -> Address:
+    return Address.parse(text, MYSQL_PORT)
+
+
+def _user(text: str) -> str:
+    if not re.fullmatch(r"[\w.-]{1,32}", text, re.ASCII):
+        raise ValueError("expected up to 32 letters, digits, dots, dashes or underscores")
+    return text
+
+
+def _object_name(text: str) -> str:
+    if not re.fullmatch(r"[a-z]([-a-z0-9]{0,38}[a-z0-9])?", text):
+        raise ValueError("expected up to 40 lower-case letters, digits or dashes, starting with a letter")
+    return text
+
+
+@click.command("prepare")
+@click.argument("server", metavar="SOURCE", type=_address)
+@click.option(
+    "--candidate",
+    "candidates",
+    metavar="HOST:PORT",
+    type=_address,
+    multiple=True,
+    help="Turn failover on, with this server as a candidate. It can be empty or a replica. Repeat for several.",
+)
+@click.option(
+    "--failover",
+    "mode",
+    type=click.Choice(["manual", "automatic"]),
+    help="Who promotes a candidate: you, or on MySQL also the cluster. A new cluster gets manual.",
+)
+@click.option("--user", metavar="NAME", type=_user, help="The account that reads the binlog, instead of kingbus.")
+@click.option(
+    "--admin-user", metavar="NAME", type=_user, help="The account that promotes servers, instead of kingbus_admin."
+)
+@click.option(
+    "--to",
+    "directory",
+    default=DIRECTORY,
+    show_default=True,
+    metavar="DIR",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="The directory for the cluster's files. Those that exist are reused.",
+)
+@click.option(
+    "--kubernetes", metavar="NAME", type=_object_name, help="Also write a BinlogCluster of this name, and its Secrets."
+)
+@defaults_file_option
+@click.option("--dry-run", is_flag=True, help="Print the SQL, and change no server and no file.")
+def prepare_source(
+    server: Address,
+    candidates: tuple[Address, ...],
+    mode: str | None,
+    user: str | None,
+    admin_user: str | None,
+    directory: Path,
+    kubernetes: str | None,
+    defaults_file: Path | None,
+    dry_run: bool,
+) -> None:
+    """Give the source and the candidates the accounts and settings that a cluster needs, and write its files.
+
+    SOURCE is HOST:PORT, as the nodes reach it. The command needs no running node, and can be repeated. It never
+    restarts a server or makes commits wait. If it leaves work to you, such as lines for my.cnf, it lists that and exits
+    with 3. `kingbus setup` takes the files from --to.
+    """
+    with needs_node_extra():
+        from kingbus_node.cli.provision import provisioning
+        from kingbus_node.prepare.steps import Request, prepare
+        from kingbus_node.provision.login import Login
+    request = Request(server, candidates, directory, mode, user, admin_user, kubernetes)
+    with provisioning(server, dry_run=dry_run) as observer:
+        result = prepare(request, Login.read(defaults_file), observer)
+        left = list(_work_left(result))
+        for line in left if dry_run else (*left, *_next_steps(result, is_done=not left)):
+            click.echo(f"{'-- ' * dry_run}{printable(line)}")
+    if left:
+        sys.exit(WORK_LEFT)
+
+
+def _work_left(result: Result) -> Iterator[str]:
+    from kingbus_node.prepare.server import option_file_lines
+
+    for server in result.servers:
+        if server.option_lines:
+            yield f"Add these lines to the end of my.cnf on {server.address}, and restart it:"
+            yield from (f"    {line}" for line in option_file_lines(server.option_lines))
+        if server is result.servers[0] and "init_connect" in server.option_lines:
+            yield (
+                f"With read_only and init_connect, {server.address} admits applications only while it has a cluster "
+                "with failover. If it is in use, add these two once the nodes run."
+            )
+        yield from (f"{server.address} {work}." for work in server.todo)
+
+
+def _next_steps(result: Result, *, is_done: bool) -> Iterator[str]:
+    from kingbus_node.prepare import kubernetes
+    from kingbus_node.prepare.files import CONFIGURATION, REPLICAS_PASSWORD, REPLICAS_USER
+
+    files, source = result.files, result.servers[0].address
+    names = ", ".join(str(server.address) for server in result.servers)
+    yield f"Prepared {names}. Next:" if is_done else "The rest is prepared. After that:"
+    to = "" if files.directory == Path(DIRECTORY) else f" --to {shlex.quote(str(files.directory))}"
+    program = "kingbus"
+    if kubernetes.has_manifests(files.directory):
+        program = "kubectl kingbus"
+        yield f"    kubectl apply -f {shlex.quote(str(files.directory / kubernetes.DIRECTORY))}"
+    elif files.hosts:
+        yield f"    kingbus setup {' '.join(files.hosts)}{to}    # if the nodes lack these files"
+    else:
+        yield f"    kingbus node --config {shlex.quote(str(files.home / CONFIGURATION))}    # one node here, or:"
+        yield f"    kingbus setup HOST HOST HOST{to}"
+    account = f"--user {REPLICAS_USER} --password-file {shlex.quote(str(files.home / REPLICAS_PASSWORD))}"
+    for address in result.empty:
+        yield f"    {program} replicas add {shlex.quote(str(address))} --from {shlex.quote(str(source))} {account}"
+    for address in result.direct:
+        yield f"    {program} source rejoin {shlex.quote(str(address))} --rewind {account}"

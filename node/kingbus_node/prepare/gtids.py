@@ -1,0 +1,98 @@
+"""Turns GTIDs on while MySQL servers run, by "Enabling GTID Transactions Online" in the MySQL manual.
+
+A source and its replicas must take each step together. So if one of the servers cannot, none of them is changed.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from kingbus_node.failover.server.channel import quote
+from kingbus_node.prepare.server import Server
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.settings import _GTID_MODES as GTID_MODES
+
+_TIMEOUT: Final = 60.0
+_POLL_INTERVAL: Final = 0.1
+_ATOMIC_CREATE_SELECT: Final = (8, 0, 21)
+_NONE_ANONYMOUS: Final = (
+    "SELECT VARIABLE_VALUE = 0 FROM performance_schema.global_status "
+    "WHERE VARIABLE_NAME = 'Ongoing_anonymous_transaction_count'"
+)
+_NON_TRANSACTIONAL: Final = (
+    "SELECT CONCAT(TABLE_SCHEMA, '.', TABLE_NAME) FROM information_schema.TABLES JOIN information_schema.ENGINES "
+    "USING (ENGINE) WHERE TRANSACTIONS = 'NO' AND TABLE_SCHEMA NOT IN ('mysql', 'performance_schema') LIMIT 1"
+)
+
+
+def plan_gtids(source: Server, candidates: Sequence[Server]) -> list[Server]:
+    """Return the servers on which GTIDs can be turned on now. If that is not safe, leave it to the DBA."""
+    servers = [source, *candidates]
+    lacking = [server for server in servers if server.variables.get("gtid_mode", "ON") != "ON"]
+    if not all(server.can_persist for server in lacking):
+        for server in lacking:
+            server.option_lines |= {"enforce_gtid_consistency": "ON", "gtid_mode": "ON"}
+        return []
+    for server in lacking:
+        if obstacle := _obstacle(server, source, candidates):
+            names = ", ".join(str(one.address) for one in lacking)
+            server.todo.append(
+                f"{obstacle}, so GTIDs were not turned on. Follow 'Enabling GTID Transactions Online' in the MySQL "
+                f"manual for {names} and their replicas, with SET PERSIST"
+            )
+            return []
+    return lacking
+
+
+def _obstacle(server: Server, source: Server, candidates: Sequence[Server]) -> str:
+    """Return what GTIDs could break on this server, or ''."""
+    if len(server.readers()) > sum(one.replicates_from(server) for one in candidates):
+        return "has replicas that are not among the candidates"
+    if server.channels and (server is source or not server.replicates_from(source)):
+        return "replicates from another server"
+    if any(row["Slave_IO_Running"] != "Yes" or row["Slave_SQL_Running"] != "Yes" for row in server.channels):
+        return "is a replica that is not running"
+    if server is not source or server.variables["enforce_gtid_consistency"] == "ON":
+        return ""
+    if server.session.version < _ATOMIC_CREATE_SELECT:
+        return "would refuse CREATE TABLE … SELECT"
+    if server.variables["binlog_format"] == "STATEMENT":
+        return "has binlog_format = STATEMENT, and would refuse temporary tables in transactions"
+    table = server.session.value(_NON_TRANSACTIONAL)
+    return table and f"would refuse transactions that change an InnoDB table and then the non-transactional {table}"
+
+
+def enable_gtids(source: Server, servers: Sequence[Server]) -> None:
+    """Take `servers` to gtid_mode = ON from the step at which each is. Raises ProvisionError and SourceError."""
+    for server in servers:
+        server.session.run("SET PERSIST enforce_gtid_consistency = ON")
+    for number, mode in enumerate(GTID_MODES):
+        if mode == "ON" and not source.session.dry_run:
+            _await_anonymous_transactions(source, servers)
+        for server in servers:
+            if GTID_MODES.index(server.variables["gtid_mode"]) < number:
+                server.session.run(f"SET PERSIST gtid_mode = {mode}")
+
+
+def _await_anonymous_transactions(source: Server, servers: Sequence[Server]) -> None:
+    """Wait until the transactions without a GTID have ended, and the replicas have applied them."""
+    for server in servers:  # the source comes first
+        for channel in server.channels:
+            file, size, *_ = source.session.connection.query("SHOW BINARY LOGS")[-1]
+            reached = f"SELECT SOURCE_POS_WAIT({quote(str(file))}, {size}, 1, {quote(channel['Channel_Name'])}) >= 0"
+            _wait(server, "catch up with the source", reached)
+        _wait(server, "end its open transactions", _NONE_ANONYMOUS)
+
+
+def _wait(server: Server, what: str, condition: str) -> None:
+    deadline = time.monotonic() + _TIMEOUT
+    while server.session.value(condition) != "1":
+        if time.monotonic() > deadline:
+            raise ProvisionError(
+                f"{server.address} did not {what} within {_TIMEOUT:g} s, so gtid_mode is still ON_PERMISSIVE. Run the "
+                "same command again to continue",
+                Reason.BUSY,
+            )
+        server.session.tick(_POLL_INTERVAL)

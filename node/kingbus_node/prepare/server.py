@@ -1,0 +1,132 @@
+"""A server that is being prepared: the settings that it lacks, and which of them can be changed while it runs."""
+
+from __future__ import annotations
+
+import re
+import zlib
+from collections.abc import Collection, Iterator, Mapping
+from typing import Final
+
+from kingbus_node.failover.server.base import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC
+from kingbus_node.failover.server.channel import quote
+from kingbus_node.failover.server.connect import SERVER_CLASSES
+from kingbus_node.failover.server.mysql import INSTALL_SEMI_SYNC, SEMI_SYNC_PLUGIN
+from kingbus_node.failover.server.status import MARIADB_START_FENCED
+from kingbus_node.provision.channel import Channel
+from kingbus_node.provision.session import Session, variable_name
+from kingbus_node.provision.settings import literal
+from kingbus_node.source.connection import QueryError
+from kingbus_node.source.errors import Refused
+from kingbus_node.source.reader import STRIDE
+
+_FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
+_NET_TIMEOUT: Final = 10
+"""Seconds of slave_net_timeout, for which a node that hangs can delay a failover of MariaDB."""
+
+
+class Server:
+    """The source or a candidate. Methods raise SourceError.
+
+    `persist`: the settings to change now. `option_lines`: those that need my.cnf and a restart. `todo`: other work that
+    is left to the DBA, each to follow the server's name.
+    """
+
+    def __init__(self, session: Session) -> None:
+        self.session, self.address = session, session.address
+        self.variables = session.variables()
+        self.channels = Channel(session).others()
+        self.persist: dict[str, str] = {}
+        self.option_lines: dict[str, str] = {}
+        self.todo: list[str] = []
+
+    @property
+    def server_id(self) -> int:
+        """The id that it will have."""
+        return int({**self.variables, **self.persist, **self.option_lines}["server_id"])
+
+    @property
+    def can_persist(self) -> bool:
+        return self.variables.get("persisted_globals_load") == "ON"
+
+    def readers(self) -> list[str]:
+        """Return the user of each connection that reads its binlog."""
+        sessions = self.session.connection.table("SHOW PROCESSLIST")
+        return [str(row["User"]) for row in sessions if str(row["Command"]).startswith("Binlog Dump")]
+
+    def replicates_from(self, source: Server) -> bool:
+        column, name = ("Master_Server_Id", "server_id") if self.session.is_mariadb else ("Master_UUID", "server_uuid")
+        return [row[column] for row in self.channels] == [source.variables[name]]
+
+    def plan_settings(self, admin: str | None) -> None:
+        """Find the missing settings, except for GTIDs and the server_id, which depend on the other servers. `admin` is
+        the account that manages it, or None without failover.
+        """
+        kind = SERVER_CLASSES[self.session.flavor]
+        for name in kind.required_on if admin else ("log_bin",):
+            if name != "gtid_mode" and self.variables.get(name) != "ON":
+                self.option_lines[name] = "binlog" if name == "log_bin" else "ON"
+        if "log_bin" in self.option_lines and self.variables["binlog_format"] != "ROW":
+            self.option_lines["binlog_format"] = "ROW"
+        if not admin:
+            return
+        if self.variables[FLUSH_AT_COMMIT] in LOSSY_FLUSH:
+            self._change(FLUSH_AT_COMMIT, "1")
+        if self.session.is_mariadb:
+            self.option_lines |= dict(self._mariadb_failover_lines(admin))
+        elif not self.can_persist:
+            self.option_lines["persisted_globals_load"] = "ON"
+
+    def _mariadb_failover_lines(self, admin: str) -> Iterator[tuple[str, str]]:
+        wanted = {"sync_binlog": "1", "event_scheduler": "OFF", **MARIADB_START_FENCED}
+        # A cluster unfences the servers that it polls, which hides how they started. Its status knows that.
+        hidden = self.session.connection.query(
+            "SELECT LOWER(VARIABLE_NAME) FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN = 'SQL' "
+            f"AND EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = {quote(admin)})"
+        )
+        for name, value in wanted.items():
+            if self.variables[name] not in (value, "DISABLED") and (name,) not in hidden:
+                yield name, value
+        if int(self.variables["slave_net_timeout"]) > _NET_TIMEOUT:
+            yield "slave_net_timeout", str(_NET_TIMEOUT)
+
+    def plan_server_id(self, clashing: Collection[int], taken: Collection[int]) -> None:
+        """Choose another id, which is not `taken`, if its own is one of the `clashing` ones."""
+        if self.server_id and self.server_id not in clashing:
+            return
+        # The next free number could be that of a replica that is stopped, or that reads from the cluster.
+        seed = self.variables.get("server_uuid") or str(self.address)
+        start = _FIRST_ID + zlib.crc32(seed.encode()) % (STRIDE // 2)
+        self._change("server_id", str(next(number for number in range(start, STRIDE) if number not in taken)))
+
+    def _change(self, name: str, value: str) -> None:
+        (self.persist if self.can_persist else self.option_lines)[name] = value
+
+    def persist_statements(self) -> list[str]:
+        return [f"SET PERSIST {name} = {literal(name, value)}" for name, value in self.persist.items()]
+
+    def plugin_statements(self) -> list[str]:
+        """Return the statements that install the semi-sync plugin, turned off. MariaDB has it built in."""
+        if variable_name(self.variables, f"{SEMI_SYNC}enabled") in self.variables:
+            return []
+        row = f"FROM mysql.plugin WHERE name = '{SEMI_SYNC_PLUGIN}'"  # a dump registers it without loading it
+        stale = [f"DELETE {row}"] if self.session.value(f"SELECT 1 {row}") else []
+        # An option with the prefix loose- could turn it on.
+        return [*stale, INSTALL_SEMI_SYNC, f"SET GLOBAL {SEMI_SYNC}enabled = OFF"]
+
+    def write(self, statements: list[str]) -> None:
+        """Run statements that change system tables. A read-only server stays read-only for applications."""
+        if self.variables.get("super_read_only") != "ON":
+            self.session.run(*statements)
+            return
+        restore = "SET GLOBAL super_read_only = ON"
+        try:
+            self.session.run("SET GLOBAL super_read_only = OFF", *statements, restore)
+        except (QueryError, Refused):
+            self.session.run(restore)
+            raise
+
+
+def option_file_lines(settings: Mapping[str, str]) -> list[str]:
+    """Return the settings as a group of my.cnf."""
+    quoted = {name: value if re.fullmatch(r"\w+", value) else f'"{value}"' for name, value in settings.items()}
+    return ["[mysqld]", *(f"{name} = {value}" for name, value in quoted.items())]

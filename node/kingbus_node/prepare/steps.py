@@ -1,0 +1,286 @@
+"""The order of ``kingbus source prepare``: check all servers, write the files, change the servers, check the result.
+
+Each run compares the servers and the files with what is needed, so it needs no journal to continue after a kill. The
+passwords are on disk before an account has them.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.failover.server.connect import SERVER_CLASSES
+from kingbus_node.prepare import check, kubernetes
+from kingbus_node.prepare.accounts import Account, account_statements, generate_password
+from kingbus_node.prepare.files import (
+    CONFIGURATION,
+    PUBLIC_KEYS,
+    SOURCE_PASSWORD,
+    TRIAL_DATA,
+    USERS,
+    ClusterFiles,
+    Document,
+    fingerprint,
+    replicas_account,
+)
+from kingbus_node.prepare.gtids import enable_gtids, plan_gtids
+from kingbus_node.prepare.server import Server
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.observer import Observer
+from kingbus_node.provision.session import Session
+from kingbus_node.source.connection import read_password, read_user
+from kingbus_node.source.errors import SourceError
+from kingbus_node.util.addresses import Address
+
+USER: Final = "kingbus"
+ADMIN_USER: Final = "kingbus_admin"
+_ADMIN_FILES: Final = {"admin_user_file": "admin.user", "admin_password_file": "admin.password"}
+_TRIAL_LISTEN: Final = "127.0.0.1:3308"
+_DEFAULT_SERVER_ID: Final = 1
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """The command's arguments. None means what the directory already has, or else the default."""
+
+    source: Address
+    candidates: Sequence[Address]
+    directory: Path
+    mode: str | None = None
+    user: str | None = None
+    admin_user: str | None = None
+    kubernetes: str | None = None  # the name of a BinlogCluster
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """The servers with the work that is left on each, the source first, and what the candidates need next."""
+
+    files: ClusterFiles
+    servers: Sequence[Server]
+    empty: Sequence[Address]  # candidates to fill
+    direct: Sequence[Address]  # candidates that replicate from the source instead of the cluster
+
+
+def prepare(request: Request, login: Login, observer: Observer) -> Result:
+    """Prepare the servers, and write the cluster's files. Raises ProvisionError, ConfigError and OSError."""
+    files = ClusterFiles(request.directory)
+    with contextlib.ExitStack() as stack:
+        servers, mark = [], f"kingbus_prepare_{secrets.token_hex(8)}"
+        for address in (request.source, *request.candidates):
+            with _on(address):
+                session = stack.enter_context(contextlib.closing(Session(login, address, observer)))
+                if session.value(f"SELECT GET_LOCK('{mark}', 0)") != "1":
+                    raise ProvisionError(f"{address} is a server that was already named. Name each once", Reason.IN_USE)
+                session.lock()
+                servers.append(Server(session))
+        with _on(request.source):
+            return _Preparation(request, files, servers, observer).run()
+
+
+@contextlib.contextmanager
+def _on(address: Address) -> Iterator[None]:
+    """Name the server in its errors."""
+    try:
+        yield
+    except SourceError as error:
+        raise ProvisionError(f"{address}: {error}") from error
+
+
+class _Preparation:
+    def __init__(self, request: Request, files: ClusterFiles, servers: Sequence[Server], observer: Observer) -> None:
+        self._request, self._files, self._servers, self._observer = request, files, servers, observer
+        self._source, *self._candidates = servers
+        self._taken = {number for server in servers for number in check.used_server_ids(server.session.connection)}
+
+    def run(self) -> Result:
+        request, files, source = self._request, self._files, self._source
+        self._plan_configuration()
+        reader, admin = self._plan_accounts()
+        self._refuse_unsuitable(failover=admin is not None)
+        empty = [server for server in self._candidates if not server.channels and server.session.is_empty()]
+        self._plan_settings(admin, empty)
+        without_gtids = plan_gtids(source, self._candidates)
+        writes = [self._plan_writes(server, reader, admin) for server in self._servers]
+        self._plan_keys()
+        if request.kubernetes or kubernetes.has_manifests(files.directory):
+            kubernetes.add_manifests(files, request.kubernetes, reader, admin)
+
+        if files.changes:
+            self._observer.step(f"Write {', '.join(map(str, files.changes))}")
+            if not self._observer.dry_run:
+                files.write()
+        for server, steps in zip(self._servers, writes, strict=True):
+            with _on(server.address):
+                self._change(server, steps)
+        if without_gtids:
+            self._observer.step(f"Turn GTIDs on at {', '.join(str(server.address) for server in without_gtids)}")
+            enable_gtids(source, without_gtids)
+        if not self._observer.dry_run:
+            for server in self._servers:
+                with _on(server.address):
+                    self._check(server, reader, admin)
+        direct = [server.address for server in self._candidates if server.replicates_from(source)]
+        return Result(files, self._servers, [server.address for server in empty], direct)
+
+    # Plans, which change nothing
+
+    def _plan_configuration(self) -> None:
+        request, files = self._request, self._files
+        if not files.exists:
+            reading, serving = check.cluster_server_ids(self._taken)
+            source: Document = {"endpoints": [str(request.source)], "user": request.user or USER}
+            source |= {"password_file": SOURCE_PASSWORD, "server_id": reading}
+            if self._source.variables.get("gtid_mode", "ON") != "ON":
+                source["start"] = "current"  # its older binlogs have no GTIDs
+            serve = {"listen": _TRIAL_LISTEN, "server_id": serving}
+            files.create({"node": {"name": "node-1", "data_dir": TRIAL_DATA}, "serve": serve, "source": source})
+        settings = files.config.source
+        if request.source not in settings.servers:
+            raise ProvisionError(
+                f"{files.home / CONFIGURATION} is for {', '.join(map(str, settings.servers))}, not {request.source}. "
+                "Name one of these as the source, correct source.endpoints, or choose another directory with --to"
+            )
+        added = [str(address) for address in request.candidates if address not in settings.servers]
+        mode = request.mode or ("manual" if request.candidates and settings.failover.mode == "off" else None)
+        if mode and len(settings.servers) + len(added) < 2:
+            raise ProvisionError("failover needs a server to promote. Name one with --candidate")
+
+        def edit(source: Document) -> None:
+            if request.user and "user_file" not in source:
+                source["user"] = request.user
+            source.setdefault("password_file", SOURCE_PASSWORD)
+            if mode or added:
+                failover = source["failover"] = source.get("failover") or {}
+                failover["mode"] = mode or settings.failover.mode
+                if added:
+                    failover["candidates"] = [*map(str, settings.failover.candidates), *added]
+                if settings.failover.mode == "off" and not failover.get("admin_user_file"):
+                    failover |= _ADMIN_FILES
+
+        files.change_source(edit)
+        if files.shown(files.config.serve.users_file) == files.home / USERS and not (files.home / USERS).exists():
+            for name, content in replicas_account().items():
+                files.add(Path(name), content)
+
+    def _plan_accounts(self) -> tuple[Account, Account | None]:
+        """Return the account that reads the binlog, and with failover the one that manages servers: maybe the same."""
+        settings, files = self._files.config.source, self._files
+        failover = settings.failover
+        has_failover = failover.mode != "off"
+        manages = has_failover and failover.admin_user_file is None
+        reader = self._account(read_user(settings), settings.password_file, reads=True, manages=manages)
+        admin = reader if manages else None
+        if has_failover and failover.admin_user_file is not None:
+            user = self._request.admin_user or ADMIN_USER
+            if failover.admin_user_file.exists():
+                user = read_user(settings.model_copy(update={"user_file": failover.admin_user_file}))
+            if user == reader.user and failover.admin_password_file != settings.password_file:
+                raise ProvisionError(f"both accounts would be named {user}. Choose another name with --admin-user")
+            files.add(failover.admin_user_file, user.encode())
+            admin = self._account(user, failover.admin_password_file, reads=user == reader.user, manages=True)
+            reader = admin if admin.reads else reader
+        for wanted, account in ((self._request.user, reader), (self._request.admin_user, admin)):
+            if wanted and (account is None or account.user != wanted):
+                has = "no failover" if account is None else f"the account {account.user}"
+                raise ProvisionError(f"{files.home / CONFIGURATION} has {has}, so {wanted} would not be used")
+        return reader, admin
+
+    def _account(self, user: str, file: Path | None, *, reads: bool, manages: bool) -> Account:
+        if file is None:
+            raise ProvisionError(f"{self._files.home / CONFIGURATION} names no password file for {user}. Add one")
+        is_new = not file.exists()
+        password = generate_password(server.variables for server in self._servers) if is_new else read_password(file)
+        self._files.add(file, password)
+        return Account(user, password, self._files.shown(file), is_new, reads, manages)
+
+    def _refuse_unsuitable(self, *, failover: bool) -> None:
+        source = self._source.session
+        for session in (server.session for server in self._servers):
+            oldest = SERVER_CLASSES[session.flavor].oldest
+            problem = ""
+            if session.flavor is not source.flavor:
+                problem = (
+                    f"is {session.flavor}, and {source.address} is {source.flavor}: they cannot replace each other"
+                )
+            elif failover and session.version < oldest:
+                problem = f"is too old for failover: upgrade it to {'.'.join(map(str, oldest))} or newer"
+            elif session.is_mariadb and self._request.mode == "automatic":
+                problem = "is MariaDB, and automatic failover needs MySQL. Use --failover manual"
+            if problem:
+                raise ProvisionError(f"{session.address} {problem}", Reason.SETTINGS)
+
+    def _plan_settings(self, admin: Account | None, empty: Sequence[Server]) -> None:
+        config = self._files.config
+        clashing, uuids = {config.source.server_id, config.serve.server_id}, set()
+        for server in self._servers:
+            with _on(server.address):
+                server.plan_settings(admin and admin.user)
+            # A server that this run does not name may have the default id.
+            server.plan_server_id(
+                clashing | ({_DEFAULT_SERVER_ID} if server in empty else set()), self._taken | clashing
+            )
+            clashing.add(server.server_id)
+            if (uuid := server.variables.get("server_uuid")) and uuid in uuids:
+                server.todo.append(
+                    "has another server's server_uuid: delete auto.cnf in its data directory, and restart it"
+                )
+            uuids.add(uuid)
+
+    def _plan_writes(self, server: Server, reader: Account, admin: Account | None) -> dict[str, list[str]]:
+        """Return the statements that change the server's system tables, by the name of their step."""
+        with _on(server.address):
+            steps = {
+                f"Set up the account {account.user}": account_statements(
+                    server.session, server.variables, account, failover=admin is not None
+                )
+                for account in dict.fromkeys((reader, admin or reader))
+            }
+            if admin is not None:
+                steps["Install the semi-sync plugin"] = server.plugin_statements()
+        return {step: statements for step, statements in steps.items() if statements}
+
+    def _plan_keys(self) -> None:
+        settings = self._files.config.source
+        if settings.public_key_file is None and (settings.get_public_key or settings.tls.mode == "verify-identity"):
+            return  # the nodes trust the servers without a key
+        keys = {server.address: key for server in self._servers if (key := check.public_key(server.session.connection))}
+        if not keys:
+            return
+        if settings.public_key_file is None:
+            self._files.change_source(lambda source: source.update(public_key_file=PUBLIC_KEYS))
+        self._files.add_keys(settings.public_key_file or Path(PUBLIC_KEYS), list(keys.values()))
+        for address, key in keys.items():
+            self._observer.note(f"The public key of {address} has the SHA-256 fingerprint {fingerprint(key)}.")
+
+    # Changes
+
+    def _change(self, server: Server, steps: dict[str, list[str]]) -> None:
+        for step, statements in steps.items():
+            self._observer.check_interrupt()
+            self._observer.step(f"{step} on {server.address}")
+            server.write(statements)
+        if server.persist:
+            self._observer.step(f"Set {' and '.join(server.persist)} on {server.address}")
+            server.session.run(*server.persist_statements())
+
+    def _check(self, server: Server, reader: Account, admin: Account | None) -> None:
+        """Log in as the nodes will, and add what their checks find to the server's work."""
+        self._observer.step(f"Check {server.address} as the nodes will")
+        route = server.session.login.route
+        settings = self._files.config.source
+        # The checks would only repeat what is left to do.
+        is_pending = bool(server.option_lines) or server.session.variables().get("gtid_mode", "ON") != "ON"
+        with check.log_in(route(server.address), settings) as connection:
+            # A running cluster has passed these checks, and would take a second registration for another reader.
+            if server is self._source and not is_pending and reader.user not in server.readers():
+                for warning in check.check_source(connection, settings).warnings:
+                    self._observer.note(f"Warning: {warning}.")
+        if admin is not None:
+            blockers = check.failover_blockers(route(server.address), settings)
+            server.todo += [] if is_pending else blockers

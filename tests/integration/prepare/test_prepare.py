@@ -1,0 +1,287 @@
+"""``kingbus source prepare`` on real servers. integration/docs/test_failover_manual.py goes on to a cluster."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import threading
+from base64 import b64decode
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+import yaml
+from click.testing import CliRunner, Result
+from support.servers.stock import StockServer, option_lines
+
+from kingbus_node.cli import main
+from kingbus_node.cli.prepare import WORK_LEFT
+from kingbus_node.config.loader import load
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect
+from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.provision.session import Session
+from kingbus_node.source.login import pinned_keys
+
+MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
+
+
+@pytest.fixture(autouse=True)
+def _in_home(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    Path(".my.cnf").write_text("[client]\nuser = root\n")
+
+
+@pytest.fixture(scope="module")
+def _mariadbs(module_pool):
+    return [module_pool.server(MARIADB) for _ in range(2)]
+
+
+@pytest.fixture
+def mariadbs(_mariadbs):
+    """Return two servers with binlogs, and with only the accounts that they started with."""
+    for server in _mariadbs:
+        added = server.sql("SELECT User, Host FROM mysql.user WHERE User NOT IN ('root', 'repl', 'mariadb.sys')")
+        server.sql("SET sql_log_bin = 0", *(f"DROP USER '{user}'@'{host}'" for user, host in added))
+    return _mariadbs
+
+
+def stock(pool, release: str, count: int) -> list[StockServer]:
+    return [pool.add(StockServer(ensure(release), pool.directory / f"db{number}")) for number in range(count)]
+
+
+def prepare(source: Server, *candidates: Server, options: str = "", code: int = 0) -> Result:
+    servers = [f"127.0.0.1:{source.port}", *(f"--candidate=127.0.0.1:{server.port}" for server in candidates)]
+    result = CliRunner().invoke(main, ["source", "prepare", *servers, *options.split()], catch_exceptions=False)
+    assert result.exit_code == code, result.output
+    return result
+
+
+def files() -> dict[str, tuple[bytes, int]]:
+    paths = (path for path in Path("cluster").rglob("*") if path.is_file())
+    return {str(path): (path.read_bytes(), path.stat().st_mtime_ns) for path in paths}
+
+
+def accounts(server: Server) -> list[str]:
+    return [user for (user,) in server.sql("SELECT User FROM mysql.user WHERE User LIKE 'kingbus%' ORDER BY 1")]
+
+
+def record_statements(monkeypatch, fail_at: int | None = None) -> list[str]:
+    """Return the list that gets the statements of real runs. With `fail_at`, stop the command before that batch."""
+    statements, batches, run = [], iter(range(1000)), Session.run
+
+    def recording(session, *batch, **options):
+        if next(batches) == fail_at:
+            raise SystemExit(137)
+        statements.extend(() if session.dry_run else batch)
+        run(session, *batch, **options)
+
+    monkeypatch.setattr(Session, "run", recording)
+    return statements
+
+
+def test_stock_mysql_gets_what_the_dry_run_prints_and_keeps_it(pool, monkeypatch):
+    servers = source, candidate = stock(pool, MYSQL, 2)
+    candidate.sql("SET GLOBAL super_read_only = ON", "SET GLOBAL innodb_flush_log_at_trx_commit = 2")
+    source.sql("INSTALL COMPONENT 'file://component_validate_password'")
+    source.sql("SET GLOBAL validate_password.length = 50, GLOBAL validate_password.special_char_count = 9")
+    script = prepare(*servers, options="--dry-run").stdout
+    assert (files(), accounts(source)) == ({}, [])
+
+    executed = record_statements(monkeypatch)
+    output = prepare(*servers).output
+    passwords = [Path(f"cluster/{name}.password").read_text() for name in ("source", "admin", "repl")]
+    printed = [line for line in script.splitlines() if not line.startswith(("--", "SET SESSION sql_mode"))]
+    assert printed == [re.sub("|".join(map(re.escape, passwords)), "<password>", f"{one};") for one in executed]
+    assert not any(password in output for password in passwords)
+    assert {path.stat().st_mode & 0o777 for path in Path("cluster").glob("[!.]*")} == {0o600}
+    assert candidate.value("SELECT @@super_read_only") == 1
+    for server in servers:
+        der = b64decode(server.public_key.read_text().split("-----")[2])
+        assert re.search(rf":{server.port} .* {hashlib.sha256(der).hexdigest()}", output)
+        assert executed_gtids(server) == ""
+        assert server.value("SELECT @@rpl_semi_sync_source_enabled") == 0
+    config = load(Path("cluster/kingbus.yaml"), {})
+    assert len(pinned_keys(config.source.public_key_file)) == 2
+    assert config.source.start == "current"
+
+    candidate.restart_with("")
+    settings = "@@gtid_mode, @@innodb_flush_log_at_trx_commit, @@rpl_semi_sync_source_enabled"
+    assert candidate.sql(f"SELECT {settings}") == [("ON", 1, 0)]
+    ids = {config.source.server_id, config.serve.server_id, *(server.value("SELECT @@server_id") for server in servers)}
+    assert len(ids) == 4
+    before = files()
+    executed.clear()
+    prepare(*servers)
+    assert (executed, files()) == ([], before)
+
+
+def test_gtids_are_turned_on_under_load_with_the_replica_and_across_interruptions(pool, monkeypatch):
+    source, replica = stock(pool, MYSQL, 2)
+    replica.sql(
+        "SET GLOBAL server_id = 2",
+        f"CHANGE REPLICATION SOURCE TO SOURCE_HOST = '127.0.0.1', SOURCE_PORT = {source.port}, SOURCE_SSL = 1, "
+        f"SOURCE_USER = '{REPLICATION_USER}', SOURCE_PASSWORD = '{REPLICATION_PASSWORD}'",
+        "START REPLICA",
+    )
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a SERIAL)", "CREATE TABLE shop.old (a INT) ENGINE MyISAM")
+    wait_until(lambda: replica.sql("SHOW DATABASES LIKE 'shop'"), 60, "the replica to connect")
+    assert "has replicas that are not among the candidates" in prepare(source, code=WORK_LEFT).stdout
+    assert "shop.old" in prepare(source, replica, options="--dry-run", code=WORK_LEFT).stdout
+    assert source.sql("SELECT @@gtid_mode, @@enforce_gtid_consistency") == [("OFF", "OFF")]
+    source.sql("DROP TABLE shop.old")
+
+    done = threading.Event()
+
+    def write() -> None:
+        with closing(source.connect()) as connection:
+            while not done.wait(0.01):
+                connection.query("INSERT INTO shop.t VALUES ()")
+
+    writer = threading.Thread(target=write)
+    writer.start()
+    try:
+        # Each run gets one batch further. It begins by setting enforce_gtid_consistency on both servers again.
+        for fail_at in (1, 1, 1, 1, 1, 3, 3, 3, 3, 3):
+            with monkeypatch.context() as patch:
+                record_statements(patch, fail_at)
+                prepare(source, replica, code=137)
+        assert "source rejoin" in prepare(source, replica).stdout
+    finally:
+        done.set()
+        writer.join()
+    source.sql("INSERT INTO shop.t VALUES ()")
+    wait_caught_up(source, replica)
+    assert [server.value("SELECT @@gtid_mode") for server in (source, replica)] == ["ON", "ON"]
+    assert replica.sql("SELECT * FROM shop.t") == source.sql("SELECT * FROM shop.t")
+    assert executed_gtids(replica) == executed_gtids(source)
+
+
+@pytest.mark.parametrize("releases", [("mysql-8.0", MYSQL), (MYSQL, "mysql-9.7")], ids="-".join)
+@pytest.mark.long(but=f"mysql-8.0-{MYSQL}")
+def test_candidate_of_another_release_keeps_replicating(pool, releases):
+    source, replica = map(pool.server, releases)
+    replicate(replica, Upstream(source.port))
+    replica.sql("SET sql_log_bin = 0", "INSERT INTO mysql.plugin VALUES ('rpl_semi_sync_source', 'semisync_source.so')")
+    prepare(source, replica)  # the nodes' checks find nothing
+    source.sql("CREATE DATABASE afterwards")
+    wait_caught_up(source, replica)
+    assert executed_gtids(replica) == executed_gtids(source)
+
+
+@pytest.mark.parametrize("release", [MARIADB, pytest.param("mysql-5.7", marks=pytest.mark.long)])
+def test_printed_option_lines_are_all_that_is_left(pool, release):
+    servers = stock(pool, release, 2 if release == MARIADB else 1)
+    output = prepare(*servers, code=WORK_LEFT).stdout
+    for server in servers:
+        server.restart_with(option_lines(output, server))
+    before = files()
+    prepare(*servers)
+    assert files() == before
+    assert len({server.value("SELECT @@server_id") for server in servers} - {0}) == len(servers)
+
+
+def test_mariadb_binlog_gets_nothing_also_with_password_validation(mariadbs):
+    source, candidate = mariadbs
+    source.sql("INSTALL SONAME 'simple_password_check'", "SET GLOBAL simple_password_check_other_characters = 7")
+    before = [server.sql("SHOW BINARY LOGS") for server in mariadbs]
+    try:
+        prepare(source, candidate, code=WORK_LEFT)
+        assert [server.sql("SHOW BINARY LOGS") for server in mariadbs] == before
+    finally:
+        source.sql("UNINSTALL SONAME 'simple_password_check'")
+    for server in mariadbs:
+        connect(server.port, user="kingbus_admin", password=Path("cluster/admin.password").read_text()).close()
+
+
+def test_existing_account_is_used_only_with_its_password(mariadbs):
+    source, candidate = mariadbs
+    candidate.sql("CREATE USER kingbus@'127.%' IDENTIFIED BY 'its own'")
+    assert "cluster/source.password does not exist" in prepare(source, candidate, code=1).output
+    assert (files(), accounts(source)) == ({}, [])
+    Path("cluster").mkdir()
+    Path("cluster/source.password").write_text("its own \n")
+    assert "trailing spaces" in prepare(source, candidate, code=1).output
+    Path("cluster/source.password").write_text("another\n")
+    assert "does not work" in prepare(source, candidate, code=1).output
+    assert (list(files()), accounts(source)) == (["cluster/source.password"], [])
+
+    Path("cluster/source.password").write_text("its own\r\n", encoding="utf-16")
+    prepare(source, candidate, code=WORK_LEFT)
+    assert candidate.sql("SELECT Host FROM mysql.user WHERE User = 'kingbus'") == [("127.%",)]
+    for server in mariadbs:
+        with closing(connect(server.port, user="kingbus", password="its own")) as connection:
+            connection.query("SHOW BINARY LOGS")
+
+
+def test_refusals_change_nothing(mariadbs):
+    source, candidate = mariadbs
+    for server in mariadbs:
+        server.sql("CREATE USER limited", "GRANT ALL ON *.* TO limited")
+    Path("limited.cnf").write_text("[client]\nuser = limited\n")
+    refusals = {
+        "was already named": f"--candidate localhost:{source.port}",
+        "needs MySQL": f"--candidate 127.0.0.1:{candidate.port} --failover automatic",
+        "needs a server to promote": "--failover manual",
+        "both accounts": f"--candidate 127.0.0.1:{candidate.port} --admin-user kingbus",
+        "has no failover": "--admin-user boss",
+        "lacks GRANT OPTION": "--defaults-file limited.cnf",
+    }
+    for why, options in refusals.items():
+        assert why in prepare(source, options=options, code=1).output
+    candidate.sql("CREATE USER ''@'127.0.0.1'")
+    assert "anonymous account" in prepare(source, candidate, code=1).output
+    assert (files(), accounts(source), accounts(candidate)) == ({}, [], [])
+
+    prepare(source)
+    before = files()
+    assert "choose another directory" in prepare(candidate, code=1).output
+    assert files() == before
+
+
+def test_setup_takes_the_result_and_later_changes_reach_every_host(mariadbs):
+    source, candidate = mariadbs
+    prepare(source, options="--user reader")
+    with Path("cluster/kingbus.yaml").open("a") as file:
+        file.write("storage: {retention: {max_age: 90d}}\n")
+    Path("cluster/notes.txt").write_text("not for the nodes")
+    hosts = [f"127.{source.port >> 8}.{source.port & 255}.{number}" for number in (1, 2, 3)]
+    assert CliRunner().invoke(main, ["setup", *hosts, "--source=other"]).exit_code == 2
+    done = CliRunner().invoke(main, ["setup", *hosts])
+    assert done.exit_code == 0, done.output
+    source.sql("ALTER USER reader IDENTIFIED BY 'changed'")  # as in docs/runbooks.md
+    for host in hosts:
+        Path(f"cluster/{host}/source.password").write_text("changed")
+
+    prepare(source, candidate, code=WORK_LEFT)
+    for host in hosts:
+        config = load(Path(f"cluster/{host}/kingbus.yaml"), {})
+        failover = config.source.failover
+        assert (config.raft.advertise.host, config.storage.retention.max_age) == (host, 90 * 86400)
+        assert (failover.mode, [one.port for one in failover.candidates]) == ("manual", [candidate.port])
+        assert Path(f"cluster/{host}/repl.password").read_text() == Path("cluster/repl.password").read_text()
+        assert not Path(f"cluster/{host}/notes.txt").exists()
+        connect(candidate.port, user="reader", password=config.source.password_file.read_text()).close()
+        connect(candidate.port, user="kingbus_admin", password=failover.admin_password_file.read_text()).close()
+
+
+def test_binlogcluster_keeps_edits_and_secrets_hold_the_accounts(mariadbs):
+    source, candidate = mariadbs
+    prepare(source, options="--kubernetes orders")
+    file = Path("cluster/kubernetes/binlogcluster.yaml")
+    file.write_text(file.read_text().replace("50Gi", "2Ti"))
+    assert "expected the BinlogCluster bills" in prepare(source, options="--kubernetes bills", code=1).output
+    prepare(source, candidate, code=WORK_LEFT)
+    spec = yaml.safe_load(file.read_text())["spec"]
+    assert spec["storage"] == {"size": "2Ti"}
+    assert spec["source"]["failover"]["candidates"] == [{"host": "127.0.0.1", "port": candidate.port}]
+    secrets = {
+        one["metadata"]["name"]: one["data"] for one in yaml.safe_load_all(file.with_stem("secrets").read_text())
+    }
+    for reference in (spec["source"]["credentialsSecretRef"], spec["source"]["failover"]["adminSecretRef"]):
+        user, password = (b64decode(secrets[reference["name"]][key]).decode() for key in ("username", "password"))
+        connect(candidate.port, user=user, password=password).close()
+    replicas = secrets[spec["access"]["usersSecretRef"]["name"]]
+    assert b64decode(replicas["repl"]) == Path("cluster/repl.password").read_bytes()
