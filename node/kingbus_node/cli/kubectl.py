@@ -7,30 +7,34 @@ locally, not through ``kubectl exec``: their output files are local, and an inte
 from __future__ import annotations
 
 import argparse
-import collections
+import contextlib
 import json
 import os
-import re
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-import threading
-from collections.abc import Mapping, Sequence
-from typing import IO, Final, NamedTuple, NoReturn
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, NoReturn
 
 import click
 from click.shell_completion import ShellComplete
 
 from kingbus_node.cli import main as kingbus
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.port_forward import ServerRoutes, forwarded_port
+from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 _COMMANDS: Final = """\
 commands:
   status                    show the cluster's health, members, source and replicas
   replicas list             list the replicas; also: kill, forget
+  replicas add HOST:PORT    fill an empty server, and point it at the cluster's Service
   leader show               show the leader; also: transfer [POD]
   source show               show the source; also: stop, start
+  source prepare HOST:PORT  prepare the servers, and write the Secrets and the BinlogCluster that -c names
+  source rejoin HOST:PORT   make a former source a replica; also with --rewind or --rebuild
   source switch HOST:PORT   replicate from another server, and update the BinlogCluster
   verify                    check the log of every pod, or of --pod, for corruption
   logs                      print the pods' logs; takes the options of `kubectl logs`: -f, --since=1h, --previous
@@ -62,6 +66,7 @@ class _Cluster(NamedTuple):
     pods: Sequence[str]
     leader: str | None
     health: str
+    service: Address  # where replicas reach it
 
 
 def main() -> NoReturn:
@@ -111,6 +116,18 @@ def _run(arguments: Sequence[str]) -> int:
     forwarded = {name: value for name, value in vars(options).items() if value and name not in ("cluster", "pod")}
     kubectl = ["kubectl", *(f"--{name}={value}" for name, value in forwarded.items())]
 
+    if command == "source prepare":
+        name = options.cluster or _fail("expected -c NAME, the name of the BinlogCluster to write")
+        with _server_routes(kubectl):
+            return _kingbus([*words, f"--kubernetes={name}"])
+    if command == "replicas add" or (command == "source rejoin" and not {"--rewind", "--rebuild"}.isdisjoint(words)):
+        cluster = _find_cluster(kubectl, options.cluster)
+        if not any(word.partition("=")[0] == "--node" for word in words):
+            words.append(f"--node={cluster.service}")
+        pod = cluster.leader if options.pod == "leader" else options.pod
+        with _server_routes(kubectl):
+            return _run_on_pod(kubectl, pod or cluster.any_pod, words, cluster.health)
+
     health = ""
     if options.pod not in (None, "leader") and command != "source switch":
         pods: Sequence[str] = [options.pod]
@@ -146,6 +163,19 @@ def _kingbus(words: Sequence[str]) -> int:
     return 0
 
 
+@contextlib.contextmanager
+def _server_routes(kubectl: Sequence[str]) -> Iterator[None]:
+    """Let a command with the DBA's account reach the servers by the names that pods use."""
+    try:
+        with needs_node_extra():
+            from kingbus_node.provision.login import ROUTE
+    except click.ClickException as error:
+        _fail(error.message)
+    with contextlib.closing(ServerRoutes(kubectl)) as routes:
+        ROUTE.set(routes.open)
+        yield
+
+
 def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: str) -> int:
     """Run a command against a pod, and return its exit code. Print `health` if the pod is unreachable."""
     forward = [*kubectl, "port-forward", "--address=127.0.0.1", pod, ":8080"]
@@ -164,24 +194,15 @@ def _run_on_pod(kubectl: Sequence[str], pod: str, words: Sequence[str], health: 
             ca_file.write(begin + certificates)
             ca_file.flush()
             assert forwarding.stdout is not None
-            os.environ["KINGBUS_ADMIN"] = f"https://localhost:{_forwarded_port(forwarding.stdout)}"
+            os.environ["KINGBUS_ADMIN"] = f"https://localhost:{forwarded_port(forwarding.stdout)}"
             os.environ["KINGBUS_ADMIN_CA_FILE"] = ca_file.name
             os.environ["KINGBUS_ADMIN_TOKEN"] = token.strip()
             os.environ.pop("KINGBUS_ADMIN_TOKEN_FILE", None)
             return _kingbus(words)
+        except ConnectionError as error:
+            sys.exit(str(error))
         finally:
             forwarding.terminate()
-
-
-def _forwarded_port(output: IO[str]) -> str:
-    before = ""
-    for line in output:
-        if found := re.match(r"Forwarding from 127\.0\.0\.1:(\d+)", line):
-            # Keep draining the output: kubectl prints a line per connection, and would block on a full pipe.
-            threading.Thread(target=collections.deque, args=(output, 0), daemon=True).start()
-            return found[1]
-        before += line
-    sys.exit(before.strip())
 
 
 def _find_cluster(kubectl: Sequence[str], name: str | None) -> _Cluster:
@@ -209,6 +230,10 @@ def _find_cluster(kubectl: Sequence[str], name: str | None) -> _Cluster:
         pods=[member["pod"] for member in status["members"]],
         leader=status.get("leader"),
         health=health,
+        service=Address(
+            f"{name}-replicas.{clusters[name]['metadata']['namespace']}.svc",
+            spec.get("services", {}).get("replicas", {}).get("port", MYSQL_PORT),
+        ),
     )
 
 

@@ -42,7 +42,7 @@ def cluster(name: str) -> dict[str, object]:
     pods = [{"pod": f"{name}-{number}"} for number in range(3)]
     status = {"members": pods, "leader": f"{name}-2", "selector": f"instance={name}", "verdict": "Degraded: no\x1broom"}
     return {
-        "metadata": {"name": name},
+        "metadata": {"name": name, "namespace": "shop"},
         "spec": {"paused": False, "source": OLD},
         "status": status | {"leader": f"{name}-2"},
     }

@@ -1,0 +1,77 @@
+"""Port-forwards for ``kubectl kingbus``: to a node's admin API, and to the servers that run in Kubernetes."""
+
+from __future__ import annotations
+
+import collections
+import functools
+import re
+import subprocess
+import threading
+from collections.abc import Sequence
+from typing import IO
+
+from kingbus_node.util.addresses import Address, is_ip_address
+
+
+def forwarded_port(output: IO[str]) -> int:
+    """Return the local port in the output of ``kubectl port-forward``. Raises ConnectionError with its error."""
+    before = ""
+    for line in output:
+        if found := re.match(r"Forwarding from 127\.0\.0\.1:(\d+)", line):
+            # Keep draining the output: kubectl prints a line per connection, and would block on a full pipe.
+            threading.Thread(target=collections.deque, args=(output, 0), daemon=True).start()
+            return int(found[1])
+        before += line
+    raise ConnectionError(before.strip())
+
+
+class ServerRoutes:
+    """Reaches a server by the name that pods use: POD.SERVICE or SERVICE, each with an optional namespace. Any other
+    name is left as it is. Call `close` once.
+    """
+
+    def __init__(self, kubectl: Sequence[str]) -> None:
+        self._kubectl = kubectl
+        self._target = functools.cache(self._find)
+        self._forwards: list[subprocess.Popen[str]] = []
+
+    def open(self, server: Address) -> Address:
+        """Return the address for one connection. Raises Disconnected.
+
+        Each gets its own port-forward, because kubectl exits when a connection is reset or the server restarts.
+        """
+        from kingbus_node.source.errors import Disconnected
+
+        if not (target := self._target(server.host)):
+            return server
+        command = [*self._kubectl, "port-forward", "--address=127.0.0.1", *target, f":{server.port}"]
+        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self._forwards = [*(one for one in self._forwards if one.poll() is None), process]
+        assert process.stdout is not None
+        try:
+            return Address("127.0.0.1", forwarded_port(process.stdout))
+        except ConnectionError as error:
+            raise Disconnected(f"cannot forward a port to {target[-1]}: {error}") from error
+
+    def close(self) -> None:
+        for process in self._forwards:
+            process.terminate()
+            process.wait()
+
+    def _find(self, host: str) -> list[str]:
+        """Return kubectl's arguments for the pod or the Service of this name, or []."""
+        labels = re.sub(r"\.svc(\..*)?$", "", host.lower()).split(".")
+        if is_ip_address(host) or not all(re.fullmatch(r"[a-z0-9][-a-z0-9]*", label) for label in labels):
+            return []
+        name, *rest = labels
+        if len(rest) in (1, 2):
+            pod = [*(f"--namespace={namespace}" for namespace in rest[1:]), f"pod/{name}"]
+            if self._field(pod, "subdomain") == rest[0]:
+                return pod
+        service = [*(f"--namespace={namespace}" for namespace in rest), f"service/{name}"]
+        # One without a selector has no pod to forward to.
+        return service if len(rest) < 2 and self._field(service, "selector") else []
+
+    def _field(self, target: Sequence[str], name: str) -> str:
+        command = [*self._kubectl, "get", *target, f"--output=jsonpath={{.spec.{name}}}"]
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip()
