@@ -9,34 +9,42 @@ from __future__ import annotations
 import re
 import signal
 
-from support.servers.documents import blocks, statements
+from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.shell import Shell
+from support.servers.stock import StockServer, supervised
 
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 QUICKSTART = "docs/quickstart.md"
 (SETUP,) = blocks(QUICKSTART, "## One node")
-"""The commands that write the files and run the node in the foreground."""
+"""The commands that prepare the source and run the node in the foreground."""
+PREPARE, NODE = SETUP.rstrip().rsplit("\n", 1)
+
+
+def own_addresses(shell: Shell) -> str:
+    """Return the command that moves the first node's default addresses to the test's own network."""
+    return f"export KINGBUS_ADMIN__LISTEN={shell.network}1:8080 KINGBUS_SERVE__LISTEN={shell.network}1:3308\n"
 
 
 def test_quickstart_starts_one_node_and_grows_to_three(shell: Shell, pool: Pool) -> None:
-    files, node = SETUP.rsplit("\n", 2)[0], SETUP.rstrip().rsplit("\n", 1)[1]
-    assert node.endswith("kingbus node --config kingbus.yaml")
-    environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "  # on this test's own network
-    shell.run(f"{files}\n{environment}{node} &")
+    shell.source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)")
+    shell.run(f"{own_addresses(shell)}{PREPARE}\n{NODE} &")
     shell.wait("the one node to serve", ready=True)
-    replica = pool.server("mysql-8.4")
-    replica.sql(
-        *(one.replace("127.0.0.1", f"{shell.network}1") for one in statements(QUICKSTART, "## Connect a replica")[0])
-    )
-    shell.source.sql("CREATE DATABASE shop")
+    replica = pool.add(StockServer(ensure("mysql-8.4"), pool.directory / "replica"))
+    (add,) = blocks(QUICKSTART, "## Connect a replica")
+    with supervised(replica):
+        shell.run(add.replace(":3307", f":{replica.port}"))
+    shell.source.sql("INSERT INTO shop.t VALUES (2)")
     wait_caught_up(shell.source, replica)
+    assert differences(shell.source, replica) == []
     replica.stop()
     shell.end(signal.SIGTERM)
     grow, add, *_ = blocks(QUICKSTART, "## Grow to three nodes")
-    shell.run(grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1"))
+    shell.run(own_addresses(shell) + grow)
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
     assert "kingbus init" in str(shell.status(2)["waiting_for"])
@@ -54,8 +62,7 @@ def test_manual_install_of_three_nodes_with_certificates(shell: Shell) -> None:
     (settings,) = blocks("docs/install.md", "## Set up a cluster by hand", "yaml")
     fake_ssh = 'ssh() { [ "$1" = -n ] && "${@:3:$#-3}" "$2"; }; scp() { cp -r "${@:1:$#-1}" "${*: -1:1}"; }'
     distribute = re.sub(r"node-(\$?\w)\.example", rf"{shell.network}\1", distribute)
-    files = SETUP.rsplit("\n", 2)[0]
-    shell.run(f"{files}\n{fake_ssh}\n{distribute.replace('scp -r', 'scp').replace(':/etc/kingbus', '')}")
+    shell.run(f"{PREPARE}\n{fake_ssh}\n{distribute.replace('scp -r', 'scp').replace(':/etc/kingbus', '')}")
     assert (shell.directory / f"{shell.network}1").stat().st_mode & 0o777 == 0o700  # there are secrets in it
     shell.use_files("token", f"{shell.network}1/peer/ca.crt")
     for number in (1, 2, 3):
@@ -75,9 +82,8 @@ def test_manual_install_of_three_nodes_with_certificates(shell: Shell) -> None:
 
 def test_bootstrap_three_nodes_and_recover_from_lost_quorum(shell: Shell) -> None:
     grow, _, bootstrap = blocks(QUICKSTART, "## Grow to three nodes")
-    environment = "KINGBUS_ADMIN__LISTEN=127.0.0.1:8080 "
-    grow = grow.replace("KINGBUS_RAFT__LISTEN=127.0.0.1", f"{environment}KINGBUS_RAFT__LISTEN=127.0.0.1")
-    shell.run(SETUP.rsplit("\n", 2)[0] + "\n" + grow)
+    grow = own_addresses(shell) + grow
+    shell.run(f"{PREPARE}\n{grow}")
     for number in (1, 2, 3):
         shell.wait(f"node {number} to answer", number, node=f"node-{number}")
     shell.run(bootstrap)
@@ -86,7 +92,7 @@ def test_bootstrap_three_nodes_and_recover_from_lost_quorum(shell: Shell) -> Non
         shell.wait(f"node {number} to serve", number, ready=True)
     before = shell.status()["cluster_id"]
     shell.end()  # two data directories are then lost permanently
-    shell.run("rm -r data-2 data-3\n" + grow)
+    shell.run("rm -r cluster/data-2 cluster/data-3\n" + grow)
     shell.wait("the node that is left to know that it is alone", leader=None)
     wait_until(lambda: "a quorum needs 2 of 3" in str(shell.status().get("waiting_for")), 120, "it to say so")
     (again,) = [block for block in blocks("docs/operations.md", "### Lost quorum") if "--force-new-cluster" in block]

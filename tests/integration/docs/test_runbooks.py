@@ -80,8 +80,11 @@ def test_runbook_blocks_stop_at_first_failed_command(tmp_path: Path) -> None:
 def test_all_runbooks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
     db1, db2, db3 = shell.source, *(pool.server(SOURCE[shell.source.flavor]) for _ in range(2))
     admin = Administrator(shell, db1=db1, db2=db2, db3=db3)
-    admin.type("echo reads-the-source > source.password")
-    admin.set_up("kingbus setup node-1.example --source db1:3306 --user kingbus --password-file source.password")
+    admin.type("kingbus source prepare db1:3306")
+    db2.sql(
+        "SET sql_log_bin = 0", "CREATE USER kingbus", "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO kingbus"
+    )
+    admin.set_up("kingbus setup node-1.example")
     first = shell.directory / "cluster" / f"{shell.network}1"
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
     replicate(db2, Upstream(3306, password=(first / "repl.password").read_text(), host=f"{shell.network}1"))

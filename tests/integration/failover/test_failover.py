@@ -39,7 +39,6 @@ from kingbus_node.demo.servers.managed import ADMIN_USER, APPLICATION, accounts
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import TABLE, Ledger
-from kingbus_node.failover.server.connect import SERVER_CLASSES
 
 UNGUARDED = Path(__file__).parent / "unguarded"
 FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-off", "leader-paused-meanwhile")
@@ -384,12 +383,6 @@ def test_events_are_enabled_despite_leader_loss_during_promotion(
     before = other.value("SELECT COUNT(*) FROM ledger.beats")
     wait_until(lambda: other.value("SELECT COUNT(*) FROM ledger.beats") != before, 60, "the event to run there")
     assert source.value("SELECT @@event_scheduler") == "OFF"
-
-
-@pytest.mark.parametrize(("flavor", "number"), [(Flavor.MYSQL, 0), (Flavor.MARIADB, 2)])
-def test_documented_grants_match_required_privileges(flavor: Flavor, number: int) -> None:
-    text = " ".join(blocks("docs/failover.md", "## Set it up", "sql")[number].split())
-    assert f"GRANT {', '.join(SERVER_CLASSES[flavor].privileges)} ON *.* TO {ADMIN_USER}@'%'" in text
 
 
 def test_lagging_candidate_applies_whole_log_before_promotion(begin: Callable[..., FailoverEnv], mysql: str) -> None:

@@ -9,14 +9,12 @@ import pymysql
 import pytest
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0
 from support.servers.chain import SOURCE
-from support.servers.documents import statements
 from support.servers.fixtures import Pool
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.config.schema import Failover, SourceSettings
 from kingbus_node.demo.servers.instance import Server, connect
-from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, accounts
-from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.servers.managed import ADMIN_PASSWORD, ADMIN_USER, APPLICATION, START_FENCED, accounts
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import AccessMode
@@ -102,21 +100,9 @@ def test_enabling_event_keeps_charset_collation_and_sql_mode(pool, tmp_path, rel
     assert server.sql(f"SELECT {columns} FROM information_schema.EVENTS WHERE STATUS = 'ENABLED' ORDER BY 1") == before
 
 
-@pytest.mark.parametrize(("source_release", "replica_release"), [(MYSQL_8_0, MYSQL), (MYSQL, MYSQL_8_0)])
-@pytest.mark.long(but=f"{MYSQL_8_0}-{MYSQL}")
-def test_documented_grants_suffice_and_replicate_across_versions(pool, tmp_path, source_release, replica_release):
-    durable = {"innodb-flush-log-at-trx-commit": 1}
-    source, replica = pool.server(source_release, durable), pool.server(replica_release, durable)
-    replicate(replica, Upstream(source.port))
-    on_the_source, on_each_server = statements("docs/failover.md", "## Set it up")[:2]
-    source.sql("CREATE USER kingbus@'%'", *(one.replace("opens-and-closes", "secret") for one in on_the_source))
-    wait_caught_up(source, replica)
-    for server, privilege in ((source, source_release), (replica, replica_release)):
-        privilege = "SET_USER_ID" if privilege == MYSQL_8_0 else "SET_ANY_DEFINER"
-        with managed(server, tmp_path) as admin:
-            assert f"GRANT {privilege} ON *.* is missing" in str(admin.poll().blockers)
-            server.sql(*(one.replace("SET_ANY_DEFINER", privilege) for one in on_each_server))
-        with managed(server, tmp_path) as admin:
-            assert admin.poll().blockers == ()
-    source.sql("CREATE DATABASE afterwards")
-    wait_caught_up(source, replica)
+def test_missing_definer_privilege_is_named_for_the_release(pool, tmp_path):
+    server = pool.server(MYSQL_8_0, START_FENCED[Flavor.MYSQL])
+    server.sql(*accounts(server.binaries), f"REVOKE SET_USER_ID ON *.* FROM {ADMIN_USER}")
+    with managed(server, tmp_path) as admin:
+        (blocker,) = admin.poll().blockers
+    assert "GRANT SET_USER_ID ON *.* is missing" in blocker

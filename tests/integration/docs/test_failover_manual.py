@@ -1,0 +1,135 @@
+"""Run the commands of docs/failover.md, *Set it up*, on stock servers.
+
+Only the names differ: each machine is a directory with a loopback address, and the servers have other ports.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import closing
+
+import pytest
+from support.servers.documents import blocks
+from support.servers.shell import MACHINES, Shell
+from support.servers.stock import StockServer, option_lines, supervised
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.compare import differences
+from kingbus_node.demo.servers.instance import connect
+from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+
+FIRST, LATER = (block.splitlines() for block in blocks("docs/failover.md", "## Set it up"))
+
+
+class Site:
+    """Stock servers, and an administrator who types the manual's commands."""
+
+    def __init__(self, pool, release, directory):
+        self._pool, self._binaries, self.servers = pool, ensure(release), {}
+        self.shell = Shell(directory, self.server("db1"))
+        self._environment = ""
+
+    def server(self, name: str) -> StockServer:
+        self.servers[name] = self._pool.add(StockServer(self._binaries, self._pool.directory / name))
+        return self.servers[name]
+
+    def type(self, command: str) -> str:
+        if command.startswith(". "):  # each command gets a new shell
+            self._environment = f"{command}\n"
+        for name, server in self.servers.items():
+            command = command.replace(f"{name}:3306", f"127.0.0.1:{server.port}")
+        command = re.sub(r"node-(\d)\.example", rf"{self.shell.network}\1", command)
+        return self.shell.run(MACHINES + self._environment + command)
+
+    def prepare(self, command: str) -> list[str]:
+        """Run `source prepare`, add the lines that it prints to my.cnf, and return the restarted servers."""
+        output = self.type(f"status=0\n{{\n{command}\n}} || status=$?\necho exit $status")
+        restarted = []
+        for name, server in self.servers.items():
+            if lines := option_lines(output, server):
+                server.restart_with(lines)
+                restarted.append(name)
+        assert output.endswith(f"exit {3 if restarted else 0}\n"), output
+        return restarted
+
+    def wait_protected(self, command: str, candidates: int) -> None:
+        def is_protected() -> bool:
+            output = self.type(command)
+            able = re.findall(r"^127\S+ +yes ", output, re.MULTILINE)
+            return re.search(r"^Protected +yes$", output, re.MULTILINE) is not None and len(able) == candidates
+
+        wait_until(is_protected, 120, "the source to be protected", found=lambda: self.type(command))
+
+
+@pytest.fixture
+def site(pool, release, tmp_path) -> Iterator[Site]:
+    site = Site(pool, release, tmp_path)
+    source = site.shell.source
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)")
+    source.sql("CREATE USER app", "GRANT INSERT ON shop.* TO app")
+    yield site
+    site.shell.end()
+
+
+def insert(server: StockServer, value: int) -> None:
+    with closing(connect(server.port, user="app", password="")) as application:
+        application.query(f"INSERT INTO shop.t VALUES ({value})")
+
+
+def test_readme_has_the_same_six_commands():
+    assert len(FIRST) == 6
+    assert [block.splitlines() for block in blocks("README.md", "## Protect your own server")] == [FIRST]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    "release",
+    [
+        *("mysql-8.4", "mariadb-10.11"),
+        *(pytest.param(one, marks=pytest.mark.long) for one in ("mysql-8.0", "mysql-9.7", "mariadb-11.8")),
+    ],
+)
+def test_six_commands_protect_stock_servers(site: Site):
+    source, candidate = site.servers["db1"], site.server("db2")
+    prepare, *others, primary = FIRST
+    assert site.prepare(prepare) == (["db1", "db2"] if source.flavor is Flavor.MARIADB else [])
+    with supervised(candidate):
+        for command in others:
+            site.type(command)
+    site.wait_protected(primary, 1)
+    assert len(re.findall(r"\b(leader|follower)\b", site.type("kingbus members list"))) == 3
+
+    insert(source, 2)
+    source.kill()
+    site.type("kingbus source promote db2:3306")
+    insert(candidate, 3)
+    assert candidate.sql("SELECT a FROM shop.t ORDER BY a") == [(1,), (2,), (3,)]
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
+@pytest.mark.long(but="mariadb-10.11")
+def test_failover_is_added_to_a_running_cluster(site: Site):
+    source = site.servers["db1"]
+    prepare, *others = blocks("docs/install.md", "## Set up a cluster")[0].splitlines()
+    site.prepare(prepare)
+    for command in others:
+        site.type(command)
+    site.type("cluster/install.sh")  # as after an interruption
+    candidate = site.server("db3")
+    site.prepare(LATER[0])
+    with supervised(candidate):
+        for command in (*LATER[1:], FIRST[-2].replace("db2", "db3")):
+            site.type(command)
+    site.wait_protected(FIRST[-1], 1)
+
+    files = {path: path.read_bytes() for path in (site.shell.directory / "cluster").rglob("*") if path.is_file()}
+    assert site.prepare(LATER[0]) == []
+    assert {path: path.read_bytes() for path in files} == files
+    site.type("kingbus source promote db3:3306")
+    insert(candidate, 2)
+    wait_caught_up(candidate, source)
+    assert differences(candidate, source) == []
