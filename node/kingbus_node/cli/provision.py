@@ -9,18 +9,23 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 import click
+from pymysql.constants import ER
 
 from kingbus_node.cli import output
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
-from kingbus_node.source.errors import Disconnected, SourceError
+from kingbus_node.provision.session import Session
+from kingbus_node.source.errors import Disconnected, Refused, SourceError
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import ShutdownSignal, catch_shutdown_signals
 
 AGAIN: Final = "Run the same command again to continue"
+_UNKNOWN_LOGIN: Final = (ER.ACCESS_DENIED_ERROR, ER.HOST_NOT_PRIVILEGED, 1524, 1698)
+"""With ER_PLUGIN_IS_NOT_LOADED and ER_ACCESS_DENIED_NO_PASSWORD_ERROR: servers pick any plugin for an unknown user."""
 _LOG_INTERVAL: Final = 10.0  # seconds between progress lines, if they do not go to a terminal
 
 
@@ -76,6 +81,25 @@ class Progress(Observer):
         """Erase the progress line."""
         if self._is_terminal:
             click.echo("\r\x1b[K", nl=False, err=True)
+
+
+def log_in(logins: Sequence[Login], server: Address, observer: Observer, option: str) -> Session:
+    """Use the first login that a server accepts, which may have its own accounts or already the source's. `option`
+    names the file with the source's login.
+    """
+    refusals = []
+    for login in logins:
+        try:
+            return Session(login, server, observer)
+        except Refused as error:
+            if error.code not in _UNKNOWN_LOGIN:
+                raise
+            refusals.append(error)
+    raise ProvisionError(
+        f"{refusals[0]}. If an earlier run has already loaded a copy there, the server has the source's accounts: give "
+        f"{option} the login of one of its administrators",
+        Reason.PRIVILEGES,
+    ) from refusals[0]
 
 
 @contextlib.contextmanager

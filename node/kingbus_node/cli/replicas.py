@@ -1,15 +1,20 @@
-"""``kingbus replicas``: lists, disconnects and forgets replicas."""
+"""``kingbus replicas``: adds, lists, disconnects and forgets replicas."""
 
 from __future__ import annotations
 
 import time
 from collections.abc import Sequence
+from pathlib import Path
 from urllib.parse import quote
 
 import click
 
 from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.cli.defaults_file_option import defaults_file_option
+from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.fill_options import FillOptions, ServerAddress, fill_options
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, size, text
+from kingbus_node.util.addresses import Address
 
 REPLICA_COLUMNS = ("replica", "server id", "host", "user", "version", "sent up to", "not sent", "send lag", "node")
 _ALL_COLUMNS = ("replica", "server id", "host", "user", "sent up to", "not sent", "last seen", "node")
@@ -40,7 +45,45 @@ def _position_cells(replica: object) -> list[str]:
 
 @click.group()
 def replicas() -> None:
-    """List, disconnect and forget the cluster's replicas."""
+    """Add, list, disconnect and forget the cluster's replicas."""
+
+
+@replicas.command("add")
+@click.argument("server", metavar="HOST:PORT", type=ServerAddress())
+@click.option("--user", required=True, metavar="NAME", help="The cluster's account with which the server replicates.")
+@click.option(
+    "--password-file",
+    required=True,
+    metavar="FILE",
+    type=click.Path(dir_okay=False, path_type=Path),
+    help="A file with that account's password.",
+)
+@click.option(
+    "--node-ca", metavar="FILE", default="", help="The CA file, on the server's host, with which it verifies the nodes."
+)
+@defaults_file_option
+@fill_options
+@click.option("--dry-run", is_flag=True, help="Check everything and print the SQL, but change nothing.")
+@with_client
+def add_replica(
+    client: AdminClient,
+    server: Address,
+    user: str,
+    password_file: Path,
+    node_ca: str,
+    defaults_file: Path | None,
+    fill: FillOptions,
+    dry_run: bool,
+) -> None:
+    """Fill an empty server, and make it a read-only replica of the cluster.
+
+    The data comes from the newest backup, or with --from from a running server. It includes the accounts, which
+    replace the server's own. The command ends when the server has caught up. After an interruption, run it again.
+    """
+    with needs_node_extra():
+        from kingbus_node.cli import replicas_add
+    account = replicas_add.read_account(user, password_file, node_ca)
+    replicas_add.add(client, server, account, fill, defaults_file, dry_run=dry_run)
 
 
 @replicas.command("list")

@@ -98,7 +98,7 @@ def restore(
         raise click.UsageError(f"{sql} already exists: --sql needs the name of a new file")
     with needs_node_extra():
         from kingbus_node.cli import restore_into
-        from kingbus_node.cli.provision import Progress
+        from kingbus_node.cli.provision import Progress, log_in
         from kingbus_node.config.loader import ConfigError, configured_servers, load_archive_config
         from kingbus_node.provision.errors import ProvisionError
         from kingbus_node.provision.login import Login
@@ -139,7 +139,7 @@ def restore(
             observer = Progress(stop_signal, again=restore_into.AGAIN)
             with (
                 closing(restore_into.await_target(find_target, target, config.archive.interval, observer)) as recovery,
-                closing(restore_into.log_in(login, server, observer)) as session,
+                closing(log_in([login], server, observer, "--defaults-file")) as session,
             ):
                 restore_into.run(
                     recovery, session, request, observer, config.serve, address, Path(temp), dry_run=dry_run

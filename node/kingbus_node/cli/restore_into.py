@@ -8,25 +8,21 @@ from pathlib import Path
 from typing import Final
 
 import click
-from pymysql.constants import ER
 
 from kingbus_node.cli import output
 from kingbus_node.cli.provision import Progress
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.login import Login
+from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.into import RestoreInto
 from kingbus_node.restore.plan import Plan, Request
 from kingbus_node.restore.server import NotArchivedError, Restore
 from kingbus_node.restore.target import RestoreTarget
-from kingbus_node.source.errors import Disconnected, Refused
+from kingbus_node.source.errors import Disconnected
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.allocator import free_large_buffers
 
 AGAIN: Final = "Run the same command again to continue; once a backup is loaded, it needs the source's login"
-_UNKNOWN_LOGIN: Final = (ER.ACCESS_DENIED_ERROR, ER.HOST_NOT_PRIVILEGED, 1524, 1698)
-"""With ER_PLUGIN_IS_NOT_LOADED and ER_ACCESS_DENIED_NO_PASSWORD_ERROR: servers pick any plugin for an unknown user."""
 _MAX_ARCHIVE_WAIT: Final = 120.0
 
 
@@ -61,19 +57,6 @@ def _if_complete(restore: Restore, target: RestoreTarget) -> Restore:
         )
     finally:
         restore.close()
-
-
-def log_in(login: Login, server: Address, observer: Progress) -> Session:
-    try:
-        return Session(login, server, observer)
-    except Refused as error:
-        if error.code not in _UNKNOWN_LOGIN:
-            raise
-        raise ProvisionError(
-            f"{error}. If a restore has already loaded a backup there, the server has the source's accounts: give "
-            "--defaults-file the login of one of its administrators",
-            Reason.PRIVILEGES,
-        ) from error
 
 
 def run(

@@ -1,8 +1,9 @@
-"""A temporary replication channel without filters, through which a server applies a log."""
+"""A server's replication channel: its default one, or a temporary one without filters for a restore."""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -14,8 +15,9 @@ from kingbus_node.provision.session import Session
 from kingbus_node.util.addresses import Address
 
 NAME: Final = "kingbus_restore"
-"""The channel's name and its user. MySQL 5.7 may not have named channels, so the user is what identifies it."""
+"""The temporary channel's name and its user. MySQL 5.7 may not have named channels, so the user identifies it."""
 
+_STOP_TIMEOUT: Final = 3600.0  # the applier first finishes or rolls back its transaction
 FILTERS: Final = (
     *("Do_DB", "Ignore_DB", "Do_Table", "Ignore_Table"),
     *("Wild_Do_Table", "Wild_Ignore_Table", "Rewrite_DB"),
@@ -33,22 +35,30 @@ class ChannelStatus:
     applied: tuple[str, int]
     receiver_error: tuple[int, str]
     applier_error: tuple[int, str]
+    source: str  # its server_uuid, or on MariaDB its server_id, once the receiver has connected
+
+    @property
+    def is_working(self) -> bool:
+        # The receiver has a file name only once the source has accepted its position.
+        return self.applying and self.receiving and not self.connecting and bool(self.received[0])
 
 
 class Channel:
-    """Kingbus's channel on a server, which need not exist yet. Methods raise SourceError."""
+    """The temporary channel or the `default` one, which need not exist yet. Methods raise SourceError."""
 
-    def __init__(self, session: Session) -> None:
-        self._session = session
-        modern = not session.is_mariadb and session.version >= (8, 0, 23)
-        self.replica, self._source = ("REPLICA", "SOURCE") if modern else ("SLAVE", "MASTER")
+    def __init__(self, session: Session, *, default: bool = False) -> None:
+        self._session, self._is_default = session, default
+        self.replica = session.replica_keyword
+        self._source = "SOURCE" if self.replica == "REPLICA" else "MASTER"
         self.has_own_filters = session.is_mariadb or session.version >= (8,)
-        self._name = f" '{NAME}'" if session.is_mariadb else ""
-        self._for = f" FOR CHANNEL '{NAME}'" if self.has_own_filters and not session.is_mariadb else ""
+        self._name = f" '{NAME}'" if session.is_mariadb and not default else ""
+        self._for = (
+            f" FOR CHANNEL '{'' if default else NAME}'" if self.has_own_filters and not session.is_mariadb else ""
+        )
 
     def others(self) -> list[Row]:
         """Return the status of the server's other channels."""
-        return [row for row in self._rows() if row["Master_User"] != NAME and row["Master_Host"]]
+        return [row for row in _rows(self._session) if not self._is_own(row) and row["Master_Host"]]
 
     def status(self) -> ChannelStatus | None:
         """Return the status, or None if the channel does not exist."""
@@ -63,14 +73,13 @@ class Channel:
             applied=(row["Relay_Master_Log_File"], int(row["Exec_Master_Log_Pos"] or 0)),
             receiver_error=(int(row["Last_IO_Errno"] or 0), row["Last_IO_Error"]),
             applier_error=(int(row["Last_SQL_Errno"] or 0), row["Last_SQL_Error"]),
+            source=row.get("Master_UUID", row["Master_Server_Id"]).lower(),
         )
 
-    def point_at(self, source: Address, password: str) -> None:
+    def point_at(self, source: Address, user: str, password: str, options: Options) -> None:
         """Create the channel or change its source. It must be stopped, and keeps its temporary tables."""
-        options: Options = {"HOST": source.host, "PORT": source.port, "USER": NAME, "PASSWORD": password}
-        # Kingbus requires TLS 1.2, which MySQL 5.7 lacks if it was built with yaSSL.
-        tls = self._session.version >= (8,) or "TLSv1.2" in self._session.value("SELECT @@GLOBAL.tls_version")
-        options = {**options, "SSL": int(tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
+        account: Options = {"USER": user, "PASSWORD": self._session.secret(password)}
+        options = {"HOST": source.host, "PORT": source.port, **account, **options}
         position = "MASTER_USE_GTID = slave_pos" if self._session.is_mariadb else f"{self._source}_AUTO_POSITION = 1"
         change = "CHANGE REPLICATION SOURCE" if self._source == "SOURCE" else "CHANGE MASTER"
         self._session.run(f"{change}{self._name} TO {assignments(self._source, options)}, {position}{self._for}")
@@ -95,7 +104,7 @@ class Channel:
 
     def start(self, until: MariadbState | None = None) -> None:
         """Start replicating; on MariaDB, up to the position `until`. Raises ProvisionError if a filter is left."""
-        if left := self.filters():
+        if not self._is_default and (left := self.filters()):
             raise ProvisionError(
                 f"cannot lift replicate_{', replicate_'.join(left).lower()} on {self._session.address}. Restart the "
                 "server without replication filters",
@@ -106,7 +115,7 @@ class Channel:
 
     def stop(self) -> None:
         if self._row() is not None:
-            self._session.run(f"STOP {self.replica}{self._name}{self._for}")
+            self._session.run(f"STOP {self.replica}{self._name}{self._for}", timeout=_STOP_TIMEOUT)
 
     def remove(self) -> None:
         """Stop and delete the channel, with its relay logs and temporary tables."""
@@ -114,19 +123,42 @@ class Channel:
             self.stop()
             self._session.run(f"RESET {self.replica}{self._name} ALL{self._for}")
 
-    def remove_default(self) -> None:
-        """Delete the default channel, which a dump that was taken with ``--master-data`` sets up."""
-        self._session.run(f"RESET {self.replica} ALL")
-
     def has_temporary_tables(self) -> bool:
         return self._session.status("Replica_open_temp_tables", "Slave_open_temp_tables") > 0
 
     def _row(self) -> Row | None:
-        return next((row for row in self._rows() if row["Master_User"] == NAME), None)
+        return next((row for row in _rows(self._session) if self._is_own(row)), None)
 
-    def _rows(self) -> list[Row]:
-        show = "SHOW ALL SLAVES STATUS" if self._session.is_mariadb else f"SHOW {self.replica} STATUS"
-        return channel_rows(self._session.connection.table(show))
+    def _is_own(self, row: Row) -> bool:
+        return not _name(row) if self._is_default else row["Master_User"] == NAME
+
+
+def remove_channels(session: Session) -> None:
+    """Stop and delete all of a server's channels. Raises SourceError."""
+    if session.is_mariadb:
+        names = sorted({"", *map(_name, _rows(session))})
+        statements = ["STOP ALL SLAVES", *(f"RESET SLAVE {quote(name)} ALL" for name in names)]
+    else:
+        statements = [f"STOP {session.replica_keyword}", f"RESET {session.replica_keyword} ALL"]
+    session.run(*statements, timeout=_STOP_TIMEOUT)
+
+
+def configured_filters(session: Session, variables: Mapping[str, str]) -> list[str]:
+    """Return the names of the filters that a new default channel would get, on MariaDB or since MySQL 8.0."""
+    if session.is_mariadb:
+        return [name for kind in FILTERS if variables.get(name := f"replicate_{kind.lower()}")]
+    select = "SELECT LOWER(FILTER_NAME) FROM performance_schema.replication_applier_{}filters WHERE FILTER_RULE <> ''"
+    query = f"{select.format('global_')} UNION {select.format('')} AND CHANNEL_NAME = ''"
+    return [str(name) for (name,) in session.connection.query(query)]
+
+
+def _rows(session: Session) -> list[Row]:
+    show = "SHOW ALL SLAVES STATUS" if session.is_mariadb else f"SHOW {session.replica_keyword} STATUS"
+    return channel_rows(session.connection.table(show))
+
+
+def _name(row: Row) -> str:
+    return row.get("Channel_Name") or row.get("Connection_name", "")
 
 
 def _filter_list(name: str, shown: str) -> str:

@@ -22,6 +22,8 @@ CREATE: Final = (
     f"CREATE TABLE IF NOT EXISTS {_TABLE} (id INT PRIMARY KEY, json LONGTEXT NOT NULL) ENGINE = InnoDB",
 )
 DROP: Final = f"DROP DATABASE IF EXISTS {JOURNAL_SCHEMA}"
+_MARK: Final = "report_user"  # any text will do for it, and it changes nothing
+UNMARK_RESTART: Final = ("RESET PERSIST IF EXISTS skip_replica_start", f"RESET PERSIST IF EXISTS {_MARK}")
 
 
 class Command(StrEnum):
@@ -44,14 +46,13 @@ class Journal:
     @classmethod
     def read(cls, session: Session, command: Command) -> Self | None:
         """Return the server's record, if it has one. Raises SourceError, and ProvisionError for another command's."""
+        if (other := unfinished_command(session)) not in (None, command):
+            raise ProvisionError(
+                f"`kingbus {other}` has not finished on {session.address}. Run that command again", Reason.UNFINISHED
+            )
         values = _read(session)
         if values is None:
             return None
-        if values["command"] is not command:
-            raise ProvisionError(
-                f"`kingbus {values['command']}` has not finished on {session.address}. Run that command again",
-                Reason.UNFINISHED,
-            )
         try:
             return cls(**values)
         except (ValueError, TypeError) as error:
@@ -65,7 +66,23 @@ class Journal:
 def unfinished_command(session: Session) -> Command | None:
     """Return the command that has begun to change the server, and not finished. Raises SourceError, ProvisionError."""
     values = _read(session)
-    return None if values is None else Command(values["command"])
+    return restart_mark(session) if values is None else Command(values["command"])
+
+
+def mark_restart(command: Command) -> tuple[str, ...]:
+    """Return the statements that make a MySQL server restart without replicating, and remember the command. A clone
+    deletes the journal, and keeps only the persisted settings.
+    """
+    return (f"SET PERSIST_ONLY {_MARK} = {quote(f'kingbus {command}')}", "SET PERSIST_ONLY skip_replica_start = ON")
+
+
+def restart_mark(session: Session) -> Command | None:
+    """Return the command that `mark_restart` has recorded, until `UNMARK_RESTART`. Raises SourceError."""
+    if session.is_mariadb or session.version < (8,):
+        return None
+    query = f"SELECT VARIABLE_VALUE FROM performance_schema.persisted_variables WHERE VARIABLE_NAME = '{_MARK}'"
+    mark = session.value(query)
+    return next((command for command in Command if mark == f"kingbus {command}"), None)
 
 
 def _read(session: Session) -> dict[str, Any] | None:

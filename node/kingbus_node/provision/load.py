@@ -20,7 +20,7 @@ SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", 
 """Global variables that a dump changes, and changes back only at its end."""
 
 _SETS_GTIDS: Final = re.compile(rb"^SET (?:@@GLOBAL\.GTID_PURGED|GLOBAL gtid_slave_pos)=[^;]*;$", re.MULTILINE)
-_LOAD_LOCK: Final = "kingbus_load"
+LOAD_LOCK: Final = "kingbus_load"
 _ARGUMENTS: Final = (
     "--binary-mode",  # also keeps a dump from running the client's own commands, such as `system`
     "--comments",  # those inside stored programs
@@ -40,10 +40,10 @@ def find_client(session: Session) -> ClientProgram:
 
 def end_earlier_load(session: Session, tick: Callable[[], None]) -> None:
     """End a load that a killed command has left running, and wait until its last statement is undone."""
-    while holder := session.value(f"SELECT IS_USED_LOCK('{_LOAD_LOCK}')"):
+    while holder := session.value(f"SELECT IS_USED_LOCK('{LOAD_LOCK}')"):
         with contextlib.suppress(QueryError):  # it has just ended
             session.run(f"KILL {int(holder)}")
-        session.run(f"DO GET_LOCK('{_LOAD_LOCK}', 1), RELEASE_LOCK('{_LOAD_LOCK}')")
+        session.run(f"DO GET_LOCK('{LOAD_LOCK}', 1), RELEASE_LOCK('{LOAD_LOCK}')")
         tick()
 
 
@@ -57,7 +57,7 @@ def load_dump(
     `tick` is called often, with the number of bytes sent, and may raise an exception to end the load.
     """
     # A client that connects only after its command was killed must not run what is left in its pipe.
-    is_wanted = f"GET_LOCK('{_LOAD_LOCK}', 0) AND IS_USED_LOCK('{LOCK}') = {session.id}"
+    is_wanted = f"GET_LOCK('{LOAD_LOCK}', 0) AND IS_USED_LOCK('{LOCK}') = {session.id}"
     preamble = (
         f"SET sql_mode = IF({is_wanted}, '', 'superseded'), sql_log_bin = 0, autocommit = 1, {session.no_time_limit}, "
         f"lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = 86400, timestamp = {int(taken or 0) or 'DEFAULT'}; "
@@ -78,9 +78,7 @@ def load_dump(
             error = next((line for line in reversed(lines) if line.startswith("ERROR")), lines[-1])
             if error.startswith(_NO_TABLESPACE):
                 error += " A dump lacks general tablespaces: run CREATE TABLESPACE there for each, and run this again"
-            raise ProvisionError(
-                f"{client.path} could not load the backup into {session.address}: {error}", Reason.LOAD
-            )
+            raise ProvisionError(f"{client.path} could not load the dump into {session.address}: {error}", Reason.LOAD)
 
 
 def _without_gtids(chunks: Iterable[bytes]) -> Iterator[bytes]:

@@ -25,7 +25,7 @@ LOCK_WAIT_TIMEOUT: Final = 60
 """Seconds that a statement waits for another session's lock. The default is a year, or a day."""
 
 _PRIVILEGES: Final = ("SELECT", "INSERT", "CREATE", "DROP", "EVENT", "PROCESS", "RELOAD")
-_SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA)
+SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA)
 _IDLE_TIMEOUT: Final = 300  # seconds after which the server frees the lock of a machine that has vanished
 _PING_INTERVAL: Final = 2.0
 _DROP_TIMEOUT: Final = 3600.0
@@ -41,10 +41,20 @@ class Session:
 
     def __init__(self, login: Login, address: Address, observer: Observer | None = None) -> None:
         """Log in. Also raises ProvisionError, for an account that could not see or change the whole server."""
-        self.login, self.address = login, address
+        self.address = address
         self.observer = observer or Observer()
         self.statements: Statements = _Statements(self)
         self._unshown = ["SET SESSION sql_mode = '', sql_log_bin = 0"]  # what the shown statements depend on
+        self._assumed: dict[str, str] = {}
+        self._connect(login)
+
+    def reconnect(self, login: Login) -> None:
+        """Log in again, as after a restart of the server. The new connection has no lock."""
+        self.close()
+        self._connect(login)
+
+    def _connect(self, login: Login) -> None:
+        self.login, address = login, self.address
         self.connection = login.connect(address)
         self.flavor, version = flavor_of(self.connection.server_version)
         self.version = version_number(version)
@@ -79,6 +89,10 @@ class Session:
     @property
     def is_mariadb(self) -> bool:
         return self.flavor is Flavor.MARIADB
+
+    @property
+    def replica_keyword(self) -> str:
+        return "REPLICA" if not self.is_mariadb and self.version >= (8, 0, 23) else "SLAVE"
 
     @property
     def no_time_limit(self) -> str:
@@ -136,10 +150,20 @@ class Session:
             )
 
     def variables(self) -> dict[str, str]:
-        """Return the global variables."""
+        """Return the global variables; in a dry run, as if the `assume`d changes had been made."""
         shown = {str(name).lower(): value or "" for name, value in self.connection.query("SHOW GLOBAL VARIABLES")}
         long = (name for name, value in shown.items() if len(value) >= _SHOWN_LENGTH and name.startswith("init_"))
-        return shown | {name: self.value(f"SELECT @@GLOBAL.{name}") for name in long}
+        return shown | {name: self.value(f"SELECT @@GLOBAL.{name}") for name in long} | self._assumed
+
+    def assume(self, values: Mapping[str, str]) -> None:
+        """Tell a dry run what global variables the shown statements have set, so that later ones build on that."""
+        if self.dry_run:
+            self._assumed |= values
+
+    @property
+    def can_persist(self) -> bool:
+        """Whether SET PERSIST outlasts a restart."""
+        return self.value("SHOW GLOBAL VARIABLES WHERE Variable_name = 'persisted_globals_load' AND Value = 'ON'") != ""
 
     def status(self, *names: str) -> int:
         """Return the first of these status variables that the server has, or 0."""
@@ -193,11 +217,11 @@ class Session:
     def reset_statement(self) -> str:
         return "RESET BINARY LOGS AND GTIDS" if not self.is_mariadb and self.version >= (8, 2) else "RESET MASTER"
 
-    def reset_gtids(self, position: ExecutedSet | None = None) -> None:
+    def reset_gtids(self, position: ExecutedSet | str | None = None) -> None:
         """Delete the server's binlogs and GTIDs, and then give it `position`."""
         if self.value("SELECT @@GLOBAL.log_bin") == "1" or not self.is_mariadb:
             self.run(self.reset_statement)
-        if position is not None or self.position():
+        if position is not None or (self.is_mariadb and self.position()):
             self.run(f"SET GLOBAL {'gtid_slave_pos' if self.is_mariadb else 'gtid_purged'} = '{position or ''}'")
 
     # Data
@@ -205,7 +229,7 @@ class Session:
     def databases(self) -> list[str]:
         """Return the databases other than the server's own. A directory such as lost+found is none."""
         names = (str(name) for (name,) in self.connection.query("SHOW DATABASES"))
-        return [name for name in names if name not in _SYSTEM_SCHEMAS and not name.startswith("#mysql50#")]
+        return [name for name in names if name not in SYSTEM_SCHEMAS and not name.startswith("#mysql50#")]
 
     def has_table(self, table: str) -> bool:
         """Return whether a table exists. Its name is ``schema.table``, without quotes."""

@@ -10,6 +10,7 @@ from kingbus_node.failover.server.channel import quote
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.session import LOCK_WAIT_TIMEOUT, Session, variable_name
 from kingbus_node.source.connection import QueryError
+from kingbus_node.source.errors import Refused
 from kingbus_node.store.source_variables import SourceVariables
 
 Settings = dict[str, str]
@@ -18,7 +19,7 @@ Settings = dict[str, str]
 _GIB: Final = str(1 << 30)
 _WORKERS: Final = 4
 _ER_SLAVE_CONFIGURATION: Final = 1794
-_GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
+GTID_MODES: Final = ("OFF", "OFF_PERMISSIVE", "ON_PERMISSIVE", "ON")
 
 _EXACT: Final = {
     "replica_exec_mode": "STRICT",
@@ -83,6 +84,11 @@ def exact_values(source: SourceVariables | None) -> Settings:
     return _EXACT | copied
 
 
+def loading_settings(variables: Settings, source: SourceVariables | None) -> Settings:
+    """Return the changes with which the server loads any dump of the source, exactly."""
+    return _changes(variables, PERMISSIVE | exact_values(source))
+
+
 def working_settings(session: Session, variables: Settings, *, parallel: bool) -> Settings:
     """Return the changes with which the server accepts all that the source has done, and applies it quickly."""
     wanted = dict(PERMISSIVE)
@@ -105,17 +111,35 @@ def check_fixed_settings(session: Session, variables: Settings, source: SourceVa
         raise ProvisionError(f"{session.address} {problem}", Reason.SETTINGS)
 
 
-def set_statements(current: Settings, wanted: Mapping[str, str]) -> list[str]:
+def change(session: Session, wanted: Mapping[str, str], *, persist: bool = False) -> None:
+    """Change the settings that have other values. With `persist`, permanently if the server can."""
+    variables = session.variables()
+    session.run(*set_statements(variables, wanted, "PERSIST" if persist and session.can_persist else "GLOBAL"))
+    session.assume(_changes(variables, wanted))
+
+
+def run_while_read_only(session: Session, *statements: str) -> None:
+    """Run statements that write, lifting super_read_only for just that long."""
+    is_set = session.variables().get("super_read_only") == "ON"
+    before, after = ([f"SET GLOBAL super_read_only = '{value}'"] * is_set for value in ("OFF", "ON"))
+    try:
+        session.run(*before, *statements, *after)
+    except (QueryError, Refused):
+        session.run(*after)
+        raise
+
+
+def set_statements(current: Settings, wanted: Mapping[str, str], scope: str = "GLOBAL") -> list[str]:
     """Return the statements that change the `current` settings to the `wanted` ones."""
     changes = _changes(current, wanted)
     steps = [(name, value) for name, value in changes.items() if name != "gtid_mode"]
     if "gtid_mode" in changes:  # it changes one step at a time, and is ON only under enforce_gtid_consistency
-        old, new = _GTID_MODES.index(current["gtid_mode"]), _GTID_MODES.index(changes["gtid_mode"])
+        old, new = GTID_MODES.index(current["gtid_mode"]), GTID_MODES.index(changes["gtid_mode"])
         if old < new:
-            steps += [("gtid_mode", mode) for mode in _GTID_MODES[old + 1 : new + 1]]
+            steps += [("gtid_mode", mode) for mode in GTID_MODES[old + 1 : new + 1]]
         else:
-            steps[:0] = [("gtid_mode", mode) for mode in reversed(_GTID_MODES[new:old])]
-    return [f"SET GLOBAL {name} = {literal(name, value)}" for name, value in steps]
+            steps[:0] = [("gtid_mode", mode) for mode in reversed(GTID_MODES[new:old])]
+    return [f"SET {scope} {name} = {literal(name, value)}" for name, value in steps]
 
 
 def _changes(variables: Settings, wanted: Mapping[str, str]) -> Settings:

@@ -1,6 +1,6 @@
 """Carries out the plan of ``restore --into``: loads the backup, replays the binlogs, and checks the result.
 
-Each step is first recorded in the server's `RestoreJournal`, so that the command can be killed at any point and run again.
+Each step is first recorded in the server's journal, so that the command can be killed at any point and run again.
 """
 
 from __future__ import annotations
@@ -18,27 +18,26 @@ from kingbus_node.config.schema import ServeSettings
 from kingbus_node.provision import channel, journal
 from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.load import SET_BY_DUMPS, end_earlier_load, load_dump
+from kingbus_node.provision.fill import Phase, change_back, change_settings, replace_data
+from kingbus_node.provision.follow import has_reached
+from kingbus_node.provision.load import end_earlier_load
 from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
-from kingbus_node.provision.settings import set_statements
 from kingbus_node.restore.plan import Plan, Planner, Request
-from kingbus_node.restore.record import FORGET_SKIPPED, Phase, RestoreJournal, record_skipped, skipped_earlier
+from kingbus_node.restore.record import FORGET_SKIPPED, RestoreJournal, record_skipped, skipped_earlier
 from kingbus_node.restore.replay import Replay
 from kingbus_node.restore.scheduled_events import disable_events, read_events, restore_events
 from kingbus_node.restore.server import Restore, one_time_account, serve_options
-from kingbus_node.restore.start import has_reached
 from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
 
 _ANY: Final = ("0.0.0.0", "::")
-_LAST: Final = "super_read_only"  # changed back last, because it keeps the journal from being written
 
 
 class RestoreInto:
     """The restore of one server. Methods raise ProvisionError, SourceError, StoreError and OSError."""
 
     def __init__(self, restore: Restore, session: Session) -> None:
-        self._restore, self._session, self._observer = restore, session, session.observer
+        self._restore, self._session = restore, session
         self._channel = channel.Channel(session)
 
     def plan(self, request: Request, *, dry_run: bool) -> Plan:
@@ -47,7 +46,7 @@ class RestoreInto:
         if not dry_run:
             end_earlier_load(self._session, self._session.tick)
             self._channel.stop()
-        return Planner(self._restore, self._session, request, self._session.tick).plan()
+        return Planner(self._restore, self._session, request).plan()
 
     def run(self, plan: Plan, serve: ServeSettings, listen: Address | None, directory: Path) -> list[str]:
         """Take the server to the target, and return notes for the user."""
@@ -56,7 +55,7 @@ class RestoreInto:
         listener, password = self._listen(serve, listen, directory)
         record = _next_journal(plan)
         try:
-            self._change_settings(plan, record)
+            change_settings(self._session, record, plan.settings)
             if plan.dump is not None:
                 self._load(plan, record)
             self._replay(plan, record, listener, password)
@@ -87,40 +86,12 @@ class RestoreInto:
             supervisor = self._restore.serve(replace(options, host=local))  # the address is forwarded to this machine
         return Address(local if listen.host in _ANY else listen.host, supervisor.address[1]), account.password
 
-    def _change_settings(self, plan: Plan, record: RestoreJournal) -> None:
-        """Write the journal, and change the settings."""
-        wanted = dict(plan.settings)
-        # The journal must not have the new server_id before the server does: that would look like a restart.
-        first = {"server_id": record.server_id}
-        if plan.variables.get("event_scheduler") == "ON":
-            first["event_scheduler"] = "OFF"
-        if _LAST in wanted:
-            first[_LAST] = wanted.pop(_LAST)
-        self._session.run(
-            *set_statements(plan.variables, first),
-            *journal.CREATE,
-            record.statement(),
-            *set_statements(plan.variables, wanted),
-        )
-
     def _load(self, plan: Plan, record: RestoreJournal) -> None:
-        session, dump = self._session, plan.dump
-        assert dump is not None
+        assert plan.dump is not None
         assert plan.client is not None
-
-        def tick(sent: int) -> None:
-            self._observer.progress("Loading", sent, dump.size)
-            session.keep_alive()
-
         self._channel.remove()
-        session.reset_gtids()
-        session.drop_databases()
-        session.run(FORGET_SKIPPED)
-        load_dump(session, plan.client, dump.chunks(), dump.taken, tick)
-        self._channel.remove_default()
-        session.reset_gtids(plan.start.position)  # only now: until here, the server must not look like a whole copy
-        record.phase = Phase.LOADED
-        session.run(record.statement())
+        self._session.run(FORGET_SKIPPED)
+        replace_data(self._session, plan.client, plan.dump, lambda: plan.start.position, record)
 
     def _replay(self, plan: Plan, record: RestoreJournal, listener: Address, password: str) -> None:
         session = self._session
@@ -133,19 +104,16 @@ class RestoreInto:
         session.activate_accounts()  # the dump's: without them, a replayed GRANT would fail
         record.phase = Phase.REPLAYING
         session.run(record.statement())
-        self._channel.point_at(listener, password)
+        # Kingbus requires TLS 1.2, which MySQL 5.7 lacks if it was built with yaSSL.
+        tls = session.version >= (8,) or "TLSv1.2" in session.value("SELECT @@GLOBAL.tls_version")
+        options = {"SSL": int(tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
+        self._channel.point_at(listener, channel.NAME, password, options)
         if filters := self._channel.filters():
             record.fragile = True
             record.filters = {} if self._channel.has_own_filters else filters | record.filters
             session.run(record.statement())
             self._channel.set_filters(dict.fromkeys(filters, ""))
-        Replay(
-            self._restore,
-            session,
-            plan,
-            listener,
-            lambda done, total: self._observer.progress("Replaying", done, total),
-        ).run()
+        Replay(self._restore, session, plan, listener).run()
         session.activate_accounts()  # the replay may have dropped ours
 
     def _verify(self, plan: Plan) -> None:
@@ -170,33 +138,25 @@ class RestoreInto:
         session = self._session
         self._channel.remove()
         self._channel.set_filters(record.filters)
-        variables, originals = session.variables(), dict(record.settings)
-        last: dict[str, str] = {name: originals.pop(name) for name in (_LAST, "server_id") if name in originals}
         phase = Phase.LOADED if record.phase is Phase.REPLAYING else record.phase
         left = replace(record, phase=phase, server_id="", settings={}, filters={}, fragile=False)
-        session.run(
-            *set_statements(variables, originals),
-            journal.DROP if finished else left.statement(),
-            *set_statements(variables, last),
-            *[FLUSH_PRIVILEGES] * (record.phase is Phase.REPLAYING),  # after half a load, it could lock everybody out
-        )
+        flush = [FLUSH_PRIVILEGES] * (record.phase is Phase.REPLAYING)  # after half a load, it could lock everybody out
+        change_back(session, record.settings, journal.DROP if finished else left.statement(), *flush)
 
 
 def _next_journal(plan: Plan) -> RestoreJournal:
     """Return the journal with which this run begins."""
     start, variables = str(plan.start.position), plan.variables
-    record = plan.journal or RestoreJournal(Phase.LOADED, start)
-    changed = [*plan.settings, "server_id"]
+    record = plan.journal or RestoreJournal(Phase.LOADED, start=start)
     if plan.dump is not None:
         record = replace(
             record, phase=Phase.LOADING, start=start, backup=plan.dump.name, events=None, replayed_events=[]
         )
-        changed += [name for name in SET_BY_DUMPS if name in variables]
     return replace(
         record,
         skipped=plan.skipped,
         # A server ignores events with its own server_id, which a source or this command may have too.
         server_id=record.server_id or str(2**31 + secrets.randbelow(2**31 - 1)),
-        settings={name: variables[name] for name in changed} | record.settings,
+        settings={"server_id": variables["server_id"]} | record.settings,
         fragile=record.fragile or plan.fragile,
     )

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from itertools import islice
 from typing import Final
@@ -14,17 +14,19 @@ from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.failover.server.events import list_events
 from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.fill import Phase, SqlDump
+from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import find_client
 from kingbus_node.provision.login import ClientProgram
 from kingbus_node.provision.roles import refuse_if_in_use
 from kingbus_node.provision.session import Session
 from kingbus_node.provision.settings import Settings, check_fixed_settings, exact_settings, working_settings
-from kingbus_node.restore.choose_backup import Dump, choose_dump
-from kingbus_node.restore.record import Phase, RestoreJournal, skipped_earlier
+from kingbus_node.restore.choose_backup import choose_dump
+from kingbus_node.restore.record import RestoreJournal, skipped_earlier
 from kingbus_node.restore.schema_changes import schema_changes
 from kingbus_node.restore.server import Restore
-from kingbus_node.restore.start import Start, find_replay_start, has_gtid, has_passed, has_reached, locate
+from kingbus_node.restore.start import Start, find_replay_start, has_gtid, has_passed, locate
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
@@ -48,7 +50,7 @@ class Plan:
     start: Start
     end: ExecutedSet
     skipped: list[str]  # in MariaDB's case, in the order of the log
-    dump: Dump | None  # to load after emptying the server
+    dump: SqlDump | None  # to load after emptying the server
     client: ClientProgram | None  # loads it
     journal: RestoreJournal | None  # of an unfinished restore
     variables: Settings  # as they are now
@@ -58,10 +60,10 @@ class Plan:
 
 
 class Planner:
-    """Makes the plan for one server. `tick` is called during long steps."""
+    """Makes the plan for one server."""
 
-    def __init__(self, restore: Restore, session: Session, request: Request, tick: Callable[[], None]) -> None:
-        self._restore, self._session, self._request, self._tick = restore, session, request, tick
+    def __init__(self, restore: Restore, session: Session, request: Request) -> None:
+        self._restore, self._session, self._request = restore, session, request
         self._name = str(session.address)
         self._variables = session.variables()
         self._journal = RestoreJournal.read(session, Command.RESTORE)
@@ -85,8 +87,7 @@ class Planner:
         start = self._continued(skipped)
         dump = None
         if start is None:
-            dump = choose_dump(self._restore, session, self._request.backup, skipped, self._tick)
-            start = dump.start
+            dump, start = choose_dump(self._restore, session, self._request.backup, skipped)
         exact = exact_settings(variables, source)
         # MariaDB's workers apply different domains in any order.
         is_ordered = not isinstance(end, MariadbState) or _advancing_domains(start.position, end) < 2
@@ -267,7 +268,7 @@ class Planner:
     def _creates_temporary_tables(self, journal: RestoreJournal, start: Start) -> bool:
         began = find_replay_start(self._restore, type(start.position).parse(journal.start), self._name, journal.skipped)
         with self._restore.open_reader() as reader:
-            changes = schema_changes(reader, began.file.start_index, self._tick)
+            changes = schema_changes(reader, began.file.start_index, self._session.tick)
             return any("TEMPORARY" in map(str.upper, islice(change.tokens(), 4)) for change in changes)
 
 

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from enum import StrEnum, auto
 from typing import Final
 
 from kingbus_node.failover.server.channel import quote
-from kingbus_node.provision.journal import Journal
+from kingbus_node.provision.fill import FillJournal
 from kingbus_node.provision.session import Session
 
 _SKIPPED: Final = "mysql.kingbus_skipped_gtids"
@@ -17,29 +16,16 @@ _SKIPPED: Final = "mysql.kingbus_skipped_gtids"
 FORGET_SKIPPED: Final = f"DROP TABLE IF EXISTS {_SKIPPED}"
 
 
-class Phase(StrEnum):
-    LOADING = auto()  # the data is incomplete, whatever the GTIDs say
-    LOADED = auto()  # the GTIDs describe the data, and there is no channel
-    REPLAYING = auto()
-
-
 @dataclass(slots=True)
-class RestoreJournal(Journal):
+class RestoreJournal(FillJournal):
     """A restore's changes to a server. The field names are stored."""
 
-    phase: Phase
-    start: str  # the GTIDs before the replay
-    backup: str = ""  # the id or file name of the backup; '' if the server was loaded by other means
+    start: str = ""  # the GTIDs before the replay
     skipped: list[str] = field(default_factory=list)
-    server_id: str = ""  # the temporary one. A server that has another has restarted
-    settings: dict[str, str] = field(default_factory=dict)  # the original values of those that were changed
-    filters: dict[str, str] = field(default_factory=dict)  # likewise, the replication filters
+    filters: dict[str, str] = field(default_factory=dict)  # the original replication filters
     fragile: bool = False  # with its original settings and filters, the server would apply the log wrongly
     events: list[tuple[str, str, bool | None]] | None = None  # schema, name and whether enabled, before the replay
     replayed_events: list[tuple[str, str]] = field(default_factory=list)  # those that it has created or altered
-
-    def __post_init__(self) -> None:
-        self.phase = Phase(self.phase)
 
 
 def skipped_earlier(session: Session) -> set[str]:

@@ -1,45 +1,31 @@
-"""Watches a server replicate a restore's log, and ends the wait at any error or standstill."""
+"""Takes a server through a restore's log, leaving out the transactions that are to be skipped."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.provision.channel import Channel, ChannelStatus
 from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.follow import Follower, has_reached
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.plan import Plan
 from kingbus_node.restore.server import Restore
-from kingbus_node.restore.start import has_passed, has_reached, locate
+from kingbus_node.restore.start import has_passed, locate
 from kingbus_node.util.addresses import Address
 
-_POLL_INTERVAL: Final = 0.2
 _CONNECT_TIMEOUT: Final = 20.0
 _RETRY_TIME: Final = 2.0  # after a failed attempt to connect
-_STALL_TIMEOUT: Final = 120.0
 _SKIP_ADVICE: Final = "If a transaction depends on one that was left out, leave it out too"
-_ADVICE: Final = {
-    1032: (  # ER_KEY_NOT_FOUND
-        "If that table has no primary key, the dump may have changed a FLOAT or JSON value of the row. Use a backup "
-        "from after this transaction, or a physical one"
-    ),
-    1146: "If that is a temporary table that was open during the backup, use an older backup",  # ER_NO_SUCH_TABLE
-    1397: "If that XA transaction was prepared during the backup, use an older backup",  # ER_XAER_NOTA
-}
 
 
-class Replay:
-    """One replay, through a channel that points at `listener`. `progress` gets the bytes applied, and their total."""
+class Replay(Follower):
+    """One replay, through a channel that points at `listener`."""
 
-    def __init__(
-        self, restore: Restore, session: Session, plan: Plan, listener: Address, progress: Callable[[int, int], None]
-    ) -> None:
-        self._restore, self._session, self._plan = restore, session, plan
-        self._listener, self._progress = listener, progress
-        self._channel = Channel(session)
+    def __init__(self, restore: Restore, session: Session, plan: Plan, listener: Address) -> None:
+        super().__init__(session, Channel(session))
+        self._restore, self._plan, self._listener = restore, plan, listener
         self._offsets: dict[str, int] = {}  # the bytes before each file
         self._total = 0
         with restore.open_reader() as reader:
@@ -75,57 +61,25 @@ class Replay:
         if has_reached(self._session.position(), goal):
             return
         self._channel.start(until)
-        changed, seen = time.monotonic(), None
-        while True:
-            status, position = self._channel.status(), self._session.position()  # in this order: it stops at `until`
-            if has_reached(position, goal):
-                break
-            if status is None or not status.applying:
-                raise self._failure(status, position)
-            if not status.receiving and (until is None or status.receiver_error[0]):  # it reaches `until` first
-                raise self._failure(status, position)
-            if (status.received, position) != seen:
-                changed, seen = time.monotonic(), (status.received, position)
-            self._check_alive(status, time.monotonic() - changed)
-            file, offset = status.applied
-            self._progress(min(self._total, self._offsets.get(file, 0) + offset), self._total)
-            time.sleep(_POLL_INTERVAL)
+        self.wait(goal, receiver_ends=until is not None)
         self._channel.stop()
 
-    def _check_alive(self, status: ChannelStatus, idle: float) -> None:
-        """Raise ProvisionError if the server cannot connect, or has had nothing to apply for too long."""
-        name, (code, error) = self._session.address, status.receiver_error
-        patience = _RETRY_TIME if code else _CONNECT_TIMEOUT
-        if status.connecting and idle > patience and not self._restore.readers():
+    def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
+        code, error = status.receiver_error
+        if idle > (_RETRY_TIME if code else _CONNECT_TIMEOUT) and not self._restore.readers():
             cause = f"{error} (error {code})" if code else "no answer"
             raise ProvisionError(
-                f"{name} cannot connect to this command at {self._listener}: {cause}. Name an address "
+                f"{self._session.address} cannot connect to this command at {self._listener}: {cause}. Name an address "
                 "of this machine that it can reach with --listen",
                 Reason.REPLICATION,
             )
-        if idle > _STALL_TIMEOUT and (status.connecting or status.received == status.applied):
-            cause = self._restore.last_error or error or "it is not at the target, but receives nothing"
-            raise ProvisionError(f"the replay on {name} has stood still for {idle:.0f} s: {cause}", Reason.REPLICATION)
 
-    def _failure(self, status: ChannelStatus | None, position: ExecutedSet) -> ProvisionError:
-        code, error = (0, "") if status is None else max(status.applier_error, status.receiver_error, key=_is_error)
-        if status is not None and code == status.applier_error[0] and not self._session.is_mariadb:
-            error = self._worker_error() or error
-        parts = (
-            f"replication on {self._session.address} stopped at {str(position) or 'the start'}: "
-            + (f"{error.rstrip('. ')} (error {code})" if code else "another client stopped it"),
-            self._restore.last_error,
-            _SKIP_ADVICE if self._plan.skipped else _ADVICE.get(code),
-        )
-        return ProvisionError(". ".join(filter(None, parts)), Reason.REPLICATION)
+    def _report(self, status: ChannelStatus, position: ExecutedSet) -> None:  # noqa: ARG002
+        file, offset = status.applied
+        self._session.observer.progress("Replaying", min(self._total, self._offsets.get(file, 0) + offset), self._total)
 
-    def _worker_error(self) -> str:
-        """Return the error of one of MySQL's parallel workers: SHOW REPLICA STATUS only refers to it."""
-        return self._session.value(
-            "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker "
-            "WHERE LAST_ERROR_NUMBER > 0 ORDER BY LAST_ERROR_TIMESTAMP"
-        )
+    def _sender_error(self) -> str:
+        return self._restore.last_error
 
-
-def _is_error(error: tuple[int, str]) -> bool:
-    return bool(error[0])
+    def _advice(self, code: int) -> str | None:
+        return _SKIP_ADVICE if self._plan.skipped else super()._advice(code)

@@ -98,16 +98,6 @@ def locate(restore: Restore, gtid: str) -> Located | None:
     return None
 
 
-def has_reached(position: ExecutedSet, goal: ExecutedSet) -> bool:
-    """Return whether a server at `position` has all that the log has at `goal`."""
-    if isinstance(position, GtidSet) or isinstance(goal, GtidSet):
-        return isinstance(position, GtidSet) and isinstance(goal, GtidSet) and position >= goal
-    return all(
-        (own := position.newest(domain)) is not None and (own == last or not goal.has(own))
-        for domain, last in goal.position().items()
-    )
-
-
 def _mysql_start(restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]) -> Start:
     abandoned = GtidSet.parse(accepted_missing(restore.state.metadata)) - gtids - GtidSet.parse(",".join(skipped))
     if abandoned:

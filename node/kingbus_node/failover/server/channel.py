@@ -10,7 +10,7 @@ from kingbus_node.failover.server.status import Options, Receiver, Upstream
 PROBE_CHANNEL: Final = "kingbus_probe"
 CONNECTION_ERRORS: Final = (2002, 2003, 2005, 2013)
 """CR_CONNECTION_ERROR and related errors: the server is unreachable."""
-_LOGIN_ERRORS: Final = (1045, 2061, 3159)
+LOGIN_ERRORS: Final = (1045, 2061, 3159)
 """Access denied, no key for the password, TLS required. Every node would refuse the login in the same way."""
 _SHORT_RETRIES: Final = 30
 """Seconds. A receiver that retries for less than this may give up before Kingbus has repointed it."""
@@ -104,7 +104,7 @@ def _receiver(row: Row, *, gives_up: bool) -> Receiver:
         return Receiver.SEARCHING if gives_up and error in CONNECTION_ERRORS else Receiver.STOPPED
     if row["Slave_IO_Running"] == "Yes":
         return Receiver.CONNECTED
-    return Receiver.REFUSED if error in _LOGIN_ERRORS else Receiver.SEARCHING
+    return Receiver.REFUSED if error in LOGIN_ERRORS else Receiver.SEARCHING
 
 
 def _problems(rows: Sequence[Row]) -> Iterable[tuple[str, bool]]:

@@ -42,8 +42,12 @@ def list_events(statements: Statements, condition: str, prefix: str = "") -> lis
 
 
 def set_enabled(statements: Statements, event: Event, *, enabled: bool) -> None:
+    set_status(statements, event, "ENABLE" if enabled else "DISABLE")
+
+
+def set_status(statements: Statements, event: Event, status: str) -> None:
     """Set an event's status with its own definer, character set and collation, which ALTER EVENT overwrites."""
-    alter = f"ALTER DEFINER = {event.definer} EVENT {event.name} {'ENABLE' if enabled else 'DISABLE'}"
+    alter = f"ALTER DEFINER = {event.definer} EVENT {event.name} {status}"
     (row,) = statements.table(
         f"SELECT HEX(CONVERT(_utf8mb4 X'{alter.encode().hex()}' USING {quote_name(event.character_set)})) AS text"
     )

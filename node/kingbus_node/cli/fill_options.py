@@ -1,0 +1,74 @@
+"""The options of the commands that fill a server and point it at the cluster."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+
+_FILE: Final = click.Path(dir_okay=False, path_type=Path)
+
+
+class ServerAddress(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
+    """HOST:PORT, by default with MySQL's port."""
+
+    name = "HOST:PORT"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> Address:
+        try:
+            return Address.parse(str(value), MYSQL_PORT)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+
+
+@dataclass(frozen=True, slots=True)
+class FillOptions:
+    donor: Address | None = None
+    method: str = "auto"
+    backup: str | None = None
+    config: Path | None = None
+    archive: str | None = None
+    source_defaults_file: Path | None = None
+    nodes: Sequence[Address] = ()
+
+
+_OPTIONS: Final = (
+    click.option("--from", "donor", type=ServerAddress(),
+                 help="Copy this server, the source or a replica, instead of loading a backup."),
+    click.option("--method", type=click.Choice(["auto", "clone", "dump"]), default="auto", show_default=True,
+                 help="How to copy --from. `auto` clones where the servers allow it, which restarts the new one."),
+    click.option("--backup", metavar="ID", help="The backup to load. By default, the newest that fits."),
+    click.option("--config", metavar="FILE", type=_FILE,
+                 help="A node's configuration file, or its `archive` section, for backups in an object store."),
+    click.option("--archive", metavar="NAME",
+                 help="The archive's name, if archive.url holds those of several clusters."),
+    click.option("--source-defaults-file", metavar="FILE", type=_FILE,
+                 help="An option file for the source's administrator, if that login differs from --defaults-file."),
+    click.option("--node", "nodes", type=ServerAddress(), multiple=True,
+                 help="Where the server reaches the cluster, such as a load balancer. Can be repeated. By default, "
+                      "the nodes' own addresses."),
+)  # fmt: skip
+
+
+def fill_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Add the options, which the command gets as one `FillOptions` named ``fill``."""
+
+    @functools.wraps(command)
+    def wrapped(*arguments: object, **options: Any) -> None:  # noqa: ANN401
+        fill = FillOptions(**{item.name: options.pop(item.name) for item in fields(FillOptions)})
+        if fill.donor is None and fill.method != "auto":
+            raise click.UsageError("--method needs --from")
+        if fill.donor is not None and (fill.backup or fill.archive):
+            raise click.UsageError("--backup and --archive choose a backup, so they exclude --from")
+        command(*arguments, fill=fill, **options)
+
+    result: Callable[..., None] = wrapped
+    for option in reversed(_OPTIONS):
+        result = option(result)
+    return result

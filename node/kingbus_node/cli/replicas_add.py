@@ -1,0 +1,124 @@
+"""Runs ``kingbus replicas add``, and the same work for ``source rejoin --rebuild``. Needs the ``node`` extra."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+import click
+
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.cli.client import AdminClient
+from kingbus_node.cli.fill_options import FillOptions
+from kingbus_node.cli.output import field, items
+from kingbus_node.cli.provision import log_in, provisioning
+from kingbus_node.config.loader import load_archive_config
+from kingbus_node.config.schema import ArchiveSettings
+from kingbus_node.provision.attach import ReplicationAccount
+from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.replica import NewReplica
+from kingbus_node.provision.replica_plan import Method, Origin
+from kingbus_node.provision.session import Session
+from kingbus_node.restore.select_archive import open_archive
+from kingbus_node.store.state import LogState
+from kingbus_node.util import text_files
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.allocator import free_large_buffers
+
+
+def add(
+    client: AdminClient,
+    server: Address,
+    account: ReplicationAccount,
+    options: FillOptions,
+    defaults_file: Path | None,
+    *,
+    dry_run: bool,
+) -> None:
+    """Make the server a replica, and print the result."""
+    with provisioning(server, dry_run=dry_run) as observer:
+        logins = [Login.read(defaults_file)]
+        if options.source_defaults_file is not None:
+            logins.append(Login.read(options.source_defaults_file))
+        with closing(log_in(logins, server, observer, "--source-defaults-file")) as session:
+            cluster = read_cluster(client, options.nodes)
+            is_new = NewReplica(session, cluster, _origin(client, session, cluster, options)).add(account)
+    if not dry_run:
+        click.echo(f"{server} {'is' if is_new else 'already is'} a replica of the cluster, and has caught up.")
+
+
+def rebuild(
+    client: AdminClient,
+    session: Session,
+    cluster: ClusterView,
+    options: FillOptions,
+    before_changes: Callable[[], None],
+) -> ExecutedSet | None:
+    """Replace the server's data, as `NewReplica.rebuild` does."""
+    return NewReplica(session, cluster, _origin(client, session, cluster, options)).rebuild(before_changes)
+
+
+def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAccount:
+    try:
+        return ReplicationAccount(user, text_files.read_password(password_file).decode(), ca)
+    except (OSError, UnicodeError) as error:
+        raise click.ClickException(f"--password-file {password_file}: expected a text file: {error}") from error
+
+
+def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterView:
+    """Ask a node about its cluster. `nodes` replace the nodes' own addresses. Raises ProvisionError."""
+
+    def read_state() -> LogState:
+        return LogState.from_json(json.loads(str(field(client.get("/v1/serving"), "log"))))
+
+    status = client.get("/v1/status")
+    if client.stale:
+        raise ProvisionError(f"{client.stale}. Try again, or name another node with --admin")
+    serving, state = client.get("/v1/serving"), read_state()
+    if state.executed is None:
+        raise ProvisionError("the cluster has no binlogs yet: see `kingbus status`")
+    return ClusterView(
+        nodes=nodes or [Address.parse(str(node)) for node in items(field(serving, "nodes"))],
+        source=Address.parse(str(field(status, "source", "endpoint")), MYSQL_PORT),
+        server_id=int(str(field(serving, "server_id"))),
+        reader_id=int(str(field(serving, "source_server_id"))),
+        replicas={
+            str(field(replica, "uuid") or field(replica, "id")): int(str(field(replica, "server_id")))
+            for replica in items(field(status, "replicas"))
+        },
+        has_failover=field(status, "failover") != "off",
+        state=state,
+        read_state=read_state,
+    )
+
+
+def _origin(client: AdminClient, session: Session, cluster: ClusterView, options: FillOptions) -> Origin:
+    file = options.source_defaults_file
+    return Origin(
+        login=session.login if file is None else Login.read(file),
+        open_archive=partial(_open_archive, client, cluster, options),
+        donor=options.donor,
+        method=Method(options.method),
+        backup=options.backup,
+    )
+
+
+def _open_archive(client: AdminClient, cluster: ClusterView, options: FillOptions) -> ArchiveCatalog:
+    free_large_buffers()  # several threads download the parts of a backup
+    if options.config is not None:
+        return open_archive(load_archive_config(options.config).archive, options.archive)
+    url = field(client.get("/v1/archive"), "url")
+    instead = f"copy a running server, as with --from {cluster.source}"
+    if url is None:
+        raise ProvisionError(f"the cluster has no archive, and so no backups. Instead, {instead}", Reason.BACKUP)
+    if not str(url).startswith("file://"):  # only the configuration has a store's endpoint and credentials
+        raise ProvisionError(
+            f"to read the backups in {url}, give --config with a node's configuration file. Or {instead}", Reason.BACKUP
+        )
+    return open_archive(ArchiveSettings(url=str(url)), options.archive)

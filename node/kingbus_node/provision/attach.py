@@ -1,0 +1,180 @@
+"""Makes a server a read-only replica of the cluster, and waits until it has caught up."""
+
+from __future__ import annotations
+
+import contextlib
+import zlib
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.config.schema import SourceTls
+from kingbus_node.failover.server.base import global_privileges
+from kingbus_node.failover.server.channel import LOGIN_ERRORS, quote
+from kingbus_node.provision.channel import Channel, ChannelStatus
+from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.follow import Follower
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.session import Session, variable_name
+from kingbus_node.provision.settings import change
+from kingbus_node.source.errors import Disconnected, Refused
+from kingbus_node.store.state import KEY_CLUSTER_UUID
+
+_NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
+_NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
+_CONNECT_TIMEOUT: Final = 30.0  # long enough to get past two nodes that hang
+_MAX_PASSWORD: Final = 32  # bytes that MySQL stores for a channel; MariaDB has room for 96
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationAccount:
+    """An account of the cluster. `ca` is a file on the replica's host, with which it verifies the nodes."""
+
+    user: str
+    password: str = field(repr=False)
+    ca: str = ""
+
+
+def check_account(session: Session, cluster: ClusterView, account: ReplicationAccount) -> None:
+    """Raise ProvisionError if the server could not replicate with the account. Only note it if this machine cannot
+    tell.
+    """
+    if not cluster.nodes:
+        raise ProvisionError("the nodes do not know their addresses. Give --node, or set serve.advertise")
+    if len(account.password.encode()) > (limit := _MAX_PASSWORD * (3 if session.is_mariadb else 1)):
+        raise ProvisionError(
+            f"{session.address} cannot replicate with a password of over {limit} bytes. Give {account.user} a shorter "
+            "one",
+            Reason.PRIVILEGES,
+        )
+    problem = f"this machine lacks {account.ca}"
+    if not account.ca or Path(account.ca).is_file():
+        tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()
+        login = Login(account.user, account.password.encode(), tls, origin="check --user and --password-file")
+        for node in cluster.nodes:
+            try:
+                with contextlib.closing(login.connect(node)) as connection:
+                    granted = global_privileges(connection)
+            except Refused as error:
+                raise ProvisionError(str(error), Reason.PRIVILEGES) from error
+            except Disconnected as error:
+                problem = str(error)
+                continue
+            if "REPLICATION SLAVE" not in granted:
+                raise ProvisionError(f"{account.user} may not replicate from the cluster", Reason.PRIVILEGES)
+            return
+    session.observer.note(f"The account {account.user} cannot be checked in advance: {problem}.")
+
+
+def replicates_from(session: Session, cluster: ClusterView) -> bool:
+    """Return whether the server's default channel runs, and reads from the cluster."""
+    status = Channel(session, default=True).status()
+    if status is None or not (status.receiving and status.applying):
+        return False
+    own = str(cluster.server_id) if session.is_mariadb else cluster.state.metadata.get(KEY_CLUSTER_UUID)
+    return status.source == own
+
+
+def attach(session: Session, cluster: ClusterView, account: ReplicationAccount) -> None:
+    """Point the server's default channel at the cluster, by GTID, and start it. Leave the server read-only."""
+    channel, variables = Channel(session, default=True), session.variables()
+    has_list = not session.is_mariadb and session.version >= (8, 0, 23)
+    nodes = cluster.nodes if has_list else cluster.nodes[:1]
+    session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")
+    channel.stop()
+    stop_writes(session)
+    timeout = min(_NET_TIMEOUT, int(variables[variable_name(variables, "replica_net_timeout")]))
+    change(session, {"replica_net_timeout": str(timeout)}, persist=True)
+    options: dict[str, str | float] = {"SSL": 1, "CONNECT_RETRY": 1, "HEARTBEAT_PERIOD": timeout / 2}
+    if account.ca:
+        options |= {"SSL_CA": account.ca, "SSL_VERIFY_SERVER_CERT": 1}
+    if not session.is_mariadb:
+        # With a list, the count is that of the attempts before the next node. Otherwise 0 means no limit.
+        options["RETRY_COUNT"] = int(len(nodes) > 1)
+    if has_list:
+        options["CONNECTION_AUTO_FAILOVER"] = int(len(nodes) > 1)
+        add = "SELECT asynchronous_connection_failover_add_source('', {}, {}, '', 50)"
+        listed = [add.format(quote(node.host), node.port) for node in nodes]
+        session.run(f"DELETE FROM {_NODE_LIST} WHERE Channel_name = ''", *listed * (len(nodes) > 1))
+    first = nodes[zlib.crc32(str(session.address).encode()) % len(nodes)]  # spreads the replicas over the nodes
+    channel.point_at(first, account.user, account.password, options)
+    channel.start()
+    make_read_only(session)
+    if not has_list and len(cluster.nodes) > 1:
+        session.observer.note(
+            f"{session.address} cannot keep a list of nodes. Unless it is a failover candidate, which Kingbus moves, "
+            "let it read through a load balancer: see docs/clients.md#when-a-node-dies."
+        )
+
+
+def stop_writes(session: Session) -> None:
+    """Keep out the writes of clients and of scheduled events, but admit this session's. A source's semi-sync is turned
+    off, since the applier would wait for an acknowledgement.
+    """
+    # First, because without super_read_only a scheduler that is ON runs again.
+    scheduler = {"event_scheduler": "OFF"} if session.variables().get("event_scheduler") == "ON" else {}
+    change(session, scheduler | {"rpl_semi_sync_source_enabled": "OFF", "read_only": "ON", "super_read_only": "OFF"})
+
+
+def make_read_only(session: Session) -> None:
+    """Keep out all writes, on MySQL also an administrator's, and also after a restart where the server can."""
+    if not session.is_mariadb:
+        session.run(f"SET {'PERSIST' if session.can_persist else 'GLOBAL'} super_read_only = 'ON'")
+        session.assume({"super_read_only": "ON"})
+
+
+def catch_up(session: Session, cluster: ClusterView) -> None:
+    """Wait until the server is connected, and has applied what the cluster has now. Raises ProvisionError at any error
+    of replication, and if the server then has an errant transaction.
+    """
+    session.observer.step(f"Wait until {session.address} has caught up")
+    if session.dry_run:
+        return
+    cluster.refresh()
+    _CatchUp(session, cluster.required(cluster.executed, session.position())).run()
+    for gtids in (session.position(), *[session.binlog_state()] * session.is_mariadb):
+        if errant := cluster.lacks(gtids, session.tick):
+            raise ProvisionError(
+                f"{session.address} has the errant transactions {errant}: another client wrote to it. Keep all "
+                "clients away, and fill it again with `kingbus source rejoin --rebuild`",
+                Reason.POSITION,
+            )
+
+
+class _CatchUp(Follower):
+    def __init__(self, session: Session, goal: ExecutedSet) -> None:
+        super().__init__(session, Channel(session, default=True))
+        self._goal = goal
+        self._total = _distance(session.position(), goal)
+
+    def run(self) -> None:
+        self.wait(self._goal, connected=True)
+
+    def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
+        code, error = status.receiver_error
+        if code in LOGIN_ERRORS or idle > _CONNECT_TIMEOUT:
+            cause = f"{error.rstrip('. ')} (error {code})" if code else "no answer"
+            raise ProvisionError(
+                f"{self._session.address} cannot connect to the cluster: {cause}. Check the account, or name an "
+                "address that it can reach with --node, and run this again",
+                Reason.REPLICATION,
+            )
+
+    def _report(self, status: ChannelStatus, position: ExecutedSet) -> None:  # noqa: ARG002
+        if self._total:
+            done = self._total - _distance(position, self._goal)
+            self._session.observer.progress("Catching up", done, self._total, "transactions")
+
+
+def _distance(position: ExecutedSet, goal: ExecutedSet) -> int:
+    """Return the number of transactions from `position` to `goal`; on MariaDB, an estimate."""
+    if isinstance(position, GtidSet) and isinstance(goal, GtidSet):
+        return (goal - position).count
+    assert isinstance(position, MariadbState)
+    assert isinstance(goal, MariadbState)
+    own = {domain: gtid.sequence for domain, gtid in position.position().items()}
+    return sum(max(0, last.sequence - own.get(domain, 0)) for domain, last in goal.position().items())

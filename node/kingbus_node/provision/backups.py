@@ -1,0 +1,78 @@
+"""Finds the newest dump in the archive that a command can load."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Final, TypeVar
+
+from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
+from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.format import KeysError, ObjectError
+from kingbus_node.archive.usable_backups import ListedBackup, list_backups
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.fill import SqlDump
+from kingbus_node.provision.session import Session
+from kingbus_node.source.checks import version_number
+
+_SHOWN: Final = 3
+_Start = TypeVar("_Start")
+
+
+def choose_backup(
+    catalog: ArchiveCatalog,
+    session: Session,
+    wanted: str | None,
+    find_start: Callable[[ListedBackup, Backup], _Start],
+    if_none: str,
+) -> tuple[SqlDump, _Start]:
+    """Return the backup with the id `wanted`, or else the newest for which `find_start` raises no ProvisionError, and
+    that function's result. Raises ProvisionError, with the message `if_none` if no backup fits, and StoreError.
+    """
+    problems = []
+    for item in reversed(list_backups(catalog)):
+        if wanted in (None, item.id):
+            try:
+                backup = _loadable(session, item)
+                dump = SqlDump(backup.id, backup.bytes, backup.started, partial(_read, catalog, backup))
+                return dump, find_start(item, backup)
+            except ProvisionError as error:
+                if wanted is not None:
+                    raise
+                problems.append(str(error))
+    if wanted is not None:
+        raise ProvisionError(f"there is no backup {wanted}: see `kingbus backup list`", Reason.BACKUP)
+    raise ProvisionError(if_none + "".join(f"\n  {problem}" for problem in problems[:_SHOWN]), Reason.BACKUP)
+
+
+def unusable(item: ListedBackup) -> ProvisionError:
+    return ProvisionError(f"backup {item.id} cannot be used: {item.problem}", Reason.BACKUP)
+
+
+def _loadable(session: Session, item: ListedBackup) -> Backup:
+    backup, name = item.backup, f"backup {item.id}"
+    if backup is None:
+        raise unusable(item)
+    if backup.kind is not BackupKind.DUMP:
+        raise ProvisionError(
+            f"{name} is not an SQL dump. Write it out with `kingbus backup fetch`, start a server on it with its own "
+            "tool, and restore into that server",
+            Reason.BACKUP,
+        )
+    if session.version[:2] < version_number(backup.server_version)[:2]:
+        raise ProvisionError(
+            f"{name} is from version {backup.server_version}: use a server that is not older", Reason.BACKUP
+        )
+    return backup
+
+
+def _read(catalog: ArchiveCatalog, backup: Backup) -> Iterator[bytes]:
+    try:
+        yield from BackupStore(catalog.bucket, catalog.keys).read(backup)
+    except KeysError:
+        raise
+    except ObjectError as error:  # only reading finds this, so the next run would choose the same backup
+        raise ProvisionError(
+            f"{error}. Run this again with --backup and the id of an older one from `kingbus backup list`",
+            Reason.BACKUP,
+        ) from error

@@ -1,0 +1,75 @@
+"""A running cluster as a new replica needs to know it: its addresses, its GTIDs, and the ids that are taken."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from kingbus_node.archive.usable_backups import gtids_beyond
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.provision.follow import has_reached
+from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.store.state import KEY_SOURCE, KEY_UNLOGGED, LogState, accepted_purged
+from kingbus_node.util.addresses import Address
+
+_ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
+_POLL_INTERVAL: Final = 0.2
+
+
+@dataclass(slots=True)
+class ClusterView:
+    """A cluster that has binlogs. `state` is that of its log, as `read_state` last returned it."""
+
+    nodes: Sequence[Address]  # where replicas connect; those that are up come first
+    source: Address
+    server_id: int  # as replicas see it
+    reader_id: int  # as the source sees it
+    replicas: Mapping[str, int]  # the server_id of each connected replica, by its server_uuid or else its ID
+    has_failover: bool
+    state: LogState
+    read_state: Callable[[], LogState]
+
+    @property
+    def executed(self) -> ExecutedSet:
+        assert self.state.executed is not None
+        return self.state.executed
+
+    @property
+    def flavor(self) -> Flavor:
+        return self.executed.flavor
+
+    def source_fact(self, name: str) -> str:
+        """Return the source's ``server_id`` or ``server_uuid``."""
+        source = self.state.metadata.get(KEY_SOURCE)
+        return str(source.get(name) or "") if isinstance(source, dict) else ""
+
+    def refresh(self) -> None:
+        self.state = self.read_state()
+
+    def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
+        """Return those of a server's GTIDs that the log lacks, after giving them time to arrive."""
+        deadline = time.monotonic() + _ARRIVAL_WAIT
+        self.refresh()
+        while (beyond := gtids_beyond(self.state, gtids)) and time.monotonic() < deadline:
+            wait(_POLL_INTERVAL)
+            self.refresh()
+        return beyond
+
+    def can_continue(self, position: ExecutedSet) -> bool:
+        """Return whether the nodes still have every transaction that a server at `position` lacks."""
+        gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
+        if isinstance(self.executed, GtidSet):
+            gone.append(unlogged_gtids(self.state) - self.executed)
+        return all(has_reached(position, self.required(gtids, position)) for gtids in gone if gtids)
+
+    def required(self, gtids: ExecutedSet, position: ExecutedSet) -> ExecutedSet:
+        """Return `gtids` without the MariaDB domains that neither the source nor a server at `position` names."""
+        forgotten = self.state.metadata.get(KEY_UNLOGGED)
+        if isinstance(gtids, MariadbState) and isinstance(position, MariadbState) and isinstance(forgotten, dict):
+            return MariadbState(g for g in gtids if str(g.domain) not in forgotten or position.newest(g.domain))
+        return gtids

@@ -1,0 +1,105 @@
+"""Watches a server replicate up to a goal, and ends the wait at any error or standstill."""
+
+from __future__ import annotations
+
+import time
+from abc import ABC, abstractmethod
+from typing import Final
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.provision.channel import Channel, ChannelStatus
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.session import Session
+
+_POLL_INTERVAL: Final = 0.2
+_STALL_TIMEOUT: Final = 120.0
+_ADVICE: Final = {
+    1032: (  # ER_KEY_NOT_FOUND
+        "If that table has no primary key, the dump may have changed a FLOAT or JSON value of the row. Use a backup "
+        "from after this transaction, or a physical one"
+    ),
+    1146: "If that is a temporary table that was open during the backup, use an older backup",  # ER_NO_SUCH_TABLE
+    1397: "If that XA transaction was prepared during the backup, use an older backup",  # ER_XAER_NOTA
+}
+
+
+def has_reached(position: ExecutedSet, goal: ExecutedSet) -> bool:
+    """Return whether a server at `position` has all that the log has at `goal`."""
+    if isinstance(position, GtidSet) or isinstance(goal, GtidSet):
+        return isinstance(position, GtidSet) and isinstance(goal, GtidSet) and position >= goal
+    return all(
+        (own := position.newest(domain)) is not None and (own == last or not goal.has(own))
+        for domain, last in goal.position().items()
+    )
+
+
+class Follower(ABC):
+    """The wait for one channel. Subclasses know the other end of it."""
+
+    def __init__(self, session: Session, channel: Channel) -> None:
+        self._session, self._channel = session, channel
+
+    def wait(self, goal: ExecutedSet, *, receiver_ends: bool = False, connected: bool = False) -> None:
+        """Wait until the server has applied `goal`. With `receiver_ends`, the receiver stops by itself once it has
+        that. With `connected`, also wait until the channel is working. Raises ProvisionError and SourceError.
+        """
+        changed, seen = time.monotonic(), None
+        while True:
+            status, position = self._channel.status(), self._session.position()  # in this order: it may stop at `goal`
+            if has_reached(position, goal) and (not connected or (status is not None and status.is_working)):
+                return
+            if status is None or not status.applying:
+                raise self._failure(status, position)
+            if not status.receiving and (not receiver_ends or status.receiver_error[0]):
+                raise self._failure(status, position)
+            if (status.received, position) != seen:
+                changed, seen = time.monotonic(), (status.received, position)
+            idle = time.monotonic() - changed
+            if status.connecting:
+                self._check_connecting(status, idle)
+            if idle > _STALL_TIMEOUT and (status.connecting or status.received == status.applied):
+                cause = self._sender_error() or status.receiver_error[1] or "it is behind, but receives nothing"
+                raise ProvisionError(
+                    f"replication on {self._session.address} has stood still for {idle:.0f} s: {cause}",
+                    Reason.REPLICATION,
+                )
+            self._report(status, position)
+            self._session.tick(_POLL_INTERVAL)
+
+    @abstractmethod
+    def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
+        """Raise ProvisionError to give up on a server that has had no connection, and no work, for `idle` seconds."""
+
+    @abstractmethod
+    def _report(self, status: ChannelStatus, position: ExecutedSet) -> None:
+        """Show the progress."""
+
+    def _sender_error(self) -> str:
+        return ""
+
+    def _advice(self, code: int) -> str | None:
+        return _ADVICE.get(code)
+
+    def _failure(self, status: ChannelStatus | None, position: ExecutedSet) -> ProvisionError:
+        code, error = (0, "") if status is None else max(status.applier_error, status.receiver_error, key=_is_error)
+        if status is not None and code == status.applier_error[0] and not self._session.is_mariadb:
+            error = self._worker_error() or error
+        parts = (
+            f"replication on {self._session.address} stopped at {str(position) or 'the start'}: "
+            + (f"{error.rstrip('. ')} (error {code})" if code else "another client stopped it"),
+            self._sender_error(),
+            self._advice(code),
+        )
+        return ProvisionError(". ".join(filter(None, parts)), Reason.REPLICATION)
+
+    def _worker_error(self) -> str:
+        """Return the error of one of MySQL's parallel workers: SHOW REPLICA STATUS only refers to it."""
+        return self._session.value(
+            "SELECT LAST_ERROR_MESSAGE FROM performance_schema.replication_applier_status_by_worker "
+            "WHERE LAST_ERROR_NUMBER > 0 ORDER BY LAST_ERROR_TIMESTAMP"
+        )
+
+
+def _is_error(error: tuple[int, str]) -> bool:
+    return bool(error[0])

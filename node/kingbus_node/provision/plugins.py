@@ -1,0 +1,38 @@
+"""Installs MySQL's plugins, outside the binlog."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kingbus_node.failover.server.channel import quote
+from kingbus_node.provision.session import Session
+from kingbus_node.provision.settings import run_while_read_only
+
+_SEMI_SYNC: Final = {"rpl_semi_sync_source": "semisync_source.so", "rpl_semi_sync_master": "semisync_master.so"}
+"""The source's side of semi-sync, under its name since 8.0.26 and its older one. They exclude each other."""
+
+
+def loaded_plugins(session: Session) -> set[str]:
+    query = "SELECT PLUGIN_NAME FROM information_schema.PLUGINS WHERE PLUGIN_STATUS = 'ACTIVE'"
+    return {str(name) for (name,) in session.connection.query(query)}
+
+
+def install_plugin(session: Session, name: str, library: str) -> None:
+    """Load a plugin, even if the server is read-only, or a dump has registered the plugin without loading it."""
+    unregister = f"DELETE FROM mysql.plugin WHERE name = {quote(name)}"
+    run_while_read_only(session, unregister, f"INSTALL PLUGIN {name} SONAME {quote(library)}")
+
+
+def settle_semi_sync(session: Session, *, is_needed: bool) -> None:
+    """Make the semi-sync plugin that a server has loaded and the one that its copied mysql.plugin names the same.
+    With `is_needed`, install one if it has neither.
+    """
+    if session.is_mariadb or session.version < (8, 0, 26):
+        return
+    names = ", ".join(map(quote, _SEMI_SYNC))
+    forget = f"DELETE FROM mysql.plugin WHERE name IN ({names})"
+    if name := next(iter(loaded_plugins(session).intersection(_SEMI_SYNC)), None):
+        session.run(forget, f"INSERT INTO mysql.plugin VALUES ({quote(name)}, {quote(_SEMI_SYNC[name])})")
+    elif is_needed or session.value(f"SELECT 1 FROM mysql.plugin WHERE name IN ({names})"):
+        session.run(forget)
+        install_plugin(session, *next(iter(_SEMI_SYNC.items())))

@@ -1,0 +1,184 @@
+"""Carries out ``replicas add``: fills a server, points it at the cluster, and waits until it has caught up."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.failover.server.events import list_events, set_status
+from kingbus_node.provision import journal
+from kingbus_node.provision.attach import (
+    ReplicationAccount,
+    attach,
+    catch_up,
+    check_account,
+    make_read_only,
+    replicates_from,
+    stop_writes,
+)
+from kingbus_node.provision.channel import remove_channels
+from kingbus_node.provision.clone import CloneFailedError, clone
+from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.provision.donor import StreamedDump
+from kingbus_node.provision.dump_source import inexact_column_warnings
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
+from kingbus_node.provision.journal import Command
+from kingbus_node.provision.load import end_earlier_load, find_client
+from kingbus_node.provision.plugins import settle_semi_sync
+from kingbus_node.provision.replica_plan import Method, Origin, ReplicaPlan, plan_replica
+from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
+from kingbus_node.provision.settings import change, exact_settings, loading_settings, run_while_read_only
+from kingbus_node.source.errors import SourceError
+from kingbus_node.store.source_variables import stored_variables
+
+
+class NewReplica:
+    """One server on its way to being a replica. Methods raise ProvisionError, SourceError, StoreError and OSError."""
+
+    def __init__(self, session: Session, cluster: ClusterView, origin: Origin) -> None:
+        self._session, self._cluster, self._origin = session, cluster, origin
+        self._observer = session.observer
+        self._source_variables = stored_variables(cluster.state.metadata)
+
+    def add(self, account: ReplicationAccount) -> bool:
+        """Fill an empty server, and let it catch up. Return False if it already was a replica."""
+        session, cluster = self._session, self._cluster
+        session.lock()
+        check_account(session, cluster, account)
+        if journal.unfinished_command(session) is None and replicates_from(session, cluster):
+            catch_up(session, cluster)
+            return False
+        self._fill(Command.ADD, lambda: None)
+        with self._final_accounts():
+            attach(session, cluster, account)
+            catch_up(session, cluster)
+            self._observer.step("Delete the journal")
+            run_while_read_only(session, journal.DROP)
+            variables = session.variables()
+        for name, value in exact_settings(variables, self._source_variables).items():
+            self._observer.note(
+                f"{session.address} has {name}={variables[name]!r} instead of {value!r}, so its data can come to "
+                "differ from the source's."
+            )
+        return True
+
+    def rebuild(self, before_changes: Callable[[], None]) -> ExecutedSet | None:
+        """Replace a server's data, and return its GTIDs, unless this is a dry run. `before_changes` is called once all
+        checks have passed. The caller starts replication, and deletes the journal.
+        """
+        session = self._session
+        session.lock()
+        self._fill(Command.REBUILD, before_changes)
+        with self._final_accounts():
+            make_read_only(session)
+        return None if session.dry_run else session.position()
+
+    def _fill(self, command: Command, before_changes: Callable[[], None]) -> None:
+        session = self._session
+        if not session.dry_run:
+            end_earlier_load(session, session.tick)
+        with contextlib.ExitStack() as stack:
+            plan = plan_replica(session, self._cluster, self._origin, command, stack)
+            before_changes()
+            if plan.record.phase is Phase.LOADING:
+                self._prepare(plan.record)
+            else:
+                self._observer.step(f"Continue with the copy that {session.address} already has")
+            if plan.clones:
+                plan = self._clone(plan)
+            if plan.record.phase is not Phase.REPLAYING:
+                self._load(plan)
+
+    @contextlib.contextmanager
+    def _final_accounts(self) -> Iterator[None]:
+        """After the block, give up the privileges that `Session.activate_accounts` has kept."""
+        try:
+            yield
+        except BaseException:
+            with contextlib.suppress(SourceError):
+                self._session.run(FLUSH_PRIVILEGES)
+            raise
+        self._session.run(FLUSH_PRIVILEGES)
+
+    def _prepare(self, record: FillJournal) -> None:
+        """Stop all that writes to the server, and give it the settings that it keeps."""
+        session, variables = self._session, self._session.variables()
+        self._observer.step(f"Prepare {session.address}")
+        if variables["read_only"] == "OFF" and not session.can_persist:
+            self._observer.note(f"To stay read-only after a restart, {session.address} needs read_only = 1 in my.cnf.")
+        remove_channels(session)
+        stop_writes(session)
+        change(session, {"enforce_gtid_consistency": "ON", "gtid_mode": "ON"}, persist=True)
+        if record.command is Command.ADD:
+            change(session, {"server_id": record.server_id}, persist=True)
+        else:  # `before_changes` may have changed it
+            record.server_id = session.variables()["server_id"]
+        change_settings(session, record, {})
+
+    def _clone(self, plan: ReplicaPlan) -> ReplicaPlan:
+        """Clone the donor. Return the plan for what is left, which has a dump if the clone has failed."""
+        session, donor, record = self._session, plan.donor, plan.record
+        assert donor is not None
+        self._observer.step(f"Clone {donor.address}, which is faster than a dump and keeps every bit")
+        try:
+            clone(donor, session, record.command)
+        except CloneFailedError as error:
+            if self._origin.method is Method.CLONE:
+                raise
+            donor.reconnect(donor.login)  # it may have been idle for too long
+            return replace(plan, dump=StreamedDump(donor), why_not_clone=str(error))
+        if not session.dry_run and not session.position():
+            raise ProvisionError(f"{session.address} has restarted without the copy. See its error log", Reason.LOAD)
+        record.phase, record.settings = Phase.LOADED, {}
+        return plan
+
+    def _load(self, plan: ReplicaPlan) -> None:
+        """Load the plan's dump, if it has one, and turn the copy into a replica's."""
+        session, record, dump = self._session, plan.record, plan.dump
+        stop_writes(session)
+        try:
+            wanted = {} if dump is None else loading_settings(session.variables(), self._source_variables)
+            change_settings(session, record, wanted)
+            if journal.restart_mark(session) or plan.clones:
+                session.run(*journal.UNMARK_RESTART)
+            if isinstance(dump, SqlDump):
+                self._observer.step(f"Load backup {dump.name}. It replaces the accounts")
+                replace_data(session, find_client(session), dump, lambda: plan.position, record)
+            elif dump is not None:
+                if plan.why_not_clone:
+                    self._observer.note(f"A clone is not possible: {plan.why_not_clone.rstrip('.')}.")
+                self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
+                replace_data(session, find_client(session), dump.sql, dump.gtids, record)
+            self._settle()
+            record.phase = Phase.REPLAYING
+        except BaseException:
+            with contextlib.suppress(SourceError):  # the next run will do it
+                self._change_back(record)
+            raise
+        self._change_back(record)
+        if dump is not None:
+            inspected = plan.donor if session.dry_run and plan.donor else session
+            for warning in inexact_column_warnings(inspected.connection):
+                self._observer.note(warning)
+
+    def _change_back(self, record: FillJournal) -> None:
+        originals, record.settings = record.settings, {}
+        change_back(self._session, originals, record.statement())
+
+    def _settle(self) -> None:
+        """Remove from the copy what made it its donor, and put its accounts and its plugin into effect."""
+        session = self._session
+        self._observer.step("Activate the copied accounts, and disable the scheduled events as on any replica")
+        remove_channels(session)
+        session.activate_accounts()
+        settle_semi_sync(session, is_needed=self._cluster.has_failover)
+        # A promotion enables the events that have this status.
+        status = f"DISABLE ON {'REPLICA' if not session.is_mariadb and session.version >= (8, 2) else 'SLAVE'}"
+        if session.dry_run:
+            self._observer.note(f"For each event that is enabled in the copy: ALTER DEFINER = … EVENT … {status}.")
+            return
+        for event in list_events(session.statements, "STATUS = 'ENABLED'"):
+            set_status(session.statements, event, status)

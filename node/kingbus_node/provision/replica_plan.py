@@ -1,0 +1,174 @@
+"""Inspects a server for ``replicas add``, and decides how to fill it or refuses it. Nothing here changes a server."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable
+from dataclasses import dataclass
+from enum import StrEnum, auto
+from typing import Final
+
+from kingbus_node.archive.backups import Backup
+from kingbus_node.archive.catalog import ArchiveCatalog, Part
+from kingbus_node.archive.usable_backups import BackupState, ListedBackup, gtids_beyond
+from kingbus_node.archive.verify import last_reset_file
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.provision.backups import choose_backup, unusable
+from kingbus_node.provision.channel import configured_filters
+from kingbus_node.provision.clone import clone_obstacle
+from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.provision.donor import StreamedDump, check_donor
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.fill import FillJournal, Phase, SqlDump
+from kingbus_node.provision.journal import Command, restart_mark, unfinished_command
+from kingbus_node.provision.load import find_client
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.roles import Use, refuse_if_in_use
+from kingbus_node.provision.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
+from kingbus_node.provision.session import Session
+from kingbus_node.provision.settings import check_fixed_settings
+from kingbus_node.store.source_variables import stored_variables
+from kingbus_node.store.state import KEY_ARCHIVE
+from kingbus_node.util.addresses import Address
+
+_FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS)
+"""A replica needs the binlogs of the nodes, whatever the archive has."""
+
+
+class Method(StrEnum):
+    """The ways to copy a running server."""
+
+    AUTO = auto()
+    CLONE = auto()
+    DUMP = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The user's choice of data: the server `donor`, or else a backup, by default the newest that fits."""
+
+    login: Login  # of an administrator of the source, and so of every copy
+    open_archive: Callable[[], ArchiveCatalog]
+    donor: Address | None = None
+    method: Method = Method.AUTO
+    backup: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaPlan:
+    """The way to fill one server. With neither `dump` nor `clones`, it already has its copy."""
+
+    record: FillJournal  # with which this run begins
+    position: ExecutedSet  # the least that the copy has
+    dump: SqlDump | StreamedDump | None = None
+    donor: Session | None = None
+    clones: bool = False
+    why_not_clone: str = ""
+
+
+def plan_replica(
+    session: Session, cluster: ClusterView, origin: Origin, command: Command, stack: contextlib.ExitStack
+) -> ReplicaPlan:
+    """Return the plan. `stack` closes its donor. Raises ProvisionError, SourceError and StoreError."""
+    variables, record = session.variables(), _read_record(session, command)
+    is_new = record is None and command is Command.ADD
+    _check_server(session, variables, cluster, is_new=is_new)
+    if record is not None and _can_continue(session, cluster, origin, record):
+        return ReplicaPlan(record, session.position())
+
+    server_id = choose_server_id(session, variables, cluster) if is_new else variables["server_id"]
+    settings = {} if record is None else record.settings
+
+    def next_record(name: str) -> FillJournal:
+        return FillJournal(Phase.LOADING, name, server_id, settings, command=command)
+
+    if origin.donor is None:
+        dump, position = _choose_backup(session, cluster, origin)
+        find_client(session)
+        return ReplicaPlan(next_record(dump.name), position, dump)
+    donor = stack.enter_context(contextlib.closing(Session(origin.login, origin.donor, session.observer)))
+    position = check_donor(donor, session, cluster)
+    record = next_record(str(origin.donor))
+    obstacle = "" if origin.method is Method.DUMP else clone_obstacle(donor, session)
+    if origin.method is not Method.DUMP and not obstacle:
+        return ReplicaPlan(record, position, donor=donor, clones=True)
+    if origin.method is Method.CLONE:
+        raise ProvisionError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
+    find_client(session)
+    return ReplicaPlan(record, position, StreamedDump(donor), donor, why_not_clone=obstacle)
+
+
+def _read_record(session: Session, command: Command) -> FillJournal | None:
+    """Return the record of the command's earlier run. A rebuild discards the work of any other command."""
+    if command is Command.REBUILD and unfinished_command(session) is not command:
+        return None
+    record = FillJournal.read(session, command)
+    if record is None and restart_mark(session):
+        # A clone has deleted the journal. The GTIDs were deleted before it began, so any that exist are the copy's.
+        phase = Phase.LOADED if session.position() else Phase.LOADING
+        return FillJournal(phase, server_id=session.value("SELECT @@GLOBAL.server_id"), command=command)
+    return record
+
+
+def _check_server(session: Session, variables: dict[str, str], cluster: ClusterView, *, is_new: bool) -> None:
+    """Refuse a server that must not be filled, or could not replicate. Only one that `is_new` must be empty."""
+    name = session.address
+    if session.flavor is not cluster.flavor:
+        raise ProvisionError(f"{name} runs {session.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
+    if not session.is_mariadb and session.version < (8,):
+        raise ProvisionError(f"{name} is older than MySQL 8.0. Use a newer server", Reason.SETTINGS)
+    refuse_source(session, variables, cluster)
+    allowed = Use.FENCED if is_new else Use.FENCED | Use.REPLICA | Use.SOURCE
+    refuse_if_in_use(session, variables, [cluster.source], allowed)
+    if is_new:
+        if not session.is_empty():
+            raise ProvisionError(
+                f"{name} has data, in {', '.join(session.databases()[:3])}. Use an empty server, or for a former "
+                "source, `kingbus source rejoin`",
+                Reason.NOT_EMPTY,
+            )
+        refuse_taken_uuid(session, variables, cluster)
+    check_fixed_settings(session, variables, stored_variables(cluster.state.metadata), cluster.state.timestamp)
+    if filters := configured_filters(session, variables):
+        raise ProvisionError(
+            f"{name} has the replication filters {', '.join(filters)}, so a part of its copy would go out of date. "
+            "Remove them until this command has finished",
+            Reason.SETTINGS,
+        )
+
+
+def _can_continue(session: Session, cluster: ClusterView, origin: Origin, record: FillJournal) -> bool:
+    """Return whether the copy that an earlier run has made is whole, is the wanted one, and can still catch up."""
+    wanted = origin.backup or (origin.donor and str(origin.donor))
+    return (
+        record.phase is not Phase.LOADING
+        and (not wanted or record.backup in ("", wanted))
+        and cluster.can_continue(session.position())
+        and not cluster.lacks(session.position(), session.tick)
+    )
+
+
+def _choose_backup(session: Session, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, ExecutedSet]:
+    state = cluster.state
+    archive = state.metadata.get(KEY_ARCHIVE)
+    archives = [part.name for part in Part.parse_list(archive.get("parts"))] if isinstance(archive, dict) else []
+
+    def find_start(item: ListedBackup, backup: Backup) -> ExecutedSet:
+        if item.state not in _FROM_THIS_LOG:
+            raise unusable(item)
+        problem = ""
+        if backup.archive not in archives or backup.history != last_reset_file(state):
+            problem = "is from another cluster, or from before this one's log was reset"
+        elif beyond := gtids_beyond(state, backup.at_most):
+            problem = f"has {beyond}, which the cluster lacks"
+        elif not cluster.can_continue(backup.at_most):
+            problem = "is older than the cluster's oldest binlog"
+        if problem:
+            raise ProvisionError(f"backup {item.id} {problem}", Reason.BACKUP)
+        return backup.at_most
+
+    if_none = (
+        "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "
+        f"create`, or copy a running server, as with --from {cluster.source}"
+    )
+    return choose_backup(origin.open_archive(), session, origin.backup, find_start, if_none)

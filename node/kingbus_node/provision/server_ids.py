@@ -1,0 +1,86 @@
+"""Gives a replica a server_id and checks its server_uuid. A replica silently skips the transactions that have its own
+server_id, and two replicas with one identity keep disconnecting each other.
+"""
+
+from __future__ import annotations
+
+import itertools
+import zlib
+from collections.abc import Mapping
+from typing import Final
+
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.failover.protection import KEY_SERVER_IDS
+from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.session import Session
+from kingbus_node.serve.dump.mysql_start import writer_uuids
+from kingbus_node.store.state import KEY_CLUSTER_UUID
+
+_FIRST_ID: Final = 1_000_000_000  # far from the ids that people choose
+
+
+def unique_server_id(session: Session, cluster: ClusterView) -> str:
+    """Return a server_id that no server known to the cluster has. A dry run gets the same one as the real run."""
+    taken = _taken_ids(cluster)
+    start = _FIRST_ID + zlib.crc32(str(session.address).encode()) % _FIRST_ID
+    return next(str(number) for number in itertools.count(start) if str(number) not in taken)
+
+
+def refuse_source(session: Session, variables: Mapping[str, str], cluster: ClusterView) -> None:
+    """Raise ProvisionError for the cluster's source, under any address, and for a server with its identity."""
+    name = "server_id" if session.is_mariadb else "server_uuid"
+    if variables[name].lower() == cluster.source_fact(name).lower():
+        remedy = _new_id(session, cluster) if session.is_mariadb else "delete its auto.cnf and restart it"
+        raise ProvisionError(
+            f"{session.address} is the source {cluster.source}, or has its {name} {variables[name]}. If it is another "
+            f"server, {remedy}",
+            Reason.IN_USE,
+        )
+
+
+def refuse_taken_uuid(session: Session, variables: Mapping[str, str], cluster: ClusterView) -> None:
+    """Raise ProvisionError for a new MySQL server whose server_uuid is not its own."""
+    uuid = variables.get("server_uuid", "").lower()
+    if uuid in {*writer_uuids(cluster.state), *cluster.replicas, cluster.state.metadata.get(KEY_CLUSTER_UUID)}:
+        raise ProvisionError(
+            f"{session.address} has the server_uuid {uuid} of a replica or of an earlier source. Delete its auto.cnf, "
+            "and restart it",
+            Reason.SETTINGS,
+        )
+
+
+def choose_server_id(session: Session, variables: Mapping[str, str], cluster: ClusterView) -> str:
+    """Return the server_id for a new replica: its own, if that is free. Raises ProvisionError if it is not, and a new
+    one would be lost in a restart.
+    """
+    own = variables["server_id"]
+    owner = _taken_ids(cluster).get(own)
+    if owner is None:
+        return own
+    if not session.can_persist:
+        raise ProvisionError(
+            f"{session.address} has the server_id {own}, which belongs to {owner}. To change it permanently, "
+            f"{_new_id(session, cluster)}",
+            Reason.SETTINGS,
+        )
+    return unique_server_id(session, cluster)
+
+
+def _taken_ids(cluster: ClusterView) -> dict[str, str]:
+    """Return the owner of each server_id that the cluster knows of."""
+    known = cluster.state.metadata.get(KEY_SERVER_IDS)
+    sources = [*known] if isinstance(known, dict) else []
+    if isinstance(cluster.executed, MariadbState):
+        sources += [str(gtid.server) for gtid in cluster.executed]
+    return {
+        **dict.fromkeys(sources, "an earlier source"),
+        **dict.fromkeys(map(str, cluster.replicas.values()), "another replica"),
+        **dict.fromkeys((str(cluster.server_id), str(cluster.reader_id)), "Kingbus"),
+        cluster.source_fact("server_id"): "the source",
+        "0": "servers that do not replicate",
+    }
+
+
+def _new_id(session: Session, cluster: ClusterView) -> str:
+    return f"put server_id = {unique_server_id(session, cluster)} into its my.cnf and restart it"
