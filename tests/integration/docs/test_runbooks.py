@@ -81,9 +81,7 @@ def test_all_runbooks_work_on_one_cluster(shell: Shell, pool: Pool) -> None:
     db1, db2, db3 = shell.source, *(pool.server(SOURCE[shell.source.flavor]) for _ in range(2))
     admin = Administrator(shell, db1=db1, db2=db2, db3=db3)
     admin.type("kingbus source prepare db1:3306")
-    db2.sql(
-        "SET sql_log_bin = 0", "CREATE USER kingbus", "GRANT REPLICATION SLAVE, REPLICATION CLIENT ON *.* TO kingbus"
-    )
+    admin.type("mkdir new && cp cluster/source.password new && kingbus source prepare db2:3306 --to new")
     admin.set_up("kingbus setup node-1.example")
     first = shell.directory / "cluster" / f"{shell.network}1"
     shell.use_files(f"{first}/token", f"{first}/peer/ca.crt")
