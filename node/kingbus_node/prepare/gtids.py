@@ -12,7 +12,7 @@ from typing import Final
 from kingbus_node.failover.server.channel import quote
 from kingbus_node.prepare.server import Server
 from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.settings import _GTID_MODES as GTID_MODES
+from kingbus_node.provision.settings import GTID_MODES
 
 _TIMEOUT: Final = 60.0
 _POLL_INTERVAL: Final = 0.1
@@ -31,7 +31,7 @@ def plan_gtids(source: Server, candidates: Sequence[Server]) -> list[Server]:
     """Return the servers on which GTIDs can be turned on now. If that is not safe, leave it to the DBA."""
     servers = [source, *candidates]
     lacking = [server for server in servers if server.variables.get("gtid_mode", "ON") != "ON"]
-    if not all(server.can_persist for server in lacking):
+    if not all(server.session.can_persist for server in lacking):
         for server in lacking:
             server.option_lines |= {"enforce_gtid_consistency": "ON", "gtid_mode": "ON"}
         return []

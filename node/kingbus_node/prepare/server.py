@@ -10,13 +10,11 @@ from typing import Final
 from kingbus_node.failover.server.base import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC
 from kingbus_node.failover.server.channel import quote
 from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.mysql import INSTALL_SEMI_SYNC, SEMI_SYNC_PLUGIN
+from kingbus_node.failover.server.mysql import SEMI_SYNC_LIBRARY, SEMI_SYNC_PLUGIN
 from kingbus_node.failover.server.status import MARIADB_START_FENCED
 from kingbus_node.provision.channel import Channel
+from kingbus_node.provision.plugins import install_plugin
 from kingbus_node.provision.session import Session, variable_name
-from kingbus_node.provision.settings import literal
-from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import Refused
 from kingbus_node.source.reader import STRIDE
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
@@ -44,10 +42,6 @@ class Server:
         """The id that it will have."""
         return int({**self.variables, **self.persist, **self.option_lines}["server_id"])
 
-    @property
-    def can_persist(self) -> bool:
-        return self.variables.get("persisted_globals_load") == "ON"
-
     def readers(self) -> list[str]:
         """Return the user of each connection that reads its binlog."""
         sessions = self.session.connection.table("SHOW PROCESSLIST")
@@ -73,7 +67,7 @@ class Server:
             self._change(FLUSH_AT_COMMIT, "1")
         if self.session.is_mariadb:
             self.option_lines |= dict(self._mariadb_failover_lines(admin))
-        elif not self.can_persist:
+        elif not self.session.can_persist:
             self.option_lines["persisted_globals_load"] = "ON"
 
     def _mariadb_failover_lines(self, admin: str) -> Iterator[tuple[str, str]]:
@@ -99,31 +93,15 @@ class Server:
         self._change("server_id", str(next(number for number in range(start, STRIDE) if number not in taken)))
 
     def _change(self, name: str, value: str) -> None:
-        (self.persist if self.can_persist else self.option_lines)[name] = value
+        (self.persist if self.session.can_persist else self.option_lines)[name] = value
 
-    def persist_statements(self) -> list[str]:
-        return [f"SET PERSIST {name} = {literal(name, value)}" for name, value in self.persist.items()]
+    @property
+    def has_semi_sync(self) -> bool:
+        return variable_name(self.variables, f"{SEMI_SYNC}enabled") in self.variables
 
-    def plugin_statements(self) -> list[str]:
-        """Return the statements that install the semi-sync plugin, turned off. MariaDB has it built in."""
-        if variable_name(self.variables, f"{SEMI_SYNC}enabled") in self.variables:
-            return []
-        row = f"FROM mysql.plugin WHERE name = '{SEMI_SYNC_PLUGIN}'"  # a dump registers it without loading it
-        stale = [f"DELETE {row}"] if self.session.value(f"SELECT 1 {row}") else []
-        # An option with the prefix loose- could turn it on.
-        return [*stale, INSTALL_SEMI_SYNC, f"SET GLOBAL {SEMI_SYNC}enabled = OFF"]
-
-    def write(self, statements: list[str]) -> None:
-        """Run statements that change system tables. A read-only server stays read-only for applications."""
-        if self.variables.get("super_read_only") != "ON":
-            self.session.run(*statements)
-            return
-        restore = "SET GLOBAL super_read_only = ON"
-        try:
-            self.session.run("SET GLOBAL super_read_only = OFF", *statements, restore)
-        except (QueryError, Refused):
-            self.session.run(restore)
-            raise
+    def install_semi_sync(self) -> None:
+        install_plugin(self.session, SEMI_SYNC_PLUGIN, SEMI_SYNC_LIBRARY)
+        self.session.run(f"SET GLOBAL {SEMI_SYNC}enabled = OFF")  # an option with the prefix loose- may have set it
 
 
 def option_file_lines(settings: Mapping[str, str]) -> list[str]:

@@ -33,6 +33,7 @@ from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
 from kingbus_node.provision.session import Session
+from kingbus_node.provision.settings import change, run_while_read_only
 from kingbus_node.source.connection import read_password, read_user
 from kingbus_node.source.errors import SourceError
 from kingbus_node.util.addresses import Address
@@ -106,7 +107,7 @@ class _Preparation:
         empty = [server for server in self._candidates if not server.channels and server.session.is_empty()]
         self._plan_settings(admin, empty)
         without_gtids = plan_gtids(source, self._candidates)
-        writes = [self._plan_writes(server, reader, admin) for server in self._servers]
+        account_steps = [self._plan_account_steps(server, reader, admin) for server in self._servers]
         self._plan_keys()
         if request.kubernetes or kubernetes.has_manifests(files.directory):
             kubernetes.add_manifests(files, request.kubernetes, reader, admin)
@@ -115,9 +116,9 @@ class _Preparation:
             self._observer.step(f"Write {', '.join(map(str, files.changes))}")
             if not self._observer.dry_run:
                 files.write()
-        for server, steps in zip(self._servers, writes, strict=True):
+        for server, steps in zip(self._servers, account_steps, strict=True):
             with _on(server.address):
-                self._change(server, steps)
+                self._change(server, steps, failover=admin is not None)
         if without_gtids:
             self._observer.step(f"Turn GTIDs on at {', '.join(str(server.address) for server in without_gtids)}")
             enable_gtids(source, without_gtids)
@@ -232,8 +233,8 @@ class _Preparation:
                 )
             uuids.add(uuid)
 
-    def _plan_writes(self, server: Server, reader: Account, admin: Account | None) -> dict[str, list[str]]:
-        """Return the statements that change the server's system tables, by the name of their step."""
+    def _plan_account_steps(self, server: Server, reader: Account, admin: Account | None) -> dict[str, list[str]]:
+        """Return the statements that set up the server's accounts, by the name of their step."""
         with _on(server.address):
             steps = {
                 f"Set up the account {account.user}": account_statements(
@@ -241,8 +242,6 @@ class _Preparation:
                 )
                 for account in dict.fromkeys((reader, admin or reader))
             }
-            if admin is not None:
-                steps["Install the semi-sync plugin"] = server.plugin_statements()
         return {step: statements for step, statements in steps.items() if statements}
 
     def _plan_keys(self) -> None:
@@ -260,14 +259,17 @@ class _Preparation:
 
     # Changes
 
-    def _change(self, server: Server, steps: dict[str, list[str]]) -> None:
+    def _change(self, server: Server, steps: dict[str, list[str]], *, failover: bool) -> None:
         for step, statements in steps.items():
             self._observer.check_interrupt()
             self._observer.step(f"{step} on {server.address}")
-            server.write(statements)
+            run_while_read_only(server.session, *statements)
+        if failover and not server.has_semi_sync:
+            self._observer.step(f"Install the semi-sync plugin on {server.address}")
+            server.install_semi_sync()
         if server.persist:
             self._observer.step(f"Set {' and '.join(server.persist)} on {server.address}")
-            server.session.run(*server.persist_statements())
+            change(server.session, server.persist, persist=True)
 
     def _check(self, server: Server, reader: Account, admin: Account | None) -> None:
         """Log in as the nodes will, and add what their checks find to the server's work."""

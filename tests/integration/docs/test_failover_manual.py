@@ -10,9 +10,10 @@ from collections.abc import Iterator
 from contextlib import closing
 
 import pytest
+from support.servers.adding_replicas import supervised
 from support.servers.documents import blocks
 from support.servers.shell import MACHINES, Shell
-from support.servers.stock import StockServer, option_lines, supervised
+from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences

@@ -9,10 +9,11 @@ from __future__ import annotations
 import re
 import signal
 
+from support.servers.adding_replicas import supervised
 from support.servers.documents import blocks
 from support.servers.fixtures import Pool
 from support.servers.shell import Shell
-from support.servers.stock import StockServer, supervised
+from support.servers.stock import StockServer
 
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.releases import ensure

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
-import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 from kingbus_node.demo.servers.instance import Server
@@ -35,24 +32,6 @@ class StockServer(Server):
         with (self.directory / "my.cnf").open("a") as file:
             file.write(lines)
         self.start()
-
-
-@contextlib.contextmanager
-def supervised(server: Server) -> Iterator[None]:
-    """Start the server whenever it has exited, as systemd does after a clone."""
-    done = threading.Event()
-
-    def watch() -> None:
-        while not done.wait(0.1):
-            server.start()
-
-    thread = threading.Thread(target=watch)
-    thread.start()
-    try:
-        yield
-    finally:
-        done.set()
-        thread.join()
 
 
 def option_lines(output: str, server: Server) -> str:

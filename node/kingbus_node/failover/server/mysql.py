@@ -49,7 +49,7 @@ _NUMBER_OPTIONS: Final = {
 """The column of each option: in SHOW REPLICA STATUS, or in upper case, in replication_connection_configuration."""
 _POLL_INTERVAL: Final = 0.05
 SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
-INSTALL_SEMI_SYNC: Final = f"INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME 'semisync_source.so'"
+SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
 
 
 class MysqlServer(ManagedServer):
@@ -160,7 +160,7 @@ class MysqlServer(ManagedServer):
 
     def _blockers(self, variables: Mapping[str, str]) -> Iterable[str]:
         if f"{SEMI_SYNC}enabled" not in variables:
-            yield f"lacks semi-sync: {INSTALL_SEMI_SYNC}"
+            yield f"lacks semi-sync: INSTALL PLUGIN {SEMI_SYNC_PLUGIN} SONAME '{SEMI_SYNC_LIBRARY}'"
 
     def persist_fencing(self) -> None:
         self.execute(None, "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON")
