@@ -42,7 +42,7 @@ kingbus setup
 kingbus source prepare db1:3306 --candidate db2:3306
 kingbus source primary
 kingbus source promote db2:3306 --dry-run
-kingbus source rejoin db1:3306
+kingbus source rejoin db1:3306 --rewind
 kingbus source set --no-semi-sync
 kingbus source show
 kingbus source start

@@ -12,6 +12,7 @@ import click
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, text
 from kingbus_node.cli.prepare import prepare_source
+from kingbus_node.cli.source_rejoin import rejoin_source
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -215,15 +216,7 @@ def promote_source(
         click.echo("This was a dry run: nothing was changed.", err=True)
 
 
-@source.command("rejoin")
-@click.argument("server", metavar="HOST:PORT")
-@with_client
-def rejoin_source(client: AdminClient, server: str) -> None:
-    """Make a former source a replica of the cluster. If it has errant transactions, refuse and list them."""
-    client.send("POST", "/v1/source/readmit", {"server": server}, COMMAND_TIMEOUT)
-    click.echo(f"{server} is now a replica of the cluster.", err=True)
-
-
+source.add_command(rejoin_source)
 _readmit = copy.copy(rejoin_source)  # the former name of the command
 _readmit.hidden = True
 source.add_command(_readmit, "readmit")

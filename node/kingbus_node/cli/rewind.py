@@ -1,0 +1,147 @@
+"""Runs ``kingbus source rejoin`` with ``--rewind`` or ``--rebuild``. Needs the ``node`` extra."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from contextlib import closing
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+import click
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.cli import output
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.cli.fill_options import FillOptions
+from kingbus_node.cli.output import Format, field
+from kingbus_node.cli.provision import log_in, provisioning
+from kingbus_node.cli.replicas_add import read_cluster, rebuild
+from kingbus_node.failover.rejoin import RejoinCheck
+from kingbus_node.provision.attach import ReplicationAccount
+from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.provision.login import Login
+from kingbus_node.provision.session import Session
+from kingbus_node.rewind.obstacles import CannotRewindError
+from kingbus_node.rewind.rejoin import Rejoin, Result
+from kingbus_node.source.errors import Disconnected
+from kingbus_node.util.adapters import adapter
+from kingbus_node.util.addresses import Address
+
+EXIT_CANNOT_REWIND: Final = 3
+_ATTEMPTS: Final = 2
+"""The leader kills every session when it fences a server, which it may just be doing."""
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    server: Address
+    defaults_file: Path | None
+    account: ReplicationAccount | None
+    save_dir: Path
+    fill: FillOptions
+    rebuild: bool
+    yes: bool
+    dry_run: bool
+
+
+class _Leader:
+    """A `rewind.server.Leader` behind the admin API. A refusal is a ClickException."""
+
+    def __init__(self, client: AdminClient, server: Address) -> None:
+        self._client, self._server = client, str(server)
+
+    def check(self, identity: str, server_id: str) -> RejoinCheck:
+        body = {"server": self._server, "identity": identity, "server_id": int(server_id)}
+        response = self._client.send("POST", "/v1/source/rejoin/check", body, COMMAND_TIMEOUT)
+        return adapter(RejoinCheck).validate_python(response)
+
+    def rejoin(self, *, provisioning: bool) -> None:
+        body = {"server": self._server, "provisioning": provisioning}
+        self._client.send("POST", "/v1/source/rejoin", body, COMMAND_TIMEOUT)
+
+    def locate(self, gtid: str) -> tuple[int, int] | None:
+        try:
+            found = self._client.get(f"/v1/binlogs/find?gtid={quote(gtid)}")
+        except click.ClickException:
+            return None
+        return int(str(field(found, "file")).rpartition(".")[2]), int(str(field(found, "position")))
+
+    def forget(self, replica: str) -> bool:
+        try:
+            self._client.send("DELETE", f"/v1/replicas/{replica}?forget=true")
+        except click.ClickException:
+            return False
+        return True
+
+
+def run(client: AdminClient, request: Request, form: Format) -> None:
+    """Rewind or rebuild the server, and print the result."""
+    server, started = request.server, time.monotonic()
+    with provisioning(server, dry_run=request.dry_run) as observer:
+        logins = [*map(Login.read, [request.defaults_file, *filter(None, [request.fill.source_defaults_file])])]
+        for attempts_left in reversed(range(_ATTEMPTS)):
+            with closing(log_in(logins, server, observer, "--source-defaults-file")) as session:
+                try:
+                    result, refusal = _attempt(client, session, request)
+                    break
+                except Disconnected as error:
+                    if not attempts_left:
+                        raise
+                    observer.note(f"Lost a connection, and starting again: {error}.")
+    if form != "table":
+        fields = {"reason": refusal and refusal.obstacle.value, "seconds": round(time.monotonic() - started, 3)}
+        output.print_result({"server": str(server), **asdict(result), **fields}, form, "")
+    if refusal is not None:
+        advice = f"Run `kingbus source rejoin {server} --rebuild`, which replaces its data"
+        failure = click.ClickException(output.printable(f"cannot rewind {server}: {refusal}. {advice}"))
+        failure.exit_code = EXIT_CANNOT_REWIND
+        raise failure from refusal
+    if form == "table" and not request.dry_run:
+        click.echo(output.printable(_summary(server, result)))
+
+
+def _attempt(client: AdminClient, session: Session, request: Request) -> tuple[Result, CannotRewindError | None]:
+    cluster = read_cluster(client, request.fill.nodes)
+    rejoin = Rejoin(session, _Leader(client, request.server), cluster, request.account, request.save_dir)
+    try:
+        if request.rebuild:
+            _rebuild(client, session, cluster, rejoin, request)
+        else:
+            rejoin.rewind()
+    except CannotRewindError as error:
+        return replace(rejoin.result, action="refused"), error
+    return rejoin.result, None
+
+
+def _rebuild(client: AdminClient, session: Session, cluster: ClusterView, rejoin: Rejoin, request: Request) -> None:
+    def confirm() -> None:
+        question = f"Delete all databases and accounts on {request.server}?"
+        try:
+            is_confirmed = request.yes or request.dry_run or click.confirm(question, err=True)
+        except click.Abort:
+            is_confirmed = False
+        if not is_confirmed:
+            raise ProvisionError(f"{request.server} was not rebuilt. To rebuild it without a question, add --yes")
+        session.tick()
+
+    def fill(before_changes: Callable[[], None]) -> ExecutedSet | None:
+        position = rebuild(client, session, cluster, request.fill, before_changes)
+        if position is not None and request.fill.source_defaults_file is not None:
+            session.reconnect(Login.read(request.fill.source_defaults_file))  # the copy has replaced the accounts
+            session.lock()
+        return position
+
+    rejoin.rebuild(fill, confirm)
+
+
+def _summary(server: Address, result: Result) -> str:
+    done = {
+        "rewound": f"Undid {result.transactions:,} transaction{'s' * (result.transactions != 1)} on {server}. It",
+        "rebuilt": f"Rebuilt {server}. It",
+    }.get(result.action, f"{server} has no errant transactions. It")
+    saved = "" if result.saved_to is None else f" Its errant transactions are in {result.saved_to}."
+    return f"{done} is a replica of the cluster, and has caught up.{saved}"

@@ -1,0 +1,191 @@
+"""The server that is to rejoin: its state, the checks on its role, and the changes that rewind and rebuild share."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final, Protocol
+
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.failover.protection import is_this_cluster, source_identities
+from kingbus_node.failover.rejoin import RejoinCheck
+from kingbus_node.failover.server.base import ClusterIdentity, ManagedServer
+from kingbus_node.failover.server.connect import SERVER_CLASSES
+from kingbus_node.failover.server.status import AccessMode, Upstream
+from kingbus_node.provision.cluster import ClusterView
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.journal import Command, unfinished_command
+from kingbus_node.provision.session import Session
+from kingbus_node.rewind.gtids import ClusterGtids
+from kingbus_node.source.connection import QueryError
+from kingbus_node.source.metadata import source_identity
+
+_POLL_INTERVAL: Final = 0.05
+_READER_WAIT: Final = 2.0  # the dump of a killed command takes a moment to end
+_LOG_WAIT: Final = 10.0
+_COMMIT_WAIT: Final = 60.0
+
+
+class Leader(Protocol):
+    """The requests to the cluster about one server. A refusal is an exception of the implementation's choice."""
+
+    def check(self, identity: str, server_id: str) -> RejoinCheck: ...
+
+    def rejoin(self, *, provisioning: bool) -> None:
+        """See `failover.rejoin.rejoin_server`."""
+
+    def locate(self, gtid: str) -> tuple[int, int] | None:
+        """See `Locate`."""
+
+    def forget(self, replica: str) -> bool:
+        """Stop keeping binlogs for a replica. Return False if it is not known to have disconnected."""
+
+
+class Server:
+    """A managed server other than the source. `status`, `check` and `log` are as of the last `inspect`. Methods raise
+    SourceError and ProvisionError.
+    """
+
+    def __init__(self, session: Session, leader: Leader, cluster: ClusterView) -> None:
+        """Lock the server, unless it must not be changed."""
+        self.session, self._leader, self._cluster = session, leader, cluster
+        self.address = session.address
+        self._accounts: frozenset[str] = frozenset()
+        self.inspect()  # before the lock, which would block the promotion of a server that is refused
+        if not session.dry_run:
+            session.lock()
+            self.inspect()  # any promotion that this misses sees the lock
+        self._check_role()
+
+    @property
+    def managed(self) -> ManagedServer:
+        version = ".".join(map(str, self.session.version))
+        identity = ClusterIdentity(self.session.id, self._accounts)
+        return SERVER_CLASSES[self.session.flavor](self.session.statements, version, identity)
+
+    def inspect(self) -> None:
+        self.status = self.managed.poll()  # first, so that the log has all that the server has got from it
+        deadline = time.monotonic() + _LOG_WAIT
+        while True:
+            self.check = self._leader.check(self.status.identity, self.status.server_id)
+            self._cluster.refresh()  # a node that has forwarded the check has caught up with the leader
+            self._accounts, self.log = frozenset(self.check.accounts), ClusterGtids.of(self._cluster.state)
+            if self._cluster.flavor is not self.session.flavor:
+                raise ProvisionError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
+            if not self._is_ahead() or time.monotonic() > deadline:
+                return
+            self.session.tick(_POLL_INTERVAL)
+
+    @property
+    def errant(self) -> ExecutedSet:
+        return self.log.errant(self.status.executed)
+
+    @property
+    def errant_text(self) -> str:
+        return replace(self.status, committing=GtidSet()).errant_gtids(self.log.executed, self.log.unlogged)
+
+    def _is_ahead(self) -> bool:
+        """Return whether the server has got transactions of the source that may still be on their way to the log."""
+        errant = self.errant
+        if isinstance(errant, GtidSet):
+            return bool(errant.only(parse_uuid(self._cluster.source_fact("server_uuid"))))
+        return any(str(gtid.server) == self._cluster.source_fact("server_id") for gtid in errant)
+
+    def _check_role(self) -> None:
+        if role := self._role():
+            raise ProvisionError(f"{self.address} {role}", Reason.IN_USE)
+
+    def _role(self) -> str:
+        status, upstream = self.status, self.status.upstream
+        if not self._wait(lambda: not self._readers(), _READER_WAIT):
+            return f"has readers of its binlog ({', '.join(self._readers())}). Point them at the cluster first"
+        if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
+            source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
+            return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
+        is_known = self.check.was_source or unfinished_command(self.session) in (Command.REWIND, Command.REBUILD)
+        if is_known or self.session.is_empty():
+            return ""
+        if not self.log.shares_history(status):
+            return (
+                "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "
+                "empty it and run `kingbus replicas add`"
+            )
+        if status.access_mode is AccessMode.READ_WRITE and upstream is None:
+            return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
+        return ""
+
+    def _readers(self) -> list[str]:
+        return sorted({reader.user for reader in self.managed.binlog_readers()} - self._accounts)
+
+    def _may_be_ours(self, upstream: Upstream) -> bool:
+        """Return whether a replica's source is the cluster or one of its sources, or is not known yet."""
+        state = self._cluster.state
+        identity = f"server_id:{upstream.server_id}" if self.session.is_mariadb else f"uuid:{upstream.uuid}"
+        sources = (source_identity(state), *source_identities(state).values())
+        return is_this_cluster(upstream, state, self._cluster.server_id) or identity in sources
+
+    def _wait(self, condition: Callable[[], object], seconds: float) -> bool:
+        deadline = time.monotonic() + seconds
+        while not condition():
+            if time.monotonic() > deadline:
+                return False
+            self.session.tick(_POLL_INTERVAL)
+        return True
+
+    # Changes
+
+    def settle(self) -> None:
+        """Fence a former source, as the leader would. Then let its waiting commits end, which no client sees."""
+        status, managed = self.status, self.managed
+        is_closed = status.access_mode is AccessMode.FENCED and status.read_only
+        if not status.commits_waiting and (is_closed or status.upstream is not None or not self.check.was_source):
+            return
+        self.session.observer.step(f"Fence {self.address}, and end its commits")
+        managed.fence()
+        if not self.session.dry_run and not self._wait(lambda: not managed.has_active_clients(), _COMMIT_WAIT):
+            raise ProvisionError(
+                f"{self.address} still has clients, which must not see their commits succeed. KILL them, or restart it",
+                Reason.IN_USE,
+            )
+        if status.semi_sync:
+            managed.disable_semi_sync()
+        managed.set_read_only()  # waits for the commits
+        if not self.session.dry_run:
+            self.inspect()
+
+    def isolate(self, *, fence: bool = False) -> None:
+        """Stop all that writes to the server. Raises ProvisionError if it has gained errant transactions."""
+        status, managed = self.status, self.managed
+        self.session.observer.step(f"Stop all writes on {self.address}")
+        if fence and status.access_mode is not AccessMode.FENCED:
+            managed.fence()
+        if status.semi_sync:  # or its applier would wait for an acknowledgement
+            managed.disable_semi_sync()
+        if status.upstream is not None:  # after a restart, it would replicate from wherever the GTIDs are then
+            managed.reset_replication()
+        managed.stop_writes()
+        if not self.session.dry_run and self.log.errant(managed.poll().executed) != self.errant:
+            self.refuse_if_changed()
+
+    def refuse_if_changed(self) -> None:
+        if not self.session.dry_run and self.managed.poll().executed != self.status.executed:
+            raise ProvisionError(f"{self.address} was written to meanwhile. Run the same command again", Reason.IN_USE)
+
+    def allow_own_writes(self, *, allow: bool) -> list[str]:
+        """Return the statements that let only administrators write, or nobody."""
+        return [] if self.session.is_mariadb else [f"SET GLOBAL super_read_only = {'OFF' if allow else 'ON'}"]
+
+    def write(self, *statements: str) -> None:
+        """Run statements that super_read_only would refuse."""
+        self.session.run(*self.allow_own_writes(allow=True), *statements, *self.allow_own_writes(allow=False))
+
+    def end_dumps(self) -> None:
+        """End the dumps that were left when the server was cut off. MariaDB 11 resets no binlog that is being read."""
+        for reader in self.managed.binlog_readers():
+            with contextlib.suppress(QueryError):  # it has just ended
+                self.session.run(f"KILL {reader.id}")
+        if not self.session.dry_run:
+            self._wait(lambda: not self.managed.binlog_readers(), _READER_WAIT)

@@ -1,0 +1,203 @@
+"""``kingbus source rejoin --rebuild``, and the servers that ``--rewind`` leaves to it."""
+
+from __future__ import annotations
+
+import itertools
+from pathlib import Path
+
+import pytest
+import yaml
+from support.commands import run
+from support.failover.faults import promote_with_retry
+from support.failover.rejoining import (
+    CHANGE,
+    RELEASES,
+    TABLE,
+    Killed,
+    assert_equal_replica,
+    crash,
+    kill_after,
+    lose_last_write,
+    recorded_statements,
+    rejoin,
+    reset_statement,
+    roles,
+    start_stage,
+    state,
+    write_errant,
+)
+from support.failover.testbed import MARIADB, CommandRefused
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.dba import backup_arguments
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.rewind.obstacles import Obstacle
+
+OBJECTS = (
+    "CREATE DATABASE oops",
+    "CREATE USER oops",
+    "CREATE PROCEDURE shop.oops() DO 0",
+    "CREATE EVENT shop.oops ON SCHEDULE EVERY 1 DAY DO DO 0",
+)
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def stage(request, module_pool, tmp_path_factory):
+    directory = tmp_path_factory.mktemp("stage")
+    stage = start_stage(module_pool, request.param, directory)
+    archive = {"archive": {"url": f"file://{directory}/bucket", "interval": "100ms"}}
+    (stage.dba.directory / "kingbus.yaml").write_text(yaml.safe_dump(archive))
+    stage.cluster.nodes[0]._settings.update(archive)
+    stage.restart_with(**stage.settings)
+    yield stage
+    stage.close()
+
+
+def copy_of(source):
+    return "--rebuild", "--from", f"127.0.0.1:{source.port}", "--method", "dump"
+
+
+def assert_not_rewound(stage, server, obstacle):
+    before = state(server)
+    refused = rejoin(stage, server, "--rewind", code=3)
+    assert (refused.fields["action"], refused.fields["reason"]) == ("refused", obstacle)
+    assert f"kingbus source rejoin {stage.name(server)} --rebuild" in refused.text
+    assert state(server) == before
+
+
+def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
+    old, new = roles(stage)
+    crash(stage, old, CHANGE)
+    old.start()
+    write_errant(old, *OBJECTS)
+    assert_not_rewound(stage, old, Obstacle.DDL)
+    before = state(old)
+    rejoin(stage, old, *copy_of(new), answer="n\n", code=1)
+    rejoin(stage, old, *copy_of(new), code=1)  # nobody answers
+    rejoin(stage, old, *copy_of(old), "--yes", code=1)
+    rejoin(stage, old, "--rebuild", "--yes", code=1)  # there is no backup
+    assert "DROP DATABASE `oops`;" in rejoin(stage, old, *copy_of(new), "--dry-run").text
+    assert state(old) == before
+
+    done = rejoin(stage, old, *copy_of(new), "--yes")
+
+    assert (done.fields["action"], done.fields["transactions"]) == ("rebuilt", 1 + len(OBJECTS))
+    assert "CREATE DATABASE oops" in run(old.binaries.binlog, "--no-defaults", Path(done.fields["saved_to"])).stdout
+    assert_equal_replica(stage, old)
+    promote_with_retry(stage, old)
+    assert_equal_replica(stage, new)
+
+
+def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transactions(stage):
+    old, _ = roles(stage)
+    assert stage.dba.start(backup_arguments(old), None, None).wait() == 0
+    old.sql(f"INSERT INTO {TABLE} (count) VALUES (7)")
+    crash(stage, old, CHANGE)
+    old.start()
+    kill_after(stage, old, "FLUSH LOCAL PRIVILEGES", "--rebuild", "--yes")
+    with pytest.raises(CommandRefused, match="is being changed by"):
+        wait_until(lambda: stage.try_rejoin(old), 60, "an answer")
+    assert "--rebuild` has not finished" in rejoin(stage, old, "--rewind", code=1).text
+    assert rejoin(stage, old, "--rebuild", "--yes").fields["action"] == "rebuilt"
+    assert_equal_replica(stage, old)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_errant_transactions_that_are_not_last_or_are_purged_need_a_rebuild(stage):
+    source, server = roles(stage)
+    write_errant(server, CHANGE, "FLUSH LOCAL BINARY LOGS")
+    source.sql(*[f"UPDATE {TABLE} SET count = count + 1 WHERE id = 1"] * 2)
+    wait_caught_up(source, server)
+    assert_not_rewound(stage, server, Obstacle.NOT_LAST)
+
+    def is_purged():  # MariaDB keeps a file until its checkpoint
+        server.sql("FLUSH LOCAL BINARY LOGS", f"PURGE BINARY LOGS TO '{server.binary_logs()[-1]}'")
+        return len(server.binary_logs()) <= 2
+
+    if server.flavor is Flavor.MARIADB:
+        server.sql("/*M!110400 SET GLOBAL slave_connections_needed_for_purge = 0 */")
+    wait_until(is_purged, 60, "the purge", interval=0.2)
+    assert_not_rewound(stage, server, Obstacle.NOT_IN_BINLOG)
+    done = rejoin(stage, server, *copy_of(source), "--yes")
+    assert done.fields["saved_to"] is None
+    assert "Not all of them can be saved" in done.text
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_server_that_has_replicated_past_its_own_transactions_needs_a_rebuild(stage):
+    old = lose_last_write(stage)
+    source = stage.wait_source()
+    source.sql(f"INSERT INTO {TABLE} VALUES (-2, 0, NULL)")
+    if old.flavor is Flavor.MARIADB:
+        old.sql("SET GLOBAL gtid_slave_pos = @@gtid_binlog_pos")
+    replicate(old, Upstream(stage.replicas.port))
+    wait_until(lambda: old.sql(f"SELECT 1 FROM {TABLE} WHERE id = -2"), 60, "the later transaction")
+    old.sql("STOP REPLICA", "RESET REPLICA ALL")
+    assert_not_rewound(stage, old, Obstacle.SKIPPED)
+    rejoin(stage, old, *copy_of(source), "--yes")
+    assert_equal_replica(stage, old)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_prepared_xa_transaction_needs_a_rebuild(stage):
+    source, server = roles(stage)
+    source.sql("XA START 'x'", f"INSERT INTO {TABLE} (count) VALUES (0)", "XA END 'x'", "XA PREPARE 'x'")
+    wait_caught_up(source, server)
+    write_errant(server, CHANGE)
+    assert_not_rewound(stage, server, Obstacle.XA)
+    server.sql("STOP REPLICA")
+    source.sql("XA COMMIT 'x'")
+    rejoin(stage, server, *copy_of(source), "--yes")
+    assert server.sql("XA RECOVER") == []
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.long
+def test_kill_after_each_statement_leaves_no_candidate_with_wrong_data(stage):
+    source, server = roles(stage)
+    for count in itertools.count(1):
+        write_errant(server, CHANGE, OBJECTS[0])
+        try:
+            with recorded_statements(lambda statements, count=count: len(statements) == count):
+                rejoin(stage, server, *copy_of(source), "--yes")
+        except Killed:
+            try:
+                stage.try_rejoin(server)
+            except CommandRefused:
+                rejoin(stage, server, *copy_of(source), "--yes")
+            assert_equal_replica(stage, server)
+        else:
+            break
+    assert count > 10
+
+
+def test_server_is_refused_if_the_cluster_has_purged_what_it_lacks_or_it_is_from_another_cluster(stage):
+    """This is the last test, because it leaves the candidate broken."""
+    source, server = roles(stage)
+    server.sql("STOP REPLICA", "RESET REPLICA ALL")
+    write_errant(server, CHANGE)
+    node = stage.cluster.running[0]
+    for _ in range(2):
+        source.sql(f"INSERT INTO {TABLE} (count) VALUES (0)", "FLUSH LOCAL BINARY LOGS")
+    source.sql(f"INSERT INTO {TABLE} (count) VALUES (0)")
+    for replica in node.request("GET", "/v1/replicas?all=true")[1]:
+        node.request("DELETE", f"/v1/replicas/{replica['id']}?forget=true")
+
+    def is_purged():
+        files = node.request("GET", "/v1/binlogs")[1]
+        node.request("POST", "/v1/binlogs/purge", {"to": files[-1]["name"]})
+        return len(files) == 1
+
+    wait_until(is_purged, 60, "the purge", interval=0.2)
+    assert_not_rewound(stage, server, Obstacle.PURGED)
+
+    foreign = "0-99-5" if server.flavor is Flavor.MARIADB else "11111111-1111-1111-1111-111111111111:1-5"
+    settings = ("gtid_binlog_state", "gtid_slave_pos") if server.flavor is Flavor.MARIADB else ("gtid_purged",)
+    new_id = ["SET GLOBAL server_id = 99"] * (server.flavor is Flavor.MARIADB)
+    write_errant(server, *new_id, reset_statement(server), *(f"SET GLOBAL {name} = '{foreign}'" for name in settings))
+    before = state(server)
+    wait_until(lambda: foreign in str(stage.view()), 60, "a poll", found=lambda: str(stage.view()))
+    assert "may belong to another" in rejoin(stage, server, *copy_of(source), "--yes", code=1).text
+    assert state(server) == before

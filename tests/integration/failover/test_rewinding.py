@@ -1,0 +1,213 @@
+"""``kingbus source rejoin --rewind``. The tests of what can be undone, and how, are in ``integration/rewind``."""
+
+from __future__ import annotations
+
+import itertools
+import stat
+from pathlib import Path
+
+import pytest
+from support.commands import kingbus, run
+from support.failover.faults import promote_with_retry
+from support.failover.rejoining import (
+    CHANGE,
+    RELEASES,
+    TABLE,
+    Killed,
+    assert_equal_replica,
+    crash,
+    kill_after,
+    lose_last_write,
+    recorded_statements,
+    rejoin,
+    reset_statement,
+    roles,
+    start_stage,
+    state,
+    waiting_commit,
+    write_errant,
+)
+from support.failover.testbed import CommandRefused, channel
+from support.servers.raw import dumping, file_command, read_packet
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.failover.server.status import PROVISION_LOCK
+from kingbus_node.rewind import errant
+
+
+@pytest.fixture(scope="module", params=RELEASES)
+def stage(request, module_pool, tmp_path_factory):
+    stage = start_stage(module_pool, request.param, tmp_path_factory.mktemp("stage"))
+    yield stage
+    stage.close()
+
+
+def test_crashed_source_is_rewound_and_can_be_promoted_again(stage, monkeypatch):
+    old, new = roles(stage)
+    old.sql(f"INSERT INTO {TABLE} VALUES (NULL, 0, REPEAT('x', 100000))", f"INSERT INTO {TABLE} (count) VALUES (0)")
+    crash(stage, old, CHANGE)
+    new.sql(f"UPDATE {TABLE} SET count = count + 1 WHERE id = 2")  # on MariaDB, under the same sequence number
+    crashed_file = max(old.data.glob("binlog.0*"))
+    size = crashed_file.stat().st_size
+    with crashed_file.open("ab") as file:  # the header of an event that was not written to its end
+        file.write(b"\1\1\1\1\2\1\0\0\0\xff\0\0\0" + bytes(10))
+    old.start()
+    advice = f"kingbus source rejoin {stage.name(old)} --rewind"
+    node = stage.cluster.running[0]
+    wait_until(lambda: advice in str(node.status()["verdict"]), 60, "status to name the command")
+    assert advice in kingbus(node, "source", "rejoin", stage.name(old), check=False).stderr
+    starts, dump = [], errant._dump
+    monkeypatch.setattr(errant, "_dump", lambda session, *start: starts.append(start) or dump(session, *start))
+
+    done = rejoin(stage, old, "--rewind")
+
+    assert (done.fields["action"], done.fields["transactions"]) == ("rewound", 1)
+    assert f"{TABLE}: 1 updated" in done.text
+    assert [at for name, at in starts if name == crashed_file.name and at < size - 2000] == []
+    saved = Path(done.fields["saved_to"])
+    assert stat.S_IMODE(saved.stat().st_mode) == 0o600
+    assert "'unseen'" in run(old.binaries.binlog, "--no-defaults", "--verbose", saved).stdout
+    assert_equal_replica(stage, old)
+    assert rejoin(stage, old, "--rewind").fields["action"] == "rejoined"
+    promote_with_retry(stage, old)
+    assert_equal_replica(stage, new)
+
+
+def test_hung_source_is_rewound_without_a_restart_and_its_client_sees_no_success(stage):
+    old, new = roles(stage)
+    with waiting_commit(stage, old, CHANGE) as succeeded:
+        promote_with_retry(stage, new)
+        stage.heal()
+        wait_until(lambda: "'door': 'closed'" in str(stage.view()), 60, "the leader to fence it")
+        assert rejoin(stage, old, "--rewind").fields["action"] == "rewound"
+    assert not succeeded
+    assert_equal_replica(stage, old)
+
+
+def test_dry_run_prints_the_statements_of_the_real_run_and_changes_nothing(stage):
+    _, server = roles(stage)
+    write_errant(server, CHANGE)
+    before, files = state(server), set(stage.dba.directory.iterdir())
+    printed = rejoin(stage, server, "--rewind", "--dry-run").text
+    assert (state(server), set(stage.dba.directory.iterdir())) == (before, files)
+    assert f"'{REPLICATION_PASSWORD}'" not in printed
+    with recorded_statements() as statements:
+        rejoin(stage, server, "--rewind")
+    lines = iter(printed.splitlines())
+    # The journal has the name of the saved file.
+    assert [text for text in statements if "REPLACE" not in text and f"{text};" not in lines] == []
+    assert any(text.startswith("BINLOG") for text in statements)
+    assert_equal_replica(stage, server)
+
+
+def test_kill_after_each_statement_undoes_nothing_twice(stage):
+    _, server = roles(stage)
+    for count in itertools.count(1):
+        write_errant(server, CHANGE, f"INSERT INTO {TABLE} VALUES (-1, 0, NULL)")
+        try:
+            with recorded_statements(lambda statements, count=count: len(statements) == count):
+                rejoin(stage, server, "--rewind")
+        except Killed:
+            rejoin(stage, server, "--rewind")
+        else:
+            break
+        assert server.sql(f"SELECT * FROM {TABLE} WHERE id < 0 OR note = 'unseen'") == []
+    assert count > 10
+    assert_equal_replica(stage, server)
+
+
+def test_command_continues_if_its_session_is_killed(stage):
+    _, server = roles(stage)
+    write_errant(server, CHANGE)
+
+    def kill_session(statements):
+        if statements[-1] == "COMMIT":
+            server.sql(f"KILL {server.value(f'SELECT IS_USED_LOCK({PROVISION_LOCK!r})')}")
+
+    with recorded_statements(kill_session) as statements:
+        assert rejoin(stage, server, "--rewind").fields["action"] == "rewound"
+    assert statements.count("COMMIT") == 1
+    assert_equal_replica(stage, server)
+
+
+def test_half_rewound_server_is_no_candidate_and_continues_after_each_crash(stage):
+    source, server = roles(stage)
+    write_errant(server, CHANGE)
+    is_mysql = server.flavor is Flavor.MYSQL
+    for text in ("COMMIT", reset_statement(server)):
+        kill_after(stage, server, text, "--rewind")
+        server.kill()
+        server.start()
+    kill_after(stage, server, "gtid_purged" if is_mysql else "gtid_slave_pos", "--rewind")
+    assert executed_gtids(server) == executed_gtids(source)  # only the journal tells that the work is unfinished
+    wait_until(lambda: "is being changed by" in str(stage.view()), 60, "a poll", found=lambda: str(stage.view()))
+    for command in (stage.promote, stage.try_rejoin):
+        with pytest.raises(CommandRefused, match="is being changed by"):
+            command(server)
+    done = rejoin(stage, server, "--rewind")
+    assert done.fields["action"] == "rewound"
+    assert Path(done.fields["saved_to"]).is_file()
+    assert_equal_replica(stage, server)
+
+
+def test_transactions_in_several_files_and_of_several_packets_are_rewound(stage):
+    _, server = roles(stage)
+    big = f"INSERT INTO {TABLE} VALUES (-1, 0, REPEAT('x', 17000000))"
+    write_errant(server, CHANGE, "FLUSH LOCAL BINARY LOGS", big, "FLUSH LOCAL BINARY LOGS", CHANGE)
+    assert rejoin(stage, server, "--rewind").fields["transactions"] == 3
+    assert_equal_replica(stage, server)
+
+
+def test_server_that_has_lost_its_own_transactions_applies_them(stage):
+    old = lose_last_write(stage)
+    server_id = old.value("SELECT @@server_id")
+    kill_after(stage, old, " server_id = ", "--rewind")
+    old.kill()
+    old.start()
+    rejoin(stage, old, "--rewind")
+    assert_equal_replica(stage, old)
+    if old.flavor is Flavor.MARIADB:  # it cannot keep another
+        assert old.value("SELECT @@server_id") == server_id
+        replicas = stage.cluster.running[0].request("GET", "/v1/replicas?all=true")[1]
+        assert {replica["server_id"] for replica in replicas} <= {server.server_id for server in stage.servers}
+
+
+def test_account_is_given_if_the_nodes_do_not_know_a_password(stage):
+    source, server = roles(stage)
+    (stage.dba.directory / "password").write_text(REPLICATION_PASSWORD)
+    account = ("--user", REPLICATION_USER, "--password-file", "password", "--node", f"127.0.0.1:{stage.replicas.port}")
+    replicate(server, Upstream(source.port))  # as before Kingbus was set up
+    source.sql(CHANGE)
+    wait_caught_up(source, server)
+    assert rejoin(stage, server, "--rewind", *account).fields["action"] == "rejoined"
+    assert channel(server)["Port"] == stage.replicas.port
+    write_errant(server, CHANGE)
+    assert rejoin(stage, server, "--rewind", *account).fields["action"] == "rewound"
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.parametrize("option", ["--rewind", "--rebuild"])
+def test_source_is_refused_under_any_address(stage, option):
+    source, _ = roles(stage)
+    before = state(source)
+    for name in (stage.name(source), f"localhost:{source.port}"):
+        assert "is the source" in rejoin(stage, source, option, "--yes", name=name, code=1).text
+    assert state(source) == before
+
+
+def test_server_with_a_reader_of_its_binlog_is_refused(stage):
+    _, server = roles(stage)
+    write_errant(server, CHANGE)
+    before = state(server)
+    command = file_command(server.binary_logs()[-1], 4, flags=0, server_id=77)
+    statements = ["SET @master_binlog_checksum = 'CRC32', @mariadb_slave_capability = 4"]
+    with dumping(server.port, command, statements, user="root", password="") as reader:
+        read_packet(reader)
+        assert "has readers of its binlog (root)" in rejoin(stage, server, "--rewind", code=1).text
+        (dump,) = (row[0] for row in server.sql("SHOW PROCESSLIST") if row[4] == "Binlog Dump")
+        server.sql(f"KILL {dump}")
+    assert state(server) == before
+    rejoin(stage, server, "--rewind")
