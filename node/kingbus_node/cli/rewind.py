@@ -97,9 +97,8 @@ def run(client: AdminClient, request: Request, form: Format) -> None:
         output.print_result({"server": str(server), **asdict(result), **fields}, form, "")
     if refusal is not None:
         advice = f"Run `kingbus source rejoin {server} --rebuild`, which replaces its data"
-        failure = click.ClickException(output.printable(f"cannot rewind {server}: {refusal}. {advice}"))
-        failure.exit_code = EXIT_CANNOT_REWIND
-        raise failure from refusal
+        click.ClickException(output.printable(f"cannot rewind {server}: {refusal}. {advice}")).show()
+        raise click.exceptions.Exit(EXIT_CANNOT_REWIND)
     if form == "table" and not request.dry_run:
         click.echo(output.printable(_summary(server, result)))
 
