@@ -100,8 +100,8 @@ def read_changes(table: MappedTable, event: bytes, flavor: Flavor) -> Iterator[R
     hides = not flags & (_NO_FOREIGN_KEY_CHECKS | _CASCADES_LOGGED * (flavor is Flavor.MYSQL))
     for number, row in enumerate(read_rows(table.map, Reader([event]), MAX_EVENT)):
         if number == 0:  # all rows of an event have the same columns
-            logged = ({cell.column for cell in cells} for cells in row if cells is not None)
-            table = replace(table, absent=frozenset(range(len(table.map.columns))) - set.intersection(*logged))
+            first, *others = ({cell.column for cell in cells} for cells in row if cells is not None)
+            table = replace(table, absent=frozenset(range(len(table.map.columns))) - first.intersection(*others))
         yield RowChange(table, _image(table, row.before), _image(table, row.after), hides)
 
 

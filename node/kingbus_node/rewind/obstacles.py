@@ -23,10 +23,13 @@ class Obstacle(StrEnum):
     TABLE_TYPE = auto()  # a system-versioned table or a sequence
     NO_KEY = auto()
     CASCADE = auto()
+    GENERATED_COLUMN = auto()  # its former value depended on a session's time zone
     TABLE_CHANGED = auto()
     ROW_CHANGED = auto()
     # In the server
     SETTINGS = auto()  # another value of a setting would allow the rewind
+    PURGED = auto()  # the cluster has purged transactions that the server lacks
+    SKIPPED = auto()  # it may have skipped transactions that have its own server_id
     BINLOG_FILTER = auto()
     NOT_APPLIED = auto()  # the server rejected the inverse, or did not arrive at the former rows
 

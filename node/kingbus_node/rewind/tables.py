@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, Self
 from kingbus_node.binlog.invert import MappedTable, RowChange
 from kingbus_node.binlog.table_map import Column, ColumnType
 from kingbus_node.binlog.table_names import TableName
-from kingbus_node.failover.server.channel import quote
+from kingbus_node.failover.server.channel import quote, quote_name
 from kingbus_node.provision.session import Session
 from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.transactions import Transaction
@@ -80,7 +80,8 @@ class Table:
     index: str  # the name of that key
     key: Sequence[Field]
     cascades: Sequence[Cascade]
-    has_triggers: bool
+    has_triggers: bool  # that the applier could run: MySQL's never does
+    depends_on_time_zone: bool  # MariaDB computes a stored column from a TIMESTAMP, and does not log its old value
 
     @classmethod
     def read(cls, session: Session, maps: Mapping[MappedTable, Transaction]) -> Self:
@@ -114,6 +115,7 @@ class Table:
             [fields[column] for column in index.columns],
             _read_cascades(session, database, table, [column.name.lower() for column in columns]),
             session.is_mariadb and bool(session.value(f"SELECT 1 FROM information_schema.TRIGGERS WHERE {triggers}")),
+            _depends_on_time_zone(columns),
         )
 
 
@@ -133,7 +135,7 @@ class _Column(NamedTuple):
     type: str
     unsigned: bool
     is_virtual: bool
-    may_be_absent: bool  # from a full image: a generated column of MariaDB, whose applier computes it
+    formula: str  # of a generated column, on MariaDB only: its full images may lack the value
     charset: str
     octets: int
 
@@ -143,15 +145,23 @@ def _read_columns(session: Session, where: str) -> list[_Column]:
         session.connection.run(["SET SESSION show_gipk_in_create_table_and_information_schema = ON"])
     rows = session.connection.query(
         "SELECT COLUMN_NAME, CAST(DATA_TYPE AS CHAR), COLUMN_TYPE LIKE '% unsigned%', "
-        f"EXTRA LIKE '%VIRTUAL GENERATED%', {'IS_GENERATED' if session.is_mariadb else 'NULL'}, CHARACTER_SET_NAME, "
-        f"CHARACTER_OCTET_LENGTH FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
+        f"EXTRA LIKE '%VIRTUAL GENERATED%', {'GENERATION_EXPRESSION' if session.is_mariadb else 'NULL'}, "
+        "CHARACTER_SET_NAME, CHARACTER_OCTET_LENGTH "
+        f"FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
     )
     return [
-        _Column(
-            str(name), str(kind), sign == "1", virtual == "1", made == "ALWAYS", charset or "binary", int(size or 0)
-        )
-        for name, kind, sign, virtual, made, charset, size in rows
+        _Column(str(name), str(kind), sign == "1", virtual == "1", formula or "", charset or "binary", int(size or 0))
+        for name, kind, sign, virtual, formula, charset, size in rows
     ]
+
+
+def _depends_on_time_zone(columns: Sequence[_Column]) -> bool:
+    """Return whether a stored column is computed from a TIMESTAMP, directly or through other generated columns."""
+    local = [column for column in columns if column.type == "timestamp"]
+    for source in local:  # the list grows
+        name = quote_name(source.name).lower()
+        local += [column for column in columns if name in column.formula.lower() and column not in local]
+    return any(column.formula and not column.is_virtual for column in local)
 
 
 def _check_columns(mapped: MappedTable, columns: Sequence[_Column], hidden: int, transaction: Transaction) -> None:
@@ -159,7 +169,7 @@ def _check_columns(mapped: MappedTable, columns: Sequence[_Column], hidden: int,
     name = mapped.map.name
     if len(mapped.map.columns) != len(columns) + hidden or not all(map(_is_same, mapped.map.columns, columns)):
         raise transaction.cannot_undo(Obstacle.TABLE_CHANGED, f"changed {name}, which has other columns now")
-    if any(position in mapped.absent and not column.may_be_absent for position, column in enumerate(columns)):
+    if any(position in mapped.absent and not column.formula for position, column in enumerate(columns)):
         raise transaction.cannot_undo(Obstacle.ROW_IMAGE, f"changed {name} while binlog_row_image was not FULL")
 
 

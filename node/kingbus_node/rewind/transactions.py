@@ -39,7 +39,7 @@ _COMMENTS: Final = frozenset((_E.ROWS_QUERY, _E.ANNOTATE_ROWS, _E.IGNORABLE))
 _STATEMENT_CONTEXT: Final = frozenset((_E.INTVAR, _E.RAND, _E.USER_VAR, _E.BEGIN_LOAD_QUERY, _E.APPEND_BLOCK))
 _OLD_TEMPORAL: Final = (ColumnType.TIME, ColumnType.DATETIME, ColumnType.TIMESTAMP)  # a map omits their fractions
 _VERBS: Final = {ChangeKind.INSERT: "inserted", ChangeKind.UPDATE: "updated", ChangeKind.DELETE: "deleted"}
-_KEYWORDS: Final = re.compile(r"\s*((?:CREATE|ALTER|DROP|SET|XA)\s+[A-Z]+|[A-Z]+)\b", re.IGNORECASE)
+_KEYWORDS: Final = re.compile(r"\s*(XA [A-Z]+|[A-Z]+(?:\s+(?:TABLE|DATABASE|INDEX|USER|PASSWORD))?)\b", re.IGNORECASE)
 
 
 @dataclass(slots=True)

@@ -8,7 +8,7 @@ committed, so no setting and no fault of the applier can lead to a wrong result 
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Self
@@ -28,6 +28,7 @@ from kingbus_node.source.errors import SourceError
 
 _EVENT_BYTES: Final = 256 << 10
 _PACKET_OVERHEAD: Final = 64  # bytes for a packet's header, and for the command
+_CLOSING: Final = "SET SESSION autocommit = 1, foreign_key_checks = 1, timestamp = DEFAULT"  # events set these
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +36,7 @@ class Undo:
     """The checked plan for undoing some transactions on one server."""
 
     rows: int  # the number of row changes
-    _format_statement: str
+    _opening: Sequence[str]  # prepares the session for row events
     _statements: Sequence[str]
     _tables: Sequence[ChangedRows]
 
@@ -50,14 +51,17 @@ class Undo:
                 raise transaction.refusal
         changes = [change for transaction in transactions for change in transaction.changes]
         if not changes:
-            return cls(0, "", (), ())
+            return cls(0, (), (), ())
         tables = _changed_rows(session, transactions)
-        variables = session.variables()
-        _check_settings(session, variables, tables)
+        _check_settings(session, tables)
         description = fix_format_description(transactions[-1].format_description, zero_create_timestamp=True)
         checksum = FormatDescription.parse(description).checksum is ChecksumAlgorithm.CRC32
         events = inverse_events(changes, session.flavor, checksum=checksum, size=_EVENT_BYTES)
-        undo = cls(len(changes), _binlog_statement(description), list(map(_binlog_statement, events)), tables)
+        opening = [_binlog_statement(description)]
+        if not session.is_mariadb:  # the description leaves gtid_next waiting for a GTID event
+            opening.append("SET SESSION gtid_next = AUTOMATIC, rbr_exec_mode = STRICT")
+        session.connection.run(opening)  # fails if the account may not run BINLOG statements
+        undo = cls(len(changes), opening, list(map(_binlog_statement, events)), tables)
         undo._check_size(session)
         undo._check_rows(session, lock=False)
         return undo
@@ -69,25 +73,19 @@ class Undo:
         the server has committed.
         """
         try:
-            session.run(*self._opening(session))
-            self._check_rows(session, lock=True)
+            # Without autocommit, no statement commits even if the applier has rolled back and hidden its error.
+            session.run(*self._opening, "SET SESSION autocommit = 0", "START TRANSACTION")
+            if not session.dry_run:
+                self._check_rows(session, lock=True)
             self._run_inverse(session)
-            self._check_result(session)
+            if not session.dry_run:
+                self._check_result(session)
             session.run(*journal, "COMMIT")
         except BaseException:
             with suppress(SourceError):  # a server that loses the connection rolls back by itself
                 session.run("ROLLBACK", _CLOSING)
             raise
         session.run(_CLOSING)
-
-    def _opening(self, session: Session) -> Iterator[str]:
-        if self._statements:
-            yield self._format_statement
-            if not session.is_mariadb:  # the description leaves gtid_next waiting for a GTID event
-                yield "SET SESSION gtid_next = AUTOMATIC, rbr_exec_mode = STRICT"
-        # If the applier rolls back and hides the error (slave_skip_errors), later statements must not commit either.
-        yield "SET SESSION autocommit = 0"
-        yield "START TRANSACTION"
 
     def _check_size(self, session: Session) -> None:
         needed = max(map(len, self._statements)) + _PACKET_OVERHEAD
@@ -99,13 +97,10 @@ class Undo:
             )
 
     def _check_rows(self, session: Session, *, lock: bool) -> None:
-        if lock and session.dry_run:
-            return
         for rows in self._tables:
             if rows.fetch(session, lock=lock) != rows.after:
                 raise CannotRewindError(
-                    f"rows of {rows.table.name} on {session.address} are not what its binlog says, so they were changed "
-                    "outside the binlog",
+                    f"rows of {rows.table.name} on {session.address} were changed outside the binlog",
                     Obstacle.ROW_CHANGED,
                 )
 
@@ -121,16 +116,13 @@ class Undo:
             session.observer.progress("Undone", done, len(self._statements), "events")
 
     def _check_result(self, session: Session) -> None:
-        for rows in () if session.dry_run else self._tables:
+        for rows in self._tables:
             if rows.fetch(session, lock=True) != rows.before:
                 raise CannotRewindError(
-                    f"{session.address} did not arrive at the former rows of {rows.table.name}, and has undone nothing. A "
-                    "replication filter may exclude that table",
+                    f"{session.address} did not arrive at the former rows of {rows.table.name}, so nothing was undone. "
+                    "The cause may be a generated column, a type conversion or a skipped error",
                     Obstacle.NOT_APPLIED,
                 )
-
-
-_CLOSING: Final = "SET SESSION autocommit = 1, foreign_key_checks = 1, timestamp = DEFAULT"
 
 
 def _binlog_statement(events: bytes) -> str:
@@ -147,7 +139,7 @@ def _changed_rows(session: Session, transactions: Sequence[Transaction]) -> list
     for transaction in transactions:
         for change in transaction.changes:
             rows = tables[change.table.map.name]
-            _check_cascades(rows.table, change, transaction)
+            _check_change(rows.table, change, transaction)
             if not rows.add(change):
                 raise transaction.cannot_undo(
                     Obstacle.ROW_CHANGED, f"changed a row of {rows.table.name} that had been changed outside the binlog"
@@ -156,7 +148,13 @@ def _changed_rows(session: Session, transactions: Sequence[Transaction]) -> list
     return list(tables.values())
 
 
-def _check_cascades(table: Table, change: RowChange, transaction: Transaction) -> None:
+def _check_change(table: Table, change: RowChange, transaction: Transaction) -> None:
+    """Refuse a change that has overwritten more than its images show."""
+    if table.depends_on_time_zone and change.before is not None:
+        raise transaction.cannot_undo(
+            Obstacle.GENERATED_COLUMN,
+            f"changed a row of {table.name}, in which a stored generated column depends on the writer's time zone",
+        )
     for cascade in table.cascades if change.hides_cascades else ():
         if cascade.acts_on(change):
             raise transaction.cannot_undo(
@@ -166,7 +164,7 @@ def _check_cascades(table: Table, change: RowChange, transaction: Transaction) -
             )
 
 
-def _check_settings(session: Session, variables: Mapping[str, str], tables: Sequence[ChangedRows]) -> None:
+def _check_settings(session: Session, tables: Sequence[ChangedRows]) -> None:
     """Refuse the settings whose effects reach beyond the rows that are compared."""
     show = "SHOW BINARY LOG STATUS" if not session.is_mariadb and session.version >= (8, 2) else "SHOW MASTER STATUS"
     if any(row["Binlog_Do_DB"] or row["Binlog_Ignore_DB"] for row in session.connection.table(show)):
@@ -174,8 +172,15 @@ def _check_settings(session: Session, variables: Mapping[str, str], tables: Sequ
             f"{session.address} has binlog-do-db or binlog-ignore-db, so its binlog may lack a part of a transaction",
             Obstacle.BINLOG_FILTER,
         )
-    if not session.is_mariadb:
+    if not session.is_mariadb:  # MySQL's BINLOG statements use none of the following
         return
+    variables = session.variables()
+    if variables.get("replicate_rewrite_db"):
+        raise CannotRewindError(
+            f"replicate_rewrite_db on {session.address} could send the rewind to another database. Restart the server "
+            "without that option",  # BINLOG statements keep its value at startup
+            Obstacle.SETTINGS,
+        )
     if variables["slave_exec_mode"] != "STRICT":
         raise CannotRewindError(
             f"slave_exec_mode on {session.address} lets an undone delete overwrite another row. Set it to STRICT",

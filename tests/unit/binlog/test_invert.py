@@ -1,0 +1,50 @@
+"""The inverse of row events. tests/integration/rewind has real servers apply it."""
+
+from __future__ import annotations
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from kingbus_node.binlog.checksum import has_valid_crc
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.invert import MappedTable, RowChange, inverse_events, read_changes
+from kingbus_node.binlog.table_map import DEFINITION_AT, TableMap
+
+DEFINITION = b"\1d\0\1t\0" + b"\2\x03\x0f" + b"\2\x14\0" + b"\2"  # d.t (INT NOT NULL, VARCHAR(20))
+TABLE = MappedTable(DEFINITION, TableMap.parse(DEFINITION, Flavor.MYSQL))
+
+IMAGES = st.builds(
+    lambda key, text: TABLE.image({0: key, 1: text}),
+    st.binary(min_size=4, max_size=4),
+    st.none() | st.binary(max_size=20),
+)
+PAIRS = st.tuples(IMAGES, IMAGES) | st.tuples(st.none(), IMAGES) | st.tuples(IMAGES, st.none())
+
+
+def split(statement):
+    size = int.from_bytes(statement[9:13], "little")
+    return statement[:size], statement[size:]
+
+
+@pytest.mark.parametrize("flavor", Flavor)
+@given(st.lists(PAIRS, max_size=12), st.integers(1, 200))
+def test_inverse_has_the_swapped_images_newest_first(flavor, pairs, size):
+    changes = [RowChange(TABLE, *pair) for pair in pairs]
+    found = []
+    for statement in inverse_events(changes, flavor, checksum=True, size=size):
+        table_map, rows = split(statement)
+        assert table_map[DEFINITION_AT:-4] == DEFINITION
+        assert has_valid_crc(rows)
+        inverses = list(read_changes(TABLE, rows[:-4], flavor))
+        assert len(inverses) == 1 or sum(change.size for change in inverses) <= size
+        found += [(change.before, change.after, change.hides_cascades) for change in inverses]
+    assert found == [(after, before, False) for before, after in reversed(pairs)]
+
+
+def test_inverse_lacks_the_columns_that_the_original_lacks():
+    table = MappedTable(DEFINITION, TABLE.map, frozenset({1}))
+    deleted = RowChange(table, table.image({0: b"\7\0\0\0"}), None)
+    (statement,) = inverse_events([deleted], Flavor.MARIADB, checksum=False, size=100)
+    (inserted,) = read_changes(TABLE, split(statement)[1], Flavor.MARIADB)
+    assert inserted == RowChange(table, None, b"\0\7\0\0\0")
