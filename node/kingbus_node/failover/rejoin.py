@@ -44,6 +44,8 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     command has read `identity` and `server_id` from it. Raises CommandRejected.
     """
     state, source = topology.state, source_identity(topology.state)
+    if not topology.is_polled:
+        raise _conflict("the cluster manages no servers: set up source.failover (docs/failover.md)")
     if state.flavor is None or state.executed is None or source is None:
         raise _conflict("the cluster has read nothing from its source yet: see `kingbus source show`")
     polled, sources = topology.polls.get(endpoint, LastPoll()).current, source_identities(state)

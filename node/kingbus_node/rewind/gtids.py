@@ -100,6 +100,11 @@ class ClusterGtids:
         return None if last is None else gtid._replace(sequence=min(last, gtid.sequence))
 
 
+def is_same(one: ExecutedSet, other: ExecutedSet) -> bool:
+    """Compare GTIDs without regard to their order, which a restart of MariaDB may change."""
+    return sorted(one.to_json().split(",")) == sorted(other.to_json().split(","))
+
+
 def _in_order(gtids: Iterable[MariadbGtid]) -> MariadbState:
     return MariadbState(sorted(gtids, key=lambda gtid: gtid.sequence))
 

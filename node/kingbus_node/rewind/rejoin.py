@@ -23,7 +23,8 @@ from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.failover.protection import KEY_SKIPPED, source_identities, stored_list
 from kingbus_node.failover.server.base import old_variable
-from kingbus_node.failover.server.status import JOURNAL_SCHEMA, PROVISION_LOCK, ServerStatus
+from kingbus_node.failover.server.mariadb import MariadbServer
+from kingbus_node.failover.server.status import JOURNAL_SCHEMA, ServerStatus
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import ReplicationAccount, attach, catch_up, check_account
 from kingbus_node.provision.cluster import ClusterView
@@ -33,6 +34,7 @@ from kingbus_node.provision.server_ids import unique_server_id
 from kingbus_node.provision.session import Session
 from kingbus_node.provision.settings import change
 from kingbus_node.rewind.errant import Errant, read_errant
+from kingbus_node.rewind.gtids import is_same
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.server import Leader, Server
 from kingbus_node.rewind.undo import Undo
@@ -112,7 +114,7 @@ class Rejoin:
         with self._errant() as errant:
             if errant.problem is not None:
                 raise errant.problem
-            self._check_catch_up(kept)
+            self._check_catch_up(kept, record)
             self._check_undo()
             undo = Undo.plan(self._session, errant.transactions)
             self._save(errant)
@@ -140,7 +142,8 @@ class Rejoin:
                 return
             server.settle()
             self.result.errant_gtids = server.errant_text
-            with self._errant() if self.result.errant_gtids else contextlib.nullcontext() as errant:
+            is_readable = self.result.errant_gtids and not server.status.commits_waiting  # as in a dry run
+            with self._errant() if is_readable else contextlib.nullcontext() as errant:
                 if errant and errant.problem and errant.problem.obstacle is Obstacle.NOT_IN_BINLOG:
                     self._observer.note(f"Not all of them can be saved: {errant.problem}.")
                 confirm()
@@ -174,7 +177,7 @@ class Rejoin:
             executed = executed_from_json(status.flavor, record.executed)
             kept = replace(status, executed=executed, applied=MariadbState.parse(record.position))
             before = executed_from_json(status.flavor, record.before)
-            if status.executed and status.executed not in (before, executed):
+            if status.executed and not any(is_same(status.executed, gtids) for gtids in (before, executed)):
                 raise CannotRewindError(
                     f"the GTIDs of {self._address} have changed since an interrupted rewind", Obstacle.NOT_LAST
                 )
@@ -319,6 +322,11 @@ class Rejoin:
     def _attach(self) -> None:
         server, session = self._server, self._session
         if self._account is not None:
+            managed = server.managed
+            if managed.upstream() is not None:  # it may have a name, or read from the source by position
+                managed.reset_replication()
+            if isinstance(managed, MariadbServer):
+                session.run(managed.position_statement())
             attach(session, self._cluster, self._account)
             return
         self._observer.step(f"Let the leader point {self._address} at the cluster")
@@ -335,7 +343,7 @@ class Rejoin:
         if session.dry_run:
             self._server.managed.unfence()
             return
-        session.value(f"SELECT RELEASE_LOCK('{PROVISION_LOCK}')")
+        session.value("SELECT RELEASE_ALL_LOCKS()")
         self._leader.rejoin(provisioning=False)
 
     def _change_server_id(self, record: Record | None) -> Record:

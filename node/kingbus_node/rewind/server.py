@@ -22,6 +22,7 @@ from kingbus_node.provision.session import Session
 from kingbus_node.rewind.gtids import ClusterGtids
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.metadata import source_identity
+from kingbus_node.store.state import KEY_CLUSTER_UUID
 
 _POLL_INTERVAL: Final = 0.05
 _READER_WAIT: Final = 2.0  # the dump of a killed command takes a moment to end
@@ -57,13 +58,14 @@ class Server:
         self.inspect()  # before the lock, which would block the promotion of a server that is refused
         if not session.dry_run:
             session.lock()
-            self.inspect()  # any promotion that this misses sees the lock
+        self.inspect()  # any promotion that this misses sees the lock
         self._check_role()
 
     @property
     def managed(self) -> ManagedServer:
         version = ".".join(map(str, self.session.version))
-        identity = ClusterIdentity(self.session.id, self._accounts)
+        uuid = str(self._cluster.state.metadata.get(KEY_CLUSTER_UUID))
+        identity = ClusterIdentity(self.session.id, self._accounts, uuid, self._cluster.reader_id)
         return SERVER_CLASSES[self.session.flavor](self.session.statements, version, identity)
 
     def inspect(self) -> None:
@@ -100,8 +102,8 @@ class Server:
 
     def _role(self) -> str:
         status, upstream = self.status, self.status.upstream
-        if not self._wait(lambda: not self._readers(), _READER_WAIT):
-            return f"has readers of its binlog ({', '.join(self._readers())}). Point them at the cluster first"
+        if status.other_readers and not self._wait(lambda: not self.managed.poll().other_readers, _READER_WAIT):
+            return status.other_readers[0]
         if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
             source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
             return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
@@ -116,9 +118,6 @@ class Server:
         if status.access_mode is AccessMode.READ_WRITE and upstream is None:
             return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
         return ""
-
-    def _readers(self) -> list[str]:
-        return sorted({reader.user for reader in self.managed.binlog_readers()} - self._accounts)
 
     def _may_be_ours(self, upstream: Upstream) -> bool:
         """Return whether a replica's source is the cluster or one of its sources, or is not known yet."""

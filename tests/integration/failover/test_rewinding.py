@@ -206,7 +206,7 @@ def test_server_with_a_reader_of_its_binlog_is_refused(stage):
     statements = ["SET @master_binlog_checksum = 'CRC32', @mariadb_slave_capability = 4"]
     with dumping(server.port, command, statements, user="root", password="") as reader:
         read_packet(reader)
-        assert "has readers of its binlog (root)" in rejoin(stage, server, "--rewind", code=1).text
+        assert "has other readers of its binlog (root)" in rejoin(stage, server, "--rewind", code=1).text
         (dump,) = (row[0] for row in server.sql("SHOW PROCESSLIST") if row[4] == "Binlog Dump")
         server.sql(f"KILL {dump}")
     assert state(server) == before

@@ -138,10 +138,14 @@ class MariadbServer(ManagedServer):
         self._control_replication(deadline(), "STOP SLAVE")  # first: a running applier would move the position
         self.execute(
             deadline(),
-            f"SET GLOBAL gtid_slave_pos = {self._last_position()}",
+            self.position_statement(),
             f"CHANGE MASTER TO {', '.join(filter(None, parts))}",
             "START SLAVE",
         )
+
+    def position_statement(self) -> str:
+        """Return the statement after which a stopped replica continues behind its last transaction."""
+        return f"SET GLOBAL gtid_slave_pos = {self._last_position()}"
 
     def _last_position(self) -> str:
         """Return the position after the server's last transaction, as SQL."""
