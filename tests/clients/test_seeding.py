@@ -1,11 +1,10 @@
-"""A new replica is seeded from a dump of the source, and then follows a node (docs/clients.md)."""
+"""A new replica is seeded by hand from a dump of the source, and then follows a node."""
 
 from __future__ import annotations
 
 import pytest
 from support.commands import run
 from support.servers.compatibility import Works
-from support.servers.documents import blocks
 
 from clients.conftest import Chains
 from kingbus_node.binlog.constants import Flavor
@@ -14,8 +13,7 @@ from kingbus_node.demo.servers.replication import replicate
 
 pytestmark = pytest.mark.thorough
 
-CONTENTS = blocks("docs/clients.md", "## Seeding a replica")[0].partition("--set-gtid-purged=ON")[2].split()[:-2]
-"""The manual's options that choose what to dump."""
+CONTENTS = ("--all-databases", "--routines", "--events", "--flush-privileges")
 
 
 def client(server: Server, program: str, *arguments: str, stdin: bytes = b"") -> bytes:

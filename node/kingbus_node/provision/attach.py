@@ -136,13 +136,12 @@ def catch_up(session: Session, cluster: ClusterView) -> None:
         return
     cluster.refresh()
     _CatchUp(session, cluster.required(cluster.executed, session.position())).run()
-    for gtids in (session.position(), *[session.binlog_state()] * session.is_mariadb):
-        if errant := cluster.lacks(gtids, session.tick):
-            raise ProvisionError(
-                f"{session.address} has the errant transactions {errant}: another client wrote to it. Keep all "
-                "clients away, and fill it again with `kingbus source rejoin --rebuild`",
-                Reason.POSITION,
-            )
+    if errant := cluster.errant_gtids(session, session.position()):
+        raise ProvisionError(
+            f"{session.address} has the errant transactions {errant}: a client has written to it. Keep all clients "
+            "away, and fill it again",
+            Reason.POSITION,
+        )
 
 
 class _CatchUp(Follower):

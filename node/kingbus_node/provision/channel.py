@@ -78,7 +78,7 @@ class Channel:
 
     def point_at(self, source: Address, user: str, password: str, options: Options) -> None:
         """Create the channel or change its source. It must be stopped, and keeps its temporary tables."""
-        account: Options = {"USER": user, "PASSWORD": self._session.secret(password)}
+        account: Options = {"USER": user, "PASSWORD": password and self._session.secret(password)}
         options = {"HOST": source.host, "PORT": source.port, **account, **options}
         position = "MASTER_USE_GTID = slave_pos" if self._session.is_mariadb else f"{self._source}_AUTO_POSITION = 1"
         change = "CHANGE REPLICATION SOURCE" if self._source == "SOURCE" else "CHANGE MASTER"
@@ -147,6 +147,12 @@ def configured_filters(session: Session, variables: Mapping[str, str]) -> list[s
     """Return the names of the filters that a new default channel would get, on MariaDB or since MySQL 8.0."""
     if session.is_mariadb:
         return [name for kind in FILTERS if variables.get(name := f"replicate_{kind.lower()}")]
+    if variables["performance_schema"] == "OFF":  # then only a channel shows them, so a dry run finds none
+        probe = Channel(session)
+        probe.point_at(session.address, NAME, "", {})
+        filters = [f"replicate_{kind.lower()}" for kind in probe.filters()]
+        session.run(f"RESET {probe.replica} ALL FOR CHANNEL '{NAME}'")
+        return filters
     select = "SELECT LOWER(FILTER_NAME) FROM performance_schema.replication_applier_{}filters WHERE FILTER_RULE <> ''"
     query = f"{select.format('global_')} UNION {select.format('')} AND CHANNEL_NAME = ''"
     return [str(name) for (name,) in session.connection.query(query)]

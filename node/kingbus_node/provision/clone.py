@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from kingbus_node.failover.server.channel import quote
+from kingbus_node.failover.server.events import list_events
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import make_read_only
 from kingbus_node.provision.errors import ProvisionError, Reason
@@ -16,7 +17,7 @@ from kingbus_node.provision.load import LOAD_LOCK, end_earlier_load
 from kingbus_node.provision.plugins import install_plugin, loaded_plugins
 from kingbus_node.provision.session import SYSTEM_SCHEMAS, Session
 from kingbus_node.source.connection import QueryError
-from kingbus_node.source.errors import Disconnected, SourceError
+from kingbus_node.source.errors import Disconnected, Refused, SourceError
 
 _PLUGIN: Final = ("clone", "mysql_clone.so")
 _OLDEST: Final = (8, 0, 24)  # the first that can persist skip_replica_start
@@ -57,6 +58,9 @@ def _obstacles(donor: Session, recipient: Session) -> Iterator[str]:
         yield f"without clone_ssl_ca, {recipient.address} would not verify the certificate of {donor.address}"
     if not donor.position():  # they are what tells a finished clone from a failed one
         yield f"{donor.address} has no GTIDs yet"
+    is_held = (theirs["super_read_only"], theirs["event_scheduler"]) == ("ON", "ON")
+    if is_held and _PLUGIN[0] not in loaded_plugins(donor) and list_events(donor.statements, "STATUS = 'ENABLED'"):
+        yield f"{donor.address} could run its scheduled events while super_read_only is lifted to install the plugin"
     if table := donor.value(
         "SELECT CONCAT_WS('.', TABLE_SCHEMA, TABLE_NAME) FROM information_schema.TABLES WHERE ENGINE NOT IN ('InnoDB', "
         f"'BLACKHOLE') AND TABLE_SCHEMA NOT IN ({', '.join(map(quote, SYSTEM_SCHEMAS))}) LIMIT 1"
@@ -81,11 +85,11 @@ def clone(donor: Session, recipient: Session, command: journal.Command) -> None:
         )
         recipient.assume({"super_read_only": "OFF"})
         is_supervised = _copy(donor, recipient)
-    except QueryError as error:
+    except (QueryError, Refused) as error:
         raise CloneFailedError(f"{recipient.address} cannot clone {donor.address}: {error}", Reason.LOAD) from error
     recipient.observer.step(f"Wait for {recipient.address} to restart")
     if recipient.dry_run:
-        recipient.assume({"super_read_only": "ON"})
+        recipient.assume({"super_read_only": "ON", "event_scheduler": "ON"})
         return
     if not is_supervised:
         recipient.observer.note(f"{recipient.address} has no supervisor such as systemd, so it shuts down. Start it.")

@@ -13,6 +13,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.provision.follow import has_reached
+from kingbus_node.provision.session import Session
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.state import KEY_SOURCE, KEY_UNLOGGED, LogState, accepted_purged
 from kingbus_node.util.addresses import Address
@@ -59,6 +60,12 @@ class ClusterView:
             wait(_POLL_INTERVAL)
             self.refresh()
         return beyond
+
+    def errant_gtids(self, session: Session, position: ExecutedSet) -> ExecutedSet:
+        """Return the transactions of a server at `position` that the log lacks. Raises SourceError."""
+        # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
+        written = session.binlog_state()
+        return self.lacks(position, session.tick) or (self.lacks(written, session.tick) if written else written)
 
     def can_continue(self, position: ExecutedSet) -> bool:
         """Return whether the nodes still have every transaction that a server at `position` lacks."""

@@ -30,14 +30,12 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> Exe
     if command := unfinished_command(donor):
         raise ProvisionError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
     gtids = read_gtids(donor.connection, donor.flavor)
-    # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
-    for written in (gtids, *[donor.binlog_state()] * donor.is_mariadb):
-        if beyond := cluster.lacks(written, recipient.tick):
-            raise ProvisionError(
-                f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to "
-                "another cluster. Use another server, or if this is the source, wait until the cluster has caught up",
-                Reason.POSITION,
-            )
+    if beyond := cluster.errant_gtids(donor, gtids):
+        raise ProvisionError(
+            f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
+            "cluster. Use another server, or if this is the source, wait until the cluster has caught up",
+            Reason.POSITION,
+        )
     if cluster.executed and not gtids:
         raise ProvisionError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
     if not cluster.can_continue(gtids):

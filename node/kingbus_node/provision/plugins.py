@@ -23,16 +23,21 @@ def install_plugin(session: Session, name: str, library: str) -> None:
     run_while_read_only(session, unregister, f"INSTALL PLUGIN {name} SONAME {quote(library)}")
 
 
-def settle_semi_sync(session: Session, *, is_needed: bool) -> None:
-    """Make the semi-sync plugin that a server has loaded and the one that its copied mysql.plugin names the same.
-    With `is_needed`, install one if it has neither.
+def semi_sync_plugin(session: Session) -> str | None:
+    """Return the name under which the server has loaded the source's side of semi-sync, if it has."""
+    return next(iter(loaded_plugins(session).intersection(_SEMI_SYNC)), None)
+
+
+def settle_semi_sync(session: Session, loaded: str | None, *, is_needed: bool) -> None:
+    """Make a copied mysql.plugin name the semi-sync plugin that the server has `loaded`. If it has none, load the one
+    that is named there, or that `is_needed`.
     """
     if session.is_mariadb or session.version < (8, 0, 26):
         return
     names = ", ".join(map(quote, _SEMI_SYNC))
     forget = f"DELETE FROM mysql.plugin WHERE name IN ({names})"
-    if name := next(iter(loaded_plugins(session).intersection(_SEMI_SYNC)), None):
-        session.run(forget, f"INSERT INTO mysql.plugin VALUES ({quote(name)}, {quote(_SEMI_SYNC[name])})")
+    if loaded is not None:
+        session.run(forget, f"INSERT INTO mysql.plugin VALUES ({quote(loaded)}, {quote(_SEMI_SYNC[loaded])})")
     elif is_needed or session.value(f"SELECT 1 FROM mysql.plugin WHERE name IN ({names})"):
         session.run(forget)
         install_plugin(session, *next(iter(_SEMI_SYNC.items())))

@@ -25,9 +25,10 @@ from kingbus_node.provision.donor import StreamedDump
 from kingbus_node.provision.dump_source import inexact_column_warnings
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import FillJournal, Phase, SqlDump, change_back, change_settings, replace_data
+from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import end_earlier_load, find_client
-from kingbus_node.provision.plugins import settle_semi_sync
+from kingbus_node.provision.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.provision.replica_plan import Method, Origin, ReplicaPlan, plan_replica
 from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
 from kingbus_node.provision.settings import change, exact_settings, loading_settings, run_while_read_only
@@ -130,8 +131,12 @@ class NewReplica:
                 raise
             donor.reconnect(donor.login)  # it may have been idle for too long
             return replace(plan, dump=StreamedDump(donor), why_not_clone=str(error))
-        if not session.dry_run and not session.position():
-            raise ProvisionError(f"{session.address} has restarted without the copy. See its error log", Reason.LOAD)
+        if not session.dry_run and not has_reached(session.position(), plan.position):
+            raise ProvisionError(
+                f"{session.address} has restarted without the data of {donor.address}. See its error log, and check "
+                "that the address means the same server on its host",
+                Reason.LOAD,
+            )
         record.phase, record.settings = Phase.LOADED, {}
         return plan
 
@@ -152,7 +157,7 @@ class NewReplica:
                     self._observer.note(f"A clone is not possible: {plan.why_not_clone.rstrip('.')}.")
                 self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
                 replace_data(session, find_client(session), dump.sql, dump.gtids, record)
-            self._settle()
+            self._settle(plan)
             record.phase = Phase.REPLAYING
         except BaseException:
             with contextlib.suppress(SourceError):  # the next run will do it
@@ -168,13 +173,16 @@ class NewReplica:
         originals, record.settings = record.settings, {}
         change_back(self._session, originals, record.statement())
 
-    def _settle(self) -> None:
+    def _settle(self, plan: ReplicaPlan) -> None:
         """Remove from the copy what made it its donor, and put its accounts and its plugin into effect."""
         session = self._session
         self._observer.step("Activate the copied accounts, and disable the scheduled events as on any replica")
         remove_channels(session)
         session.activate_accounts()
-        settle_semi_sync(session, is_needed=self._cluster.has_failover)
+        # A dry run has no copy to look at, so it goes by the donor.
+        copied = semi_sync_plugin(plan.donor) if session.dry_run and plan.donor else None
+        loaded = copied if copied and plan.clones else semi_sync_plugin(session)
+        settle_semi_sync(session, loaded, is_needed=self._cluster.has_failover or copied is not None)
         # A promotion enables the events that have this status.
         status = f"DISABLE ON {'REPLICA' if not session.is_mariadb and session.version >= (8, 2) else 'SLAVE'}"
         if session.dry_run:

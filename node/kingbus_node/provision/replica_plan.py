@@ -72,7 +72,7 @@ def plan_replica(
     """Return the plan. `stack` closes its donor. Raises ProvisionError, SourceError and StoreError."""
     variables, record = session.variables(), _read_record(session, command)
     is_new = record is None and command is Command.ADD
-    _check_server(session, variables, cluster, is_new=is_new)
+    _check_server(session, variables, cluster, command, is_new=is_new)
     if record is not None and _can_continue(session, cluster, origin, record):
         return ReplicaPlan(record, session.position())
 
@@ -110,7 +110,9 @@ def _read_record(session: Session, command: Command) -> FillJournal | None:
     return record
 
 
-def _check_server(session: Session, variables: dict[str, str], cluster: ClusterView, *, is_new: bool) -> None:
+def _check_server(
+    session: Session, variables: dict[str, str], cluster: ClusterView, command: Command, *, is_new: bool
+) -> None:
     """Refuse a server that must not be filled, or could not replicate. Only one that `is_new` must be empty."""
     name = session.address
     if session.flavor is not cluster.flavor:
@@ -118,7 +120,9 @@ def _check_server(session: Session, variables: dict[str, str], cluster: ClusterV
     if not session.is_mariadb and session.version < (8,):
         raise ProvisionError(f"{name} is older than MySQL 8.0. Use a newer server", Reason.SETTINGS)
     refuse_source(session, variables, cluster)
-    allowed = Use.FENCED if is_new else Use.FENCED | Use.REPLICA | Use.SOURCE
+    allowed = Use.FENCED if is_new else Use.FENCED | Use.REPLICA  # a candidate starts fenced
+    if command is Command.REBUILD:
+        allowed |= Use.SOURCE  # a former source may not have noticed that its readers are gone
     refuse_if_in_use(session, variables, [cluster.source], allowed)
     if is_new:
         if not session.is_empty():
@@ -144,7 +148,7 @@ def _can_continue(session: Session, cluster: ClusterView, origin: Origin, record
         record.phase is not Phase.LOADING
         and (not wanted or record.backup in ("", wanted))
         and cluster.can_continue(session.position())
-        and not cluster.lacks(session.position(), session.tick)
+        and not cluster.errant_gtids(session, session.position())
     )
 
 

@@ -13,6 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from kingbus_node.archive.backups import is_backup_id
 from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.provision import channel, journal
@@ -62,7 +63,7 @@ class RestoreInto:
             self._verify(plan)
             notes = [*restore_events(self._restore, self._session, record, self._session.tick), *self._notes(plan)]
             if record.backup:
-                notes += inexact_column_warnings(self._session.connection)
+                notes += inexact_column_warnings(self._session.connection, foreign=not is_backup_id(record.backup))
             record_skipped(self._session, plan.skipped)
             self._change_back(record, finished=True)
         except BaseException:

@@ -3,21 +3,27 @@
 from __future__ import annotations
 
 import os
+import re
 from unittest import mock
 
 import pytest
 from support.servers.adding_replicas import RELEASES, STOCK_MYSQL, Shop, address, reason_of, supervised
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels
+from support.servers.workload import Workload
 
-from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
+from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.provision import clone
 from kingbus_node.provision.errors import Reason
+from kingbus_node.provision.session import Session
 
 SEMI_SYNC = "SELECT plugin_status FROM information_schema.plugins WHERE plugin_name = 'rpl_semi_sync_source'"
 MYSQL = [pytest.param(name, marks=[pytest.mark.long] * (name != "mysql-8.4")) for name in RELEASES if "mysql" in name]
 ALL = [*MYSQL, "mariadb-10.11", pytest.param("mariadb-11.8", marks=pytest.mark.long)]
+EVENT_SQL = re.compile("ALTER DEFINER|SET SESSION character_set_client|SET NAMES")
+"""The statements for each event of the copy, which a dry run cannot know."""
 
 
 @pytest.fixture(scope="module")
@@ -26,6 +32,10 @@ def shop(request: pytest.FixtureRequest, module_pool: Pool) -> Shop:
     if shop.is_mysql:
         shop.source.sql("SET sql_log_bin = 0", "INSTALL PLUGIN rpl_semi_sync_source SONAME 'semisync_source.so'")
     return shop
+
+
+def state(server: Server):
+    return server.sql("SHOW GLOBAL VARIABLES"), server.sql("SHOW DATABASES"), server.sql("SELECT * FROM mysql.plugin")
 
 
 def stock_server(shop: Shop, pool: Pool) -> Server:
@@ -70,3 +80,66 @@ def test_clone_of_the_source_and_then_of_that_replica(shop: Shop, pool: Pool) ->
         persisted = {name for name, _ in server.sql("SELECT * FROM performance_schema.persisted_variables")}
         assert persisted.isdisjoint({"report_user", "skip_replica_start"})
     assert len({server.value("SELECT @@server_id") for server in (shop.source, first, second)}) == 3
+
+
+@pytest.mark.parametrize("shop", ALL, indirect=True)
+def test_refusals_and_a_dry_run_change_nothing_and_the_real_run_has_that_sql(shop: Shop, pool: Pool) -> None:
+    server, source = stock_server(shop, pool), shop.source
+
+    def refusal(*options: str, at: Server = server) -> Reason:
+        before = state(at)
+        reason = reason_of(shop.try_add(at, *options))
+        assert state(at) == before
+        return reason
+
+    assert refusal(*shop.dumping(), at=source) is Reason.IN_USE
+    assert refusal(*shop.dumping(server)) in (Reason.IN_USE, Reason.OTHER)  # itself, on MySQL without GTIDs
+    assert refusal("--backup", "20261215T020000.118Z-5f0c3a") is Reason.BACKUP
+    wrong = pool.directory / "wrong.password"
+    wrong.write_text("guess")
+    assert refusal(*shop.dumping(), "--password-file", str(wrong)) is Reason.PRIVILEGES
+    server.sql("CREATE TABLE test.t (id INT)")
+    assert refusal(*shop.dumping()) is Reason.NOT_EMPTY
+    server.sql("DROP TABLE test.t")
+    set_filter = (
+        "CHANGE REPLICATION FILTER REPLICATE_DO_DB = ({})" if shop.is_mysql else "SET GLOBAL replicate_do_db='{}'"
+    )
+    server.sql(set_filter.format("shop"))
+    assert refusal(*shop.dumping()) is Reason.SETTINGS
+    server.sql(set_filter.format(""))
+    if not shop.is_mysql:
+        assert refusal("--from", address(source), "--method", "clone") is Reason.SETTINGS
+        for taken, reason in ((source.server_id, Reason.IN_USE), (900_101, Reason.SETTINGS)):
+            server.sql(f"SET GLOBAL server_id = {taken}")
+            assert refusal(*shop.dumping()) is reason
+        server.sql("SET GLOBAL server_id = 70")
+
+    before, donor_before = state(server), state(source)
+    choice = shop.add(server, "--from", address(source), "--dry-run").stdout
+    assert ("CLONE INSTANCE" in choice) == shop.is_mysql
+    printed = shop.add(server, *shop.dumping(), "--dry-run").stdout
+    assert (state(server), state(source)) == (before, donor_before)
+    assert f"'{REPLICATION_PASSWORD}'" not in printed
+    with mock.patch.object(Session, "run", autospec=True, side_effect=Session.run) as run:
+        shop.add(server, *shop.dumping())
+    executed = [f"{sql};" for call in run.call_args_list for sql in call.args[1:] if not EVENT_SQL.match(sql)]
+    printed = printed.replace("<password>", REPLICATION_PASSWORD).replace("<GTIDs of the dump>", executed_gtids(source))
+    assert [line for line in printed.splitlines() if not line.startswith("--")][1:] == executed
+
+
+@pytest.mark.parametrize("release", [pytest.param("mysql-8.4", marks=pytest.mark.long), "mariadb-10.11"])
+def test_newest_backup_that_the_cluster_can_continue_is_loaded(release: str, pool: Pool) -> None:
+    shop = Shop(pool, release)
+    server, source = stock_server(shop, pool), shop.source
+    shop.archive()
+    old = shop.back_up()
+    source.sql("CALL shop.buy()", "FLUSH BINARY LOGS", "CALL shop.buy()")
+    shop.archive()
+    new = shop.back_up()
+    source.sql("CALL shop.buy()")
+    assert old in shop.add(server, "--backup", old, "--config", str(shop.config), "--dry-run").stdout
+    shop.node.command("POST", "/v1/binlogs/purge", {"to": source.binary_logs()[-1]})
+    assert reason_of(shop.try_add(server, "--backup", old)) is Reason.BACKUP
+    with Workload(source).create().in_background():
+        assert new in shop.add(server).stderr
+    shop.assert_replica(server)

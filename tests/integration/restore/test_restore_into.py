@@ -149,7 +149,6 @@ def test_empty_server_is_restored_to_just_before_the_mistake(accident: Accident)
 
     done = accident.cli(server, "--before-gtid", accident.drop)
     assert accident.gtids_before in done.stdout.splitlines()[-1]
-    assert "shop.orders.weight" in done.stdout + done.stderr  # a column that the dump has rounded
     assert contents(server) == accident.before
     assert caught_up(server, accident.gtids_before)
     assert (settings(server), channels(server)) == (before | {"event_scheduler": "OFF"}, [])
@@ -228,7 +227,8 @@ def test_dump_file_is_loaded_only_if_it_is_whole(accident: Accident, tmp_path) -
         file.write_bytes(cut)
         assert reason(accident.restore, server, backup=str(file)) is Reason.BACKUP
     file.write_bytes(gzip.compress(whole, 1))
-    accident.restore(server, backup=str(file))
+    notes = accident.restore(server, backup=str(file))
+    assert "shop.orders.weight" in "".join(notes)  # a column that such a dump may have rounded
     assert contents(server) == accident.after
 
 

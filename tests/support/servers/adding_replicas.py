@@ -6,23 +6,31 @@ import contextlib
 import os
 import threading
 from collections.abc import Iterator
+from functools import partial
 from unittest import mock
 
 from click.testing import CliRunner, Result
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import executed_from_json
 from kingbus_node.cli import main
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.follow import has_reached
 from support.commands import KINGBUS
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import ArchivedSource
 
 RELEASES = ["mysql-8.4", "mariadb-10.11", "mysql-8.0", "mysql-9.7", "mariadb-11.8"]
-STOCK_MYSQL: Options = {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF", "server-id": 1}
+STOCK_MYSQL: Options = {
+    "performance-schema": "ON",
+    "gtid-mode": "OFF",
+    "enforce-gtid-consistency": "OFF",
+    "server-id": 1,
+}
 
 
 def address(server: Server) -> str:
@@ -98,7 +106,9 @@ class Shop(ArchivedSource):
 
     def try_add(self, server: Server, *options: str) -> Result:
         """Run the command in this process, so that a failure has its reason."""
-        wait_until(lambda: self.node.executed_gtids(), 90, "the node to have binlogs")
+        parse = partial(executed_from_json, self.source.flavor)
+        goal = parse(executed_gtids(self.source))
+        wait_until(lambda: has_reached(parse(self.node.executed_gtids()), goal), 90, "the node to catch up")
         with mock.patch.dict(os.environ, PATH=self.environment["PATH"]):
             return CliRunner().invoke(main, self.arguments(server, *options), standalone_mode=False)
 

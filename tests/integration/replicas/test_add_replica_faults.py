@@ -1,0 +1,166 @@
+"""``kingbus replicas add`` with interruptions, errors, bad donors and a cluster that loses a node."""
+
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+import subprocess
+from contextlib import closing, suppress
+from unittest import mock
+
+import pytest
+from support.servers.adding_replicas import Shop, address, reason_of, supervised
+from support.servers.fixtures import Pool
+from support.servers.restoring_into import channels
+
+from kingbus_node.demo.ports import ReservedPort
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.provision import attach, cluster, replica
+from kingbus_node.provision.errors import Reason
+from kingbus_node.provision.session import Session
+
+BOTH = ["mariadb-10.11", pytest.param("mysql-8.4", marks=pytest.mark.long)]
+
+
+class Killed(BaseException):
+    pass
+
+
+@pytest.fixture(scope="module")
+def shop(request: pytest.FixtureRequest, module_pool: Pool) -> Shop:
+    return Shop(module_pool, request.param)
+
+
+def add_with_kills(shop: Shop, server: Server, *options: str) -> int:
+    """Let each run send one more batch of statements than the last before it is killed. Return the number of kills."""
+    real_run = Session.run
+    for allowed in itertools.count():
+        left = iter(range(allowed))
+
+        def run(session: Session, *statements: str, left=left, **limits: float) -> None:
+            if statements and next(left, None) is None:
+                raise Killed
+            real_run(session, *statements, **limits)
+
+        with suppress(Killed), mock.patch.object(Session, "run", run):
+            shop.add(server, *options)
+            break
+    return allowed
+
+
+@pytest.mark.parametrize("shop", BOTH, indirect=True)
+def test_run_continues_after_a_kill_between_any_statements(shop: Shop, pool: Pool) -> None:
+    server = pool.server(shop.release, {"server-id": 70, "max-allowed-packet": "16M"})
+    assert add_with_kills(shop, server, *shop.dumping()) > 5
+    shop.assert_replica(server)
+    assert server.value("SELECT @@GLOBAL.max_allowed_packet") == 16 << 20
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shop", ["mysql-8.4"], indirect=True)
+def test_clone_continues_after_a_kill_between_any_statements(shop: Shop, pool: Pool) -> None:
+    with mock.patch.dict(os.environ, MYSQLD_PARENT_PID=str(os.getpid())):
+        server = pool.server(shop.release, {"server-id": 76})
+    with supervised(server):
+        assert add_with_kills(shop, server, "--from", address(shop.source), "--method", "clone") > 5
+    shop.assert_replica(server)
+
+
+@pytest.mark.parametrize("shop", BOTH, indirect=True)
+def test_killed_load_is_repeated_and_no_other_command_takes_it_over(shop: Shop, pool: Pool) -> None:
+    server = pool.server(shop.release, {"server-id": 71})
+    with closing(server.connect()) as blocker, blocker.cursor() as cursor:
+        cursor.execute("BEGIN")
+        cursor.execute("SELECT * FROM mysql.time_zone")  # the dump waits to replace this table
+        with subprocess.Popen(shop.add_command(server, *shop.dumping()), env=shop.environment) as command:
+            waits = "SELECT COUNT(*) FROM information_schema.processlist WHERE state LIKE '%metadata lock'"
+            wait_until(lambda: server.value(waits), 120, "the load to wait")
+            command.kill()
+    shop.archive()
+    assert "replicas add" in shop.cli(server, check=False).stderr
+    shop.add(server, *shop.dumping())
+    shop.assert_replica(server)
+
+
+@pytest.mark.parametrize("shop", BOTH, indirect=True)
+def test_replication_errors_end_the_command_which_then_needs_the_sources_login(shop: Shop, pool: Pool) -> None:
+    server, own = pool.server(shop.release, {"server-id": 72}), pool.directory / "own.cnf"
+    server.sql("CREATE USER dba IDENTIFIED BY 'only-here'", "GRANT ALL ON *.* TO dba WITH GRANT OPTION")
+    own.write_text("[client]\nuser = dba\npassword = only-here\n")
+    options = (*shop.dumping(), "--defaults-file", str(own), "--source-defaults-file", str(shop.login))
+    closed = ReservedPort()
+    with mock.patch.object(attach, "_CONNECT_TIMEOUT", 1):
+        assert reason_of(shop.try_add(server, *options, "--node", f"127.0.0.1:{closed.number}")) is Reason.REPLICATION
+    assert reason_of(shop.try_add(server, *options[:-2])) is Reason.PRIVILEGES
+
+    writable = ["SET GLOBAL super_read_only = OFF"] * shop.is_mysql
+    server.sql(*writable, "SET sql_log_bin = 0", "INSERT INTO shop.log VALUES (-1)")
+    shop.source.sql("INSERT INTO shop.log VALUES (-1)")
+    failed = shop.try_add(server, *options)
+    assert reason_of(failed) is Reason.REPLICATION
+    assert "error 1062" in str(failed.exception)
+
+    server.sql(*writable, "SET sql_log_bin = 0", "DELETE FROM shop.log WHERE id = -1")
+    with mock.patch.object(replica, "replace_data", side_effect=AssertionError("the copy is whole")):
+        shop.add(server, *options)
+    shop.assert_replica(server)
+
+
+@pytest.mark.parametrize("shop", BOTH, indirect=True)
+def test_donor_must_have_only_the_clusters_transactions(shop: Shop, pool: Pool) -> None:
+    donor, server = (pool.server(shop.release, {"server-id": number}) for number in (73, 74))
+    with mock.patch.object(cluster, "_ARRIVAL_WAIT", 0):
+        assert reason_of(shop.try_add(server, *shop.dumping(donor))) is Reason.POSITION  # it has no GTIDs
+        donor.sql("CREATE DATABASE other")
+        assert reason_of(shop.try_add(server, *shop.dumping(donor))) is Reason.POSITION
+    shop.add(donor, *shop.dumping())
+    shop.add(server, *shop.dumping(donor))
+    shop.assert_replica(server)
+
+    donor.sql(*["SET GLOBAL super_read_only = OFF"] * shop.is_mysql, "DELETE FROM shop.log LIMIT 1")
+    shop.assert_replica(server)  # the source's next transactions hide it in a MariaDB position
+    with mock.patch.object(cluster, "_ARRIVAL_WAIT", 0):
+        assert reason_of(shop.try_add(donor)) is Reason.POSITION
+        third = pool.server(shop.release, {"server-id": 75})
+        assert reason_of(shop.try_add(third, *shop.dumping(donor))) is Reason.POSITION
+
+
+@pytest.mark.long
+def test_mysql_dumps_what_it_cannot_clone_and_moves_to_another_node(pool: Pool) -> None:
+    shop = Shop(pool, "mysql-8.4")
+    shop.node.kill()
+    nodes = pool.cluster(shop.source)
+    shop.node = nodes.followers(nodes.wait_leader())[0]
+    wait_until(lambda: len(shop.node.request("GET", "/v1/serving")[1]["nodes"]) == 3, 90, "the nodes to have met")
+    shop.source.sql("CREATE TABLE shop.old (id INT) ENGINE = MyISAM", "INSERT INTO shop.old VALUES (1)")
+    server = pool.server(shop.release)
+    shop.add(server, "--from", address(shop.source))
+    listed = server.sql("SELECT port FROM mysql.replication_asynchronous_connection_failover")
+    assert sorted(listed) == sorted((node.port,) for node in nodes.nodes)
+    next(node for node in nodes.nodes if node.port == channels(server)[0]["Source_Port"]).kill()
+    shop.assert_replica(server)
+
+
+@pytest.mark.long
+def test_failed_clone_gives_way_to_a_dump(pool: Pool) -> None:
+    shop = Shop(pool, "mysql-8.4")
+    server = pool.server(shop.release, {"innodb-data-file-path": "ibdata1:12M;ibdata2:12M:autoextend"})
+    options = ("--from", address(shop.source))
+    assert reason_of(shop.try_add(server, *options, "--method", "clone")) is Reason.LOAD
+    shop.add(server, *options)
+    shop.assert_replica(server)
+    assert server.sql("SELECT * FROM performance_schema.persisted_variables WHERE variable_name = 'report_user'") == []
+
+
+@pytest.mark.long
+def test_mysql_without_performance_schema_shows_its_filters_and_a_copied_uuid_is_refused(pool: Pool) -> None:
+    shop = Shop(pool, "mysql-8.4")
+    server = pool.server(shop.release, {"replicate-ignore-db": "shop"})
+    assert reason_of(shop.try_add(server, *shop.dumping())) is Reason.SETTINGS
+    assert channels(server) == []
+    server.stop()
+    shutil.copy(shop.source.data / "auto.cnf", server.data)
+    server.start()
+    assert reason_of(shop.try_add(server, *shop.dumping())) is Reason.IN_USE
