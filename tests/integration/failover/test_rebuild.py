@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import random
 from pathlib import Path
 
 import pytest
@@ -27,6 +28,7 @@ from support.failover.rejoining import (
     write_errant,
 )
 from support.failover.testbed import MARIADB, CommandRefused
+from support.killed_commands import Commands
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import backup_arguments
@@ -46,10 +48,13 @@ OBJECTS = (
 def stage(request, module_pool, tmp_path_factory):
     directory = tmp_path_factory.mktemp("stage")
     stage = start_stage(module_pool, request.param, directory)
+    (directory / "bucket").mkdir()
     archive = {"archive": {"url": f"file://{directory}/bucket", "interval": "100ms"}}
     (stage.dba.directory / "kingbus.yaml").write_text(yaml.safe_dump(archive))
     stage.cluster.nodes[0]._settings.update(archive)
     stage.restart_with(**stage.settings)
+    node = stage.cluster.nodes[0]
+    wait_until(lambda: (node.status().get("archive") or {}).get("parcels"), 60, "the first upload")
     yield stage
     stage.close()
 
@@ -91,7 +96,7 @@ def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
 
 def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transactions(stage):
     old, _ = roles(stage)
-    assert stage.dba.start(backup_arguments(old), None, None).wait() == 0
+    Commands(stage.dba, random.Random(0), kills=[0]).run(backup_arguments(old))
     old.sql(f"INSERT INTO {TABLE} (count) VALUES (7)")
     crash(stage, old, CHANGE)
     old.start()

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
 import stat
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -175,18 +178,54 @@ def test_server_that_has_lost_its_own_transactions_applies_them(stage):
         assert {replica["server_id"] for replica in replicas} <= {server.server_id for server in stage.servers}
 
 
-def test_account_is_given_if_the_nodes_do_not_know_a_password(stage):
+def test_account_is_given_if_the_nodes_have_only_a_hash(stage):
+    old, _ = roles(stage)
+    users = stage.cluster.nodes[0].directory / "users.yaml"
+    original, digest = users.read_text(), hashlib.sha1(hashlib.sha1(REPLICATION_PASSWORD.encode()).digest())
+    (stage.dba.directory / "password").write_text(REPLICATION_PASSWORD)
+    account = ("--user", REPLICATION_USER, "--password-file", "password", "--node", f"127.0.0.1:{stage.replicas.port}")
+    old.sql(f"INSERT INTO {TABLE} (count) VALUES (0)")
+    crash(stage, old)
+    old.start()
+    assert rejoin(stage, old, "--rewind", *account).fields["action"] == "rejoined"
+    assert_equal_replica(stage, old)
+
+    write_errant(old, CHANGE)
+    before = state(old)
+    users.write_text(f"- {{user: {REPLICATION_USER}, auth_string: '*{digest.hexdigest().upper()}'}}")
+    assert "--user and --password-file" in rejoin(stage, old, "--rewind", code=1).text
+    users.write_text(original)
+    assert state(old) == before
+    assert rejoin(stage, old, "--rewind", *account).fields["action"] == "rewound"
+    assert_equal_replica(stage, old)
+
+
+def test_replica_of_the_source_is_moved_to_the_cluster(stage):
     source, server = roles(stage)
     (stage.dba.directory / "password").write_text(REPLICATION_PASSWORD)
     account = ("--user", REPLICATION_USER, "--password-file", "password", "--node", f"127.0.0.1:{stage.replicas.port}")
-    replicate(server, Upstream(source.port))  # as before Kingbus was set up
-    source.sql(CHANGE)
+    replicate(server, Upstream(source.port))
+    source.sql(CHANGE.replace("unseen", "seen"))
     wait_caught_up(source, server)
     assert rejoin(stage, server, "--rewind", *account).fields["action"] == "rejoined"
     assert channel(server)["Port"] == stage.replicas.port
-    write_errant(server, CHANGE)
-    assert rejoin(stage, server, "--rewind", *account).fields["action"] == "rewound"
     assert_equal_replica(stage, server)
+
+
+def test_candidate_is_refused_during_its_promotion(stage):
+    old, new = roles(stage)
+    with closing(new.connect()) as blocker, ThreadPoolExecutor() as pool:
+        blocker.query(f"LOCK TABLES {TABLE} READ")  # the promotion waits for the applier
+        old.sql(f"INSERT INTO {TABLE} (count) VALUES (0)")
+        old.kill()
+        promoting = pool.submit(promote_with_retry, stage, new)
+        wait_until(lambda: stage.view().get("promotion"), 60, "the promotion")
+        assert "a promotion is in progress" in rejoin(stage, new, "--rebuild", "--yes", code=1).text
+        blocker.query("UNLOCK TABLES")
+        promoting.result()
+    old.start()
+    rejoin(stage, old, "--rewind")
+    assert_equal_replica(stage, old)
 
 
 @pytest.mark.parametrize("option", ["--rewind", "--rebuild"])
