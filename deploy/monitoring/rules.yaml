@@ -177,7 +177,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: 'Errant transactions on {{ $value }} of the managed servers of {{ $labels.job }}'
-          description: 'Such a server has transactions that the cluster lacks, and cannot be promoted. Run `kingbus status` for its name and the GTIDs.'
+          description: 'Such a server has transactions that the cluster lacks, and cannot be promoted. Run `kingbus status` for its name, and then `kingbus source rejoin HOST:PORT --rewind`.'
           runbook: docs/operations.md#kingbuserranttransactions
 
       - alert: KingbusArchiveBehind
