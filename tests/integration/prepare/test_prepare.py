@@ -25,6 +25,7 @@ from kingbus_node.provision.session import Session
 from kingbus_node.source.login import pinned_keys
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
+KILLED = 137
 
 
 @pytest.fixture(autouse=True)
@@ -52,10 +53,10 @@ def stock(pool, release: str, count: int) -> list[StockServer]:
     return [pool.add(StockServer(ensure(release), pool.directory / f"db{number}")) for number in range(count)]
 
 
-def prepare(source: Server, *candidates: Server, options: str = "", code: int = 0) -> Result:
+def prepare(source: Server, *candidates: Server, options: str = "", code: int | None = 0) -> Result:
     servers = [f"127.0.0.1:{source.port}", *(f"--candidate=127.0.0.1:{server.port}" for server in candidates)]
     result = CliRunner().invoke(main, ["source", "prepare", *servers, *options.split()], catch_exceptions=False)
-    assert result.exit_code == code, result.output
+    assert code in (None, result.exit_code), result.output
     return result
 
 
@@ -68,18 +69,30 @@ def accounts(server: Server) -> list[str]:
     return [user for (user,) in server.sql("SELECT User FROM mysql.user WHERE User LIKE 'kingbus%' ORDER BY 1")]
 
 
-def record_statements(monkeypatch, fail_at: int | None = None) -> list[str]:
-    """Return the list that gets the statements of real runs. With `fail_at`, stop the command before that batch."""
-    statements, batches, run = [], iter(range(1000)), Session.run
+def record_statements(monkeypatch) -> list[str]:
+    """Return the list that gets the statements of real runs."""
+    statements, run = [], Session.run
 
     def recording(session, *batch, **options):
-        if next(batches) == fail_at:
-            raise SystemExit(137)
-        statements.extend(() if session.dry_run else batch)
+        statements.extend(batch)
         run(session, *batch, **options)
 
     monkeypatch.setattr(Session, "run", recording)
     return statements
+
+
+def die_after_each_new_batch(monkeypatch) -> set[object]:
+    """End the command after each batch that no earlier run has sent, and return the set that gets these."""
+    sent, run = set(), Session.run
+
+    def dying(session, *batch, **options):
+        run(session, *batch, **options)
+        if (session.address, batch) not in sent:
+            sent.add((session.address, batch))
+            raise SystemExit(KILLED)
+
+    monkeypatch.setattr(Session, "run", dying)
+    return sent
 
 
 def test_stock_mysql_gets_what_the_dry_run_prints_and_keeps_it(pool, monkeypatch):
@@ -143,12 +156,11 @@ def test_gtids_are_turned_on_under_load_with_the_replica_and_across_interruption
     writer = threading.Thread(target=write)
     writer.start()
     try:
-        # Each run gets one batch further. It begins by setting enforce_gtid_consistency on both servers again.
-        for fail_at in (1, 1, 1, 1, 1, 3, 3, 3, 3, 3):
-            with monkeypatch.context() as patch:
-                record_statements(patch, fail_at)
-                prepare(source, replica, code=137)
-        assert "source rejoin" in prepare(source, replica).stdout
+        sent = die_after_each_new_batch(monkeypatch)
+        while (result := prepare(source, replica, code=None)).exit_code == KILLED:
+            pass
+        assert (result.exit_code, len(sent) > 10) == (0, True), result.output
+        assert "source rejoin" in result.stdout
     finally:
         done.set()
         writer.join()
