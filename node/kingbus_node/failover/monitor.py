@@ -93,7 +93,7 @@ class _Poller:
                 if started >= check_at:
                     problem, valid_for = _check_account(server, self._endpoint, self._settings)
                     check_at = started + valid_for
-                status = server.poll()
+                status = server.poll(is_routine=True)
                 if filters is None:
                     filters = self._filters(status)
                 if filters:

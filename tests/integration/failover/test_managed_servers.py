@@ -106,3 +106,15 @@ def test_missing_definer_privilege_is_named_for_the_release(pool, tmp_path):
     with managed(server, tmp_path) as admin:
         (blocker,) = admin.poll().blockers
     assert "GRANT SET_USER_ID ON *.* is missing" in blocker
+
+
+def test_poll_does_not_crash_mysql_while_a_dump_replaces_its_system_tables(pool, tmp_path):
+    server = pool.server(MYSQL)
+    server.sql("SET sql_log_bin = 0", *accounts(server.binaries))
+    server.sql("SET sql_log_bin = 0", "DROP TABLE mysql.replication_asynchronous_connection_failover")
+    with managed(server, tmp_path) as admin:
+        assert admin.poll().has_list is None
+        # A dump that is loaded by hand sets the GTIDs first.
+        server.sql("SET GLOBAL read_only = ON, GLOBAL gtid_purged = '3e11fa47-71ca-11e1-9e33-c80aa9429562:1-5'")
+        assert admin.poll(is_routine=True).has_list is None
+        assert admin.upstream() is None

@@ -199,7 +199,8 @@ class ManagedServer(ABC):
 
     # Polling
 
-    def poll(self) -> ServerStatus:
+    def poll(self, *, is_routine: bool = False) -> ServerStatus:
+        """Return the server's state. `is_routine`: nobody asked for this poll, so a dump may be loading there."""
         variables = self._show_global("VARIABLES")
         status = self._show_global("STATUS")
         risks = tuple(self._semi_sync_risks(variables, status))
@@ -217,8 +218,12 @@ class ManagedServer(ABC):
             problems.append(
                 f"may lose rows in a crash but keep their GTIDs: SET GLOBAL {FLUSH_AT_COMMIT} = 1, also in my.cnf"
             )
-        has_list = self._has_list()
-        upstream, waits = self._upstream(has_list), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
+        # MySQL (seen on 8.4.2) crashes if its list of sources is read while a dump has dropped that table. A server
+        # that is being loaded is not a replica, and gets its GTIDs from Kingbus only afterwards.
+        channels = self._channels()
+        may_be_loading = not channels and ((is_routine and is_read_only(variables)) or not self._read_gtids()[1])
+        has_list = None if may_be_loading else self._has_list()
+        upstream, waits = self._upstream(channels, has_list), int(status.get(f"{SEMI_SYNC}wait_sessions", "0"))
         disabled = None
         with contextlib.suppress(QueryError):  # MariaDB's event table may be locked, corrupt or disabled
             events = list_events(self._statements, "STATUS <> 'ENABLED'", self._short_timeout)
@@ -371,10 +376,10 @@ class ManagedServer(ABC):
 
     def upstream(self) -> Upstream | None:
         """Return the state of replication, or None if the server is no replica. This is cheaper than `poll`."""
-        return self._upstream(self._has_list())
+        channels = self._channels()
+        return self._upstream(channels, self._has_list()) if channels else None
 
-    def _upstream(self, has_list: bool | None) -> Upstream | None:
-        rows = self._channels()
+    def _upstream(self, rows: Sequence[Row], has_list: bool | None) -> Upstream | None:
         return parse_upstream(rows, self._options(rows[0]), has_list=bool(has_list)) if rows else None
 
     def _channels(self) -> list[Row]:

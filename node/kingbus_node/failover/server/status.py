@@ -95,7 +95,7 @@ class ServerStatus:
     other_readers: tuple[str, ...] = ()  # a message about other readers of its binlog, if there are any
     blockers: tuple[str, ...] = ()  # why it cannot be the source
     upstream: Upstream | None = None
-    has_list: bool | None = False  # MySQL has a list of sources to fail over to; None if the account cannot read it
+    has_list: bool | None = False  # MySQL has a list of sources to fail over to; None if it could not be read
     commits_waiting: bool = False  # commits are waiting for an acknowledgement
     # They also use up max_connections, so the cluster cannot connect to acknowledge them.
     out_of_connections: bool = False
