@@ -32,6 +32,7 @@ from kingbus_node.provision.dump_source import (
     read_gtids,
     read_unversioned,
     schemas_with_triggers,
+    unversioned_changes,
 )
 from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.floats import corrections, read_float_tables
@@ -99,8 +100,8 @@ class Dump:
         with contextlib.closing(self._connect()) as connection:
             if read_gtids(connection, self.server.flavor) == self.gtids:
                 return
-            before, after = self._unversioned, read_unversioned(connection)
-        if changes := [change for change in {**before, **after} if before.get(change, ()) != after.get(change, ())]:
+            changes = unversioned_changes(self._unversioned, read_unversioned(connection))
+        if changes:
             raise ProvisionError(
                 f"the dump of {self._address} may not match its GTIDs, because meanwhile {changes[0]}. Try again, or "
                 "use a replica whose replication is stopped"

@@ -156,3 +156,18 @@ def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:
             checksum = connection.query(f"CHECKSUM TABLE {name}")[0][1]
             found[f"the {engine} table {schema}.{table} was written to"] = (checksum, updated)
     return found
+
+
+def unversioned_changes(before: Mapping[str, object], after: Mapping[str, object]) -> list[str]:
+    """Describe what has changed between two results of `read_unversioned`.
+
+    A value of None is unknown, and equals any other. MariaDB at times reports no CREATE_TIME for a table that has an
+    index on a virtual column, while that table is written to.
+    """
+
+    def is_same(change: str) -> bool:
+        if change not in before or change not in after:
+            return False
+        return before[change] == after[change] or None in (before[change], after[change])
+
+    return [change for change in {**before, **after} if not is_same(change)]
