@@ -23,8 +23,8 @@ _PLUGIN: Final = ("clone", "mysql_clone.so")
 _OLDEST: Final = (8, 0, 24)  # the first that can persist skip_replica_start
 _ANY_PATCH: Final = (8, 0, 37)  # from here on, the releases of a series can clone each other
 _SAME: Final = (
-    *("version_compile_os", "version_compile_machine", "innodb_page_size", "lower_case_table_names"),
-    *("character_set_server", "collation_server", "character_set_filesystem"),
+    *("version_compile_os", "version_compile_machine", "innodb_page_size", "innodb_data_file_path"),
+    *("lower_case_table_names", "character_set_server", "collation_server", "character_set_filesystem"),
 )
 _ER_NO_SUPERVISOR: Final = 3707  # ER_RESTART_SERVER_FAILED: the copy is complete, and the server shuts down
 _CLONE_TIMEOUT: Final = 30 * 86_400.0

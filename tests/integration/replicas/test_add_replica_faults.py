@@ -10,6 +10,7 @@ from contextlib import closing, suppress
 from unittest import mock
 
 import pytest
+from support.commands import KINGBUS, run
 from support.servers.adding_replicas import Shop, address, reason_of, supervised
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels
@@ -17,7 +18,7 @@ from support.servers.restoring_into import channels
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision import attach, cluster, replica
+from kingbus_node.provision import attach, clone, cluster, replica
 from kingbus_node.provision.errors import Reason
 from kingbus_node.provision.session import Session
 
@@ -39,12 +40,12 @@ def add_with_kills(shop: Shop, server: Server, *options: str) -> int:
     for allowed in itertools.count():
         left = iter(range(allowed))
 
-        def run(session: Session, *statements: str, left=left, **limits: float) -> None:
+        def run_or_die(session: Session, *statements: str, left=left, **limits: float) -> None:
             if statements and next(left, None) is None:
                 raise Killed
             real_run(session, *statements, **limits)
 
-        with suppress(Killed), mock.patch.object(Session, "run", run):
+        with suppress(Killed), mock.patch.object(Session, "run", run_or_die):
             shop.add(server, *options)
             break
     return allowed
@@ -144,9 +145,44 @@ def test_mysql_dumps_what_it_cannot_clone_and_moves_to_another_node(pool: Pool) 
 
 
 @pytest.mark.long
-def test_failed_clone_gives_way_to_a_dump(pool: Pool) -> None:
-    shop = Shop(pool, "mysql-8.4")
-    server = pool.server(shop.release, {"innodb-data-file-path": "ibdata1:12M;ibdata2:12M:autoextend"})
+@pytest.mark.parametrize("shop", ["mysql-8.4"], indirect=True)
+def test_clone_that_is_killed_halfway_starts_again(shop: Shop, pool: Pool) -> None:
+    slow = {"plugin-load-add": "mysql_clone.so", "clone-max-data-bandwidth": 1, "performance-schema": "ON"}
+    with mock.patch.dict(os.environ, MYSQLD_PARENT_PID=str(os.getpid())):
+        server = pool.server(shop.release, {"server-id": 77, **slow})
+    options = ("--from", address(shop.source))
+    with subprocess.Popen(shop.add_command(server, *options), env=shop.environment) as command:
+        wait_until(lambda: server.value("SELECT SUM(data) FROM performance_schema.clone_progress"), 120, "a clone")
+        command.kill()
+
+    def clone_quickly(*arguments) -> None:  # only now that the first one has been ended, or that could finish
+        server.sql("SET GLOBAL clone_max_data_bandwidth = 0")
+        clone.clone(*arguments)
+
+    with supervised(server), mock.patch.object(replica, "clone", clone_quickly):
+        shop.add(server, *options)
+    shop.assert_replica(server)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
+def test_replica_verifies_the_nodes_with_the_given_ca(release: str, pool: Pool) -> None:
+    shop, right, wrong = Shop(pool, release), pool.directory / "right", pool.directory / "wrong"
+    for directory in (right, wrong):
+        run(*KINGBUS, "certs", "127.0.0.1", "--to", directory)
+    shop.node.kill()
+    tls = {"cert": str(right / "127.0.0.1/tls.crt"), "key": str(right / "127.0.0.1/tls.key")}
+    shop.node, server = pool.node(shop.source, {"serve": {"tls": tls}}), pool.server(release)
+    assert reason_of(shop.try_add(server, *shop.dumping(), "--node-ca", str(wrong / "ca.crt"))) is Reason.PRIVILEGES
+    shop.add(server, *shop.dumping(), "--node-ca", str(right / "ca.crt"))
+    shop.assert_replica(server)
+    assert channels(server)[0][f"{'Source' if shop.is_mysql else 'Master'}_SSL_Verify_Server_Cert"] == "Yes"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shop", ["mysql-8.4"], indirect=True)
+def test_failed_clone_gives_way_to_a_dump(shop: Shop, pool: Pool) -> None:
+    server = pool.server(shop.release, {"server-id": 78, "max-allowed-packet": "1M"})  # a clone needs 2 MB
     options = ("--from", address(shop.source))
     assert reason_of(shop.try_add(server, *options, "--method", "clone")) is Reason.LOAD
     shop.add(server, *options)
