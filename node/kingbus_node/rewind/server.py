@@ -107,15 +107,14 @@ class Server:
         if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
             source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
             return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
-        is_known = self.check.was_source or unfinished_command(self.session) in (Command.REWIND, Command.REBUILD)
-        if is_known or self.session.is_empty():
+        if unfinished_command(self.session) in (Command.REWIND, Command.REBUILD) or self.session.is_empty():
             return ""
         if not self.log.shares_history(status):
             return (
                 "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "
                 "empty it and run `kingbus replicas add`"
             )
-        if status.access_mode is AccessMode.READ_WRITE and upstream is None:
+        if status.access_mode is AccessMode.READ_WRITE and upstream is None and not self.check.was_source:
             return "is writable and replicates from nobody, so it may be in use. If not, run SET GLOBAL read_only = ON"
         return ""
 

@@ -200,9 +200,7 @@ def test_server_is_refused_if_the_cluster_has_purged_what_it_lacks_or_it_is_from
 
     foreign = "0-99-5" if server.flavor is Flavor.MARIADB else "11111111-1111-1111-1111-111111111111:1-5"
     settings = ("gtid_binlog_state", "gtid_slave_pos") if server.flavor is Flavor.MARIADB else ("gtid_purged",)
-    new_id = ["SET GLOBAL server_id = 99"] * (server.flavor is Flavor.MARIADB)
-    write_errant(server, *new_id, reset_statement(server), *(f"SET GLOBAL {name} = '{foreign}'" for name in settings))
+    write_errant(server, reset_statement(server), *(f"SET GLOBAL {name} = '{foreign}'" for name in settings))
     before = state(server)
-    wait_until(lambda: foreign in str(stage.view()), 60, "a poll", found=lambda: str(stage.view()))
     assert "may belong to another" in rejoin(stage, server, *copy_of(source), "--yes", code=1).text
     assert state(server) == before
