@@ -39,7 +39,12 @@ _COMMENTS: Final = frozenset((_E.ROWS_QUERY, _E.ANNOTATE_ROWS, _E.IGNORABLE))
 _STATEMENT_CONTEXT: Final = frozenset((_E.INTVAR, _E.RAND, _E.USER_VAR, _E.BEGIN_LOAD_QUERY, _E.APPEND_BLOCK))
 _OLD_TEMPORAL: Final = (ColumnType.TIME, ColumnType.DATETIME, ColumnType.TIMESTAMP)  # a map omits their fractions
 _VERBS: Final = {ChangeKind.INSERT: "inserted", ChangeKind.UPDATE: "updated", ChangeKind.DELETE: "deleted"}
-_KEYWORDS: Final = re.compile(r"\s*(XA [A-Z]+|[A-Z]+(?:\s+(?:TABLE|DATABASE|INDEX|USER|PASSWORD))?)\b", re.IGNORECASE)
+_KEYWORDS: Final = re.compile(
+    r"""\s* (?: (CREATE|ALTER|DROP) (?: `[^`]*` | [^`(] ){1,99}?
+                \b (TABLE|DATABASE|SCHEMA|INDEX|VIEW|SEQUENCE|TRIGGER|PROCEDURE|FUNCTION|EVENT|USER|ROLE)
+              | (XA) \s ([A-Z]+) | ([A-Z]+) ) \b""",
+    re.IGNORECASE | re.VERBOSE,
+)
 
 
 @dataclass(slots=True)
@@ -204,6 +209,6 @@ class _TransactionReader:
 
 
 def _keywords(statement: Statement) -> str:
-    """Return the first keywords of a statement. The rest may have a password."""
+    """Return a statement's verb, and the kind of its object. The rest may have a password."""
     found = _KEYWORDS.match(statement.text)
-    return " ".join(found[1].upper().split()) if found else "a statement"
+    return " ".join(filter(None, found.groups())).upper() if found else "a statement"

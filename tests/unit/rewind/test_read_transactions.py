@@ -33,6 +33,7 @@ def summary(transaction):
         ("mysql-9.7.4-000013", 2, ("LOAD on d.an", Obstacle.STATEMENT)),
         (MARIADB, 8, ("XA END; d.t: 1 inserted", Obstacle.XA)),
         (MARIADB, 9, ("XA COMMIT", Obstacle.XA)),
+        ("mariadb-10.11.19-000005", 2, ("CREATE PROCEDURE", Obstacle.DDL)),
         (MARIADB, 16, ("INSERT on d.t", Obstacle.STATEMENT)),
         (MARIADB, 26, ("d.t: 2 inserted", None)),
     ],
