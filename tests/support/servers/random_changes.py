@@ -124,7 +124,8 @@ _KEY_TYPES = [
     Column(f"SET({_MEMBERS})", ["''", "'m0'", "'m0,m62'", "'m63'", "'m0,m63'"]),
     *(Column(f"CHAR(5) CHARACTER SET {name}", _TEXTS) for name in ("latin1", "utf8mb4", "utf16")),
     Column("CHAR(100) CHARACTER SET utf8mb4 COLLATE utf8mb4_bin", [*_TEXTS, "REPEAT('😀', 100)"]),
-    *(Column(f"VARCHAR(70) CHARACTER SET {name}", _TEXTS) for name in ("latin1", "utf8mb4", "utf32", "sjis")),
+    *(Column(f"VARCHAR(70) CHARACTER SET {name}", _TEXTS) for name in ("latin1", "utf8mb4", "utf32")),
+    Column("VARCHAR(70) CHARACTER SET sjis", ["''", "'a'", "'A '", "'表'"]),  # its second byte is a backslash
     Column("BINARY(4)", _BYTES),
     Column("VARBINARY(300)", _BYTES),
 ]  # fmt: skip
