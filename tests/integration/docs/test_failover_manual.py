@@ -17,7 +17,7 @@ from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
-from kingbus_node.demo.servers.instance import connect
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, connect
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
@@ -31,7 +31,7 @@ class Site:
     def __init__(self, pool, release, directory):
         self._pool, self._binaries, self.servers = pool, ensure(release), {}
         self.shell = Shell(directory, self.server("db1"))
-        self._environment = ""
+        self._environment = self.output = ""
 
     def server(self, name: str) -> StockServer:
         self.servers[name] = self._pool.add(StockServer(self._binaries, self._pool.directory / name))
@@ -47,7 +47,7 @@ class Site:
 
     def prepare(self, command: str) -> list[str]:
         """Run `source prepare`, add the lines that it prints to my.cnf, and return the restarted servers."""
-        output = self.type(f"status=0\n{{\n{command}\n}} || status=$?\necho exit $status")
+        output = self.output = self.type(f"status=0\n{{\n{command}\n}} || status=$?\necho exit $status")
         restarted = []
         for name, server in self.servers.items():
             if lines := option_lines(output, server):
@@ -134,3 +134,43 @@ def test_failover_is_added_to_a_running_cluster(site: Site):
     insert(candidate, 2)
     wait_caught_up(candidate, source)
     assert differences(candidate, source) == []
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
+@pytest.mark.long
+def test_replica_of_the_source_becomes_a_candidate_with_the_printed_command(site: Site):
+    source, candidate = site.servers["db1"], site.server("db2")
+    is_mariadb = source.flavor is Flavor.MARIADB
+    if is_mariadb:
+        source.restart_with("log_bin = binlog\n")
+        candidate.sql(
+            "CREATE DATABASE shop", "CREATE TABLE shop.t (a INT PRIMARY KEY)", "INSERT INTO shop.t VALUES (1)"
+        )
+        candidate.sql("CREATE USER app", "GRANT INSERT ON shop.* TO app")
+    candidate.restart_with("server_id = 2\n")
+    options = f"_HOST = '127.0.0.1', _PORT = {source.port}, _USER = 'repl', _PASSWORD = '{REPLICATION_PASSWORD}'"
+    if is_mariadb:
+        candidate.sql(f"CHANGE MASTER TO {options.replace('_', 'MASTER_')}, MASTER_CONNECT_RETRY = 1", "START REPLICA")
+    else:  # by file and position
+        candidate.sql(
+            f"CHANGE REPLICATION SOURCE TO {options.replace('_', 'SOURCE_')}, SOURCE_SSL = 1", "START REPLICA"
+        )
+    insert(source, 2)
+    wait_until(lambda: has_rows(candidate, 2), 60, "the replica to connect")
+
+    site.prepare(FIRST[0])
+    (rejoin,) = (line for line in site.output.splitlines() if "kingbus source rejoin" in line)
+    source.sql("CREATE DATABASE later")  # `rejoin` knows a replica by its GTIDs
+    for command in (*FIRST[1:4], rejoin):
+        site.type(command)
+    site.wait_protected(FIRST[-1], 1)
+    site.type("kingbus source promote db2:3306")
+    insert(candidate, 3)
+    wait_caught_up(candidate, source)
+    assert has_rows(source, 3)
+
+
+def has_rows(server: StockServer, count: int) -> bool:
+    has_table = server.sql("SELECT 1 FROM information_schema.TABLES WHERE TABLE_SCHEMA = 'shop'")
+    return bool(has_table) and server.value("SELECT COUNT(*) FROM shop.t") == count
