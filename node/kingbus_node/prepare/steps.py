@@ -221,7 +221,7 @@ class _Preparation:
         clashing, uuids = {config.source.server_id, config.serve.server_id}, set()
         for server in self._servers:
             with _on(server.address):
-                server.plan_settings(admin and admin.user)
+                server.plan_settings(None if admin is None else admin.user)
             # A server that this run does not name may have the default id.
             server.plan_server_id(
                 clashing | ({_DEFAULT_SERVER_ID} if server in empty else set()), self._taken | clashing
