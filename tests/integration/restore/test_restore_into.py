@@ -74,6 +74,7 @@ class Accident(ArchivedSource):
         source.sql(
             "CREATE DATABASE shop",
             "CREATE TABLE shop.orders (id SERIAL, note BLOB, weight FLOAT)",
+            "CREATE TABLE shop.parcels (id SERIAL, weight FLOAT)",
             "CREATE TABLE shop.log (id INT)",
             "CREATE PROCEDURE shop.p() BEGIN /* kept */ SELECT ';'; END",
             "CREATE USER leaver@localhost",
@@ -228,7 +229,7 @@ def test_dump_file_is_loaded_only_if_it_is_whole(accident: Accident, tmp_path) -
         assert reason(accident.restore, server, backup=str(file)) is Reason.BACKUP
     file.write_bytes(gzip.compress(whole, 1))
     notes = accident.restore(server, backup=str(file))
-    assert "shop.orders.weight" in "".join(notes)  # a column that such a dump may have rounded
+    assert "shop.parcels.weight" in "".join(notes)  # a column that such a dump may have rounded
     assert contents(server) == accident.after
 
 
