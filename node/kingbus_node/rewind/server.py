@@ -25,7 +25,7 @@ from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.state import KEY_CLUSTER_UUID
 
 _POLL_INTERVAL: Final = 0.05
-_READER_WAIT: Final = 2.0  # the dump of a killed command takes a moment to end
+_READER_WAIT: Final = 5.0  # the dump of a killed command takes a moment to end
 _LOG_WAIT: Final = 10.0
 _COMMIT_WAIT: Final = 60.0
 

@@ -71,6 +71,7 @@ def assert_not_rewound(stage, server, obstacle):
     assert state(server) == before
 
 
+@pytest.mark.long(but=MARIADB)
 def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
     old, new = roles(stage)
     crash(stage, old, CHANGE)
@@ -94,6 +95,7 @@ def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
     assert_equal_replica(stage, new)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_source_that_is_rebuilt_from_an_older_backup_applies_its_own_transactions(stage):
     old, _ = roles(stage)
     Commands(stage.dba, random.Random(0), kills=[0]).run(backup_arguments(old))
@@ -178,6 +180,7 @@ def test_kill_after_each_statement_leaves_no_candidate_with_wrong_data(stage):
     assert count > 10
 
 
+@pytest.mark.long(but=MARIADB)
 def test_server_is_refused_if_the_cluster_has_purged_what_it_lacks_or_it_is_from_another_cluster(stage):
     """This is the last test, because it leaves the candidate broken."""
     source, server = roles(stage)

@@ -30,7 +30,7 @@ from support.failover.rejoining import (
     waiting_commit,
     write_errant,
 )
-from support.failover.testbed import CommandRefused, channel
+from support.failover.testbed import MARIADB, CommandRefused, channel
 from support.servers.raw import dumping, file_command, read_packet
 
 from kingbus_node.binlog.constants import Flavor
@@ -90,6 +90,7 @@ def test_hung_source_is_rewound_without_a_restart_and_its_client_sees_no_success
     assert_equal_replica(stage, old)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_dry_run_prints_the_statements_of_the_real_run_and_changes_nothing(stage):
     _, server = roles(stage)
     write_errant(server, CHANGE)
@@ -106,6 +107,7 @@ def test_dry_run_prints_the_statements_of_the_real_run_and_changes_nothing(stage
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_kill_after_each_statement_undoes_nothing_twice(stage):
     _, server = roles(stage)
     for count in itertools.count(1):
@@ -122,6 +124,7 @@ def test_kill_after_each_statement_undoes_nothing_twice(stage):
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_command_continues_if_its_session_is_killed(stage):
     _, server = roles(stage)
     write_errant(server, CHANGE)
@@ -146,16 +149,21 @@ def test_half_rewound_server_is_no_candidate_and_continues_after_each_crash(stag
         server.start()
     kill_after(stage, server, "gtid_purged" if is_mysql else "gtid_slave_pos", "--rewind")
     assert executed_gtids(server) == executed_gtids(source)  # only the journal tells that the work is unfinished
-    wait_until(lambda: "is being changed by" in str(stage.view()), 60, "a poll", found=lambda: str(stage.view()))
-    for command in (stage.promote, stage.try_rejoin):
-        with pytest.raises(CommandRefused, match="is being changed by"):
+
+    def is_refused_as_unfinished(command):  # and not because the leader has yet to poll it again
+        with pytest.raises(CommandRefused) as refusal:
             command(server)
+        return "is being changed by" in str(refusal.value)
+
+    wait_until(lambda: is_refused_as_unfinished(stage.promote), 60, "the refusal", interval=0.1)
+    assert is_refused_as_unfinished(stage.try_rejoin)
     done = rejoin(stage, server, "--rewind")
     assert done.fields["action"] == "rewound"
     assert Path(done.fields["saved_to"]).is_file()
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_transactions_in_several_files_and_of_several_packets_are_rewound(stage):
     _, server = roles(stage)
     big = f"INSERT INTO {TABLE} VALUES (-1, 0, REPEAT('x', 17000000))"
@@ -178,6 +186,7 @@ def test_server_that_has_lost_its_own_transactions_applies_them(stage):
         assert {replica["server_id"] for replica in replicas} <= {server.server_id for server in stage.servers}
 
 
+@pytest.mark.long(but=MARIADB)
 def test_account_is_given_if_the_nodes_have_only_a_hash(stage):
     old, _ = roles(stage)
     users = stage.cluster.nodes[0].directory / "users.yaml"
@@ -200,6 +209,7 @@ def test_account_is_given_if_the_nodes_have_only_a_hash(stage):
     assert_equal_replica(stage, old)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_replica_of_the_source_is_moved_to_the_cluster(stage):
     source, server = roles(stage)
     (stage.dba.directory / "password").write_text(REPLICATION_PASSWORD)
@@ -212,6 +222,7 @@ def test_replica_of_the_source_is_moved_to_the_cluster(stage):
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but=MARIADB)
 def test_candidate_is_refused_during_its_promotion(stage):
     old, new = roles(stage)
     with closing(new.connect()) as blocker, ThreadPoolExecutor() as pool:
@@ -237,6 +248,7 @@ def test_source_is_refused_under_any_address(stage, option):
     assert state(source) == before
 
 
+@pytest.mark.long(but=MARIADB)
 def test_server_with_a_reader_of_its_binlog_is_refused(stage):
     _, server = roles(stage)
     write_errant(server, CHANGE)

@@ -23,6 +23,7 @@ from kingbus_node.failover.server.channel import quote
 from kingbus_node.failover.server.status import FENCE_INIT_CONNECT, PROVISION_LOCK
 from kingbus_node.provision.session import Session
 from kingbus_node.source.checks import version_number
+from kingbus_node.util import logging_setup
 from support.failover.faults import promote_with_retry
 from support.failover.testbed import MARIADB, MYSQL, MYSQL_8_0, FailoverEnv, has_waiting_commit
 
@@ -78,6 +79,7 @@ def rejoin(stage, server, *options, code=0, name=None, answer=None):
     arguments = stage.rejoin_arguments(server, *options, *([] if "--dry-run" in options else ["-o", "json"]))
     arguments[2] = name or arguments[2]
     with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(logging_setup, "configure", lambda *_: None)  # it would outlast this test
         patch.chdir(stage.dba.directory)
         patch.setenv("PATH", str(server.binaries.dump.parent), prepend=os.pathsep)
         done = CliRunner().invoke(main, arguments, input=answer, catch_exceptions=False)
@@ -170,8 +172,8 @@ def assert_equal_replica(stage, server):
 
 def state(server):
     """Return what a refused command must leave as it is."""
-    queries = (f"SELECT * FROM {TABLE}", "SHOW DATABASES", "SHOW BINARY LOGS", "SELECT @@read_only, @@server_id")
-    return [*map(server.sql, queries), executed_gtids(server), status(server) is None]
+    queries = (f"SELECT * FROM {TABLE}", "SHOW DATABASES", "SELECT @@read_only, @@server_id")
+    return [*map(server.sql, queries), server.binary_logs(), executed_gtids(server), status(server) is None]
 
 
 def reset_statement(server):
