@@ -36,7 +36,6 @@ _TABLE_NUMBER: Final = (1).to_bytes(6, "little")  # each inverse maps its one ta
 _STATEMENT_END: Final = 0x01
 _NO_FOREIGN_KEY_CHECKS: Final = 0x02
 _CASCADES_LOGGED: Final = 0x10  # MySQL since 9.6, unless it has innodb_native_foreign_keys
-_NO_CHECK_CONSTRAINTS: Final = 0x80  # MariaDB
 # The flags of a table map
 _EXACT_BIT_LENGTHS: Final = 0x01
 _HAS_TRIGGERS: Final = 0x4000  # MariaDB: triggers have run, so slave_run_triggers_for_rbr = YES does not run them
@@ -140,8 +139,7 @@ def _table_map(table: MappedTable, flavor: Flavor, checksum: bool) -> bytes:
 
 
 def _rows_event(table: MappedTable, kind: ChangeKind, images: bytes, flavor: Flavor, checksum: bool) -> bytes:
-    # A row may have been stored while its CHECK constraints were off.
-    flags = _STATEMENT_END | _NO_FOREIGN_KEY_CHECKS | _NO_CHECK_CONSTRAINTS * (flavor is Flavor.MARIADB)
+    flags = _STATEMENT_END | _NO_FOREIGN_KEY_CHECKS
     extra = b"\x02\0" if flavor is Flavor.MYSQL else b""  # none: the original's names the partitions of the original
     width = len(table.map.columns)
     bitmap = sum(1 << index for index, _ in table.columns).to_bytes((width + 7) // 8, "little")
