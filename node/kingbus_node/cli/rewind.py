@@ -24,6 +24,7 @@ from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.login import Login
+from kingbus_node.provision.observer import Observer
 from kingbus_node.provision.session import Session
 from kingbus_node.rewind.obstacles import CannotRewindError
 from kingbus_node.rewind.rejoin import Rejoin, Result
@@ -32,8 +33,6 @@ from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
 
 EXIT_CANNOT_REWIND: Final = 3
-_ATTEMPTS: Final = 2
-"""The leader kills every session when it fences a server, which it may just be doing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,16 +81,11 @@ def run(client: AdminClient, request: Request, form: Format) -> None:
     """Rewind or rebuild the server, and print the result."""
     server, started = request.server, time.monotonic()
     with provisioning(server, dry_run=request.dry_run) as observer:
-        logins = [*map(Login.read, [request.defaults_file, *filter(None, [request.fill.source_defaults_file])])]
-        for attempts_left in reversed(range(_ATTEMPTS)):
-            with closing(log_in(logins, server, observer, "--source-defaults-file")) as session:
-                try:
-                    result, refusal = _attempt(client, session, request)
-                    break
-                except Disconnected as error:
-                    if not attempts_left:
-                        raise
-                    observer.note(f"Lost a connection, and starting again: {error}.")
+        try:
+            result, refusal = _attempt(client, request, observer)
+        except Disconnected as error:  # the leader kills every session when it fences a server
+            observer.note(f"Trying once more: {error}.")
+            result, refusal = _attempt(client, request, observer)
     if form != "table":
         fields = {"reason": refusal and refusal.obstacle.value, "seconds": round(time.monotonic() - started, 3)}
         output.print_result({"server": str(server), **asdict(result), **fields}, form, "")
@@ -103,16 +97,18 @@ def run(client: AdminClient, request: Request, form: Format) -> None:
         click.echo(output.printable(_summary(server, result)))
 
 
-def _attempt(client: AdminClient, session: Session, request: Request) -> tuple[Result, CannotRewindError | None]:
-    cluster = read_cluster(client, request.fill.nodes)
-    rejoin = Rejoin(session, _Leader(client, request.server), cluster, request.account, request.save_dir)
-    try:
-        if request.rebuild:
-            _rebuild(client, session, cluster, rejoin, request)
-        else:
-            rejoin.rewind()
-    except CannotRewindError as error:
-        return replace(rejoin.result, action="refused"), error
+def _attempt(client: AdminClient, request: Request, observer: Observer) -> tuple[Result, CannotRewindError | None]:
+    logins = [*map(Login.read, [request.defaults_file, *filter(None, [request.fill.source_defaults_file])])]
+    with closing(log_in(logins, request.server, observer, "--source-defaults-file")) as session:
+        cluster = read_cluster(client, request.fill.nodes)
+        rejoin = Rejoin(session, _Leader(client, request.server), cluster, request.account, request.save_dir)
+        try:
+            if request.rebuild:
+                _rebuild(client, session, cluster, rejoin, request)
+            else:
+                rejoin.rewind()
+        except CannotRewindError as error:
+            return replace(rejoin.result, action="refused"), error
     return rejoin.result, None
 
 

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import itertools
+import os
 import random
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -25,10 +27,12 @@ from support.failover.rejoining import (
     roles,
     start_stage,
     state,
+    waiting_commit,
     write_errant,
 )
-from support.failover.testbed import MARIADB, CommandRefused
+from support.failover.testbed import MARIADB, MYSQL, CommandRefused
 from support.killed_commands import Commands
+from support.servers.adding_replicas import supervised
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import backup_arguments
@@ -159,6 +163,34 @@ def test_prepared_xa_transaction_needs_a_rebuild(stage):
     rejoin(stage, server, *copy_of(source), "--yes")
     assert server.sql("XA RECOVER") == []
     assert_equal_replica(stage, server)
+
+
+@pytest.mark.long
+def test_hung_source_is_rebuilt_and_its_client_sees_no_success(stage):
+    old, new = roles(stage)
+    with waiting_commit(stage, old, CHANGE) as succeeded:
+        promote_with_retry(stage, new)
+        stage.heal()
+        for options in (("--rewind",), copy_of(new)):
+            rejoin(stage, old, *options, "--dry-run")
+        assert rejoin(stage, old, *copy_of(new), "--yes").fields["transactions"] == 1
+    assert not succeeded
+    assert_equal_replica(stage, old)
+
+
+@pytest.mark.long
+def test_former_source_is_rebuilt_by_a_clone(pool, tmp_path, monkeypatch):
+    monkeypatch.setenv("MYSQLD_PARENT_PID", str(os.getpid()))
+    with closing(start_stage(pool, MYSQL, tmp_path / "stage")) as stage:
+        old, new = roles(stage)
+        crash(stage, old, CHANGE)
+        old.start()
+        write_errant(old, *OBJECTS)
+        with supervised(old):
+            rejoin(stage, old, "--rebuild", "--from", f"127.0.0.1:{new.port}", "--method", "clone", "--yes")
+        assert_equal_replica(stage, old)
+        promote_with_retry(stage, old)
+        assert_equal_replica(stage, new)
 
 
 @pytest.mark.long
