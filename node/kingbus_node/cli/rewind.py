@@ -33,6 +33,7 @@ from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
 
 EXIT_CANNOT_REWIND: Final = 3
+_FENCING_SECONDS: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +86,7 @@ def run(client: AdminClient, request: Request, form: Format) -> None:
             result, refusal = _attempt(client, request, observer)
         except Disconnected as error:  # the leader kills every session when it fences a server
             observer.note(f"Trying once more: {error}.")
+            observer.check_interrupt(_FENCING_SECONDS)
             result, refusal = _attempt(client, request, observer)
     if form != "table":
         fields = {"reason": refusal and refusal.obstacle.value, "seconds": round(time.monotonic() - started, 3)}

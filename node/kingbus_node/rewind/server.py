@@ -151,7 +151,9 @@ class Server:
         if status.semi_sync:
             managed.disable_semi_sync()
         managed.set_read_only()  # waits for the commits
-        if not self.session.dry_run:
+        if self.session.dry_run:
+            self.status = replace(status, access_mode=AccessMode.FENCED, semi_sync=False)
+        else:
             self.inspect()
 
     def isolate(self, *, fence: bool = False) -> None:

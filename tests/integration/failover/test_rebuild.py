@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import os
 import random
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -171,6 +171,7 @@ def test_hung_source_is_rebuilt_and_its_client_sees_no_success(stage):
     with waiting_commit(stage, old, CHANGE) as succeeded:
         promote_with_retry(stage, new)
         stage.heal()
+        wait_until(lambda: "'door': 'closed'" in str(stage.view()), 60, "the leader to fence it")
         for options in (("--rewind",), copy_of(new)):
             rejoin(stage, old, *options, "--dry-run")
         assert rejoin(stage, old, *copy_of(new), "--yes").fields["transactions"] == 1
@@ -202,9 +203,10 @@ def test_kill_after_each_statement_leaves_no_candidate_with_wrong_data(stage):
             with recorded_statements(lambda statements, count=count: len(statements) == count):
                 rejoin(stage, server, *copy_of(source), "--yes")
         except Killed:
-            try:
-                stage.try_rejoin(server)
-            except CommandRefused:
+            has_rejoined = False
+            with suppress(CommandRefused):
+                has_rejoined = stage.try_rejoin(server)
+            if not has_rejoined:
                 rejoin(stage, server, *copy_of(source), "--yes")
             assert_equal_replica(stage, server)
         else:
