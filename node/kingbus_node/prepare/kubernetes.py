@@ -32,7 +32,7 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: Account, admin:
     path, config = files.directory / DIRECTORY / _CLUSTER, files.config
     old = read_document(path) if path.exists() else None
     try:
-        cluster = _new_cluster(str(name), files) if old is None else copy.deepcopy(old)
+        cluster = copy.deepcopy(old) if path.exists() else _new_cluster(str(name), files)
         if not isinstance(cluster, dict) or name not in (None, cluster["metadata"]["name"]):
             raise TypeError
         spec = cluster["spec"]

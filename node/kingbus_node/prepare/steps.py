@@ -36,6 +36,7 @@ from kingbus_node.provision.session import Session
 from kingbus_node.provision.settings import change, run_while_read_only
 from kingbus_node.source.connection import read_password, read_user
 from kingbus_node.source.errors import SourceError
+from kingbus_node.util import text_files
 from kingbus_node.util.addresses import Address
 
 USER: Final = "kingbus"
@@ -180,7 +181,9 @@ class _Preparation:
         if has_failover and failover.admin_user_file is not None:
             user = self._request.admin_user or ADMIN_USER
             if failover.admin_user_file.exists():
-                user = read_user(settings.model_copy(update={"user_file": failover.admin_user_file}))
+                user = text_files.read_text(failover.admin_user_file).strip()
+                if not user or "\n" in user:
+                    raise ProvisionError(f"{files.shown(failover.admin_user_file)}: expected only the account's name")
             if user == reader.user and failover.admin_password_file != settings.password_file:
                 raise ProvisionError(f"both accounts would be named {user}. Choose another name with --admin-user")
             files.add(failover.admin_user_file, user.encode())

@@ -297,3 +297,7 @@ def test_binlogcluster_keeps_edits_and_secrets_hold_the_accounts(mariadbs):
         connect(candidate.port, user=user, password=password).close()
     replicas = secrets[spec["access"]["usersSecretRef"]["name"]]
     assert b64decode(replicas["repl"]) == Path("cluster/repl.password").read_bytes()
+
+    for emptied in (file, Path("cluster/admin.user")):
+        emptied.write_text("")
+        assert f"{emptied}: expected" in prepare(source, code=1).output
