@@ -42,6 +42,7 @@ from kingbus_node.util.addresses import Address
 USER: Final = "kingbus"
 ADMIN_USER: Final = "kingbus_admin"
 _ADMIN_FILES: Final = {"admin_user_file": "admin.user", "admin_password_file": "admin.password"}
+_LOCK: Final = "kingbus_prepare"
 _TRIAL_LISTEN: Final = "127.0.0.1:3308"
 _DEFAULT_SERVER_ID: Final = 1
 
@@ -73,13 +74,13 @@ def prepare(request: Request, login: Login, observer: Observer) -> Result:
     """Prepare the servers, and write the cluster's files. Raises ProvisionError, ConfigError and OSError."""
     files = ClusterFiles(request.directory)
     with contextlib.ExitStack() as stack:
-        servers, mark = [], f"kingbus_prepare_{secrets.token_hex(8)}"
+        servers, mark = [], f"{_LOCK}_{secrets.token_hex(8)}"
         for address in (request.source, *request.candidates):
             with _on(address):
                 session = stack.enter_context(contextlib.closing(Session(login, address, observer)))
                 if session.value(f"SELECT GET_LOCK('{mark}', 0)") != "1":
                     raise ProvisionError(f"{address} is a server that was already named. Name each once", Reason.IN_USE)
-                session.lock()
+                session.lock(name=_LOCK)
                 servers.append(Server(session))
         with _on(request.source):
             return _Preparation(request, files, servers, observer).run()

@@ -139,10 +139,14 @@ class Session:
         self.observer.check_interrupt(seconds)
         self.keep_alive()
 
-    def lock(self, seconds: int = 5) -> None:
-        """Become the only Kingbus command that works on this server. Raises ProvisionError."""
-        if self.value(f"SELECT GET_LOCK('{LOCK}', {seconds})") != "1":
-            holder = self.value(f"SELECT IS_USED_LOCK('{LOCK}')")
+    def lock(self, seconds: int = 5, name: str = LOCK) -> None:
+        """Become the only Kingbus command that works on this server. Raises ProvisionError.
+
+        A cluster does not promote a server that has `LOCK`, so a command that leaves the data alone names another.
+        """
+        is_free = f"(IS_FREE_LOCK('{LOCK}') OR IS_USED_LOCK('{LOCK}') = CONNECTION_ID())"
+        if self.value(f"SELECT GET_LOCK('{name}', {seconds})") != "1" or self.value(f"SELECT {is_free}") != "1":
+            holder = self.value(f"SELECT COALESCE(IS_USED_LOCK('{LOCK}'), IS_USED_LOCK('{name}'))")
             raise ProvisionError(
                 f"another Kingbus command is working on {self.address}, as connection {holder}. Wait for it, or if "
                 f"its machine is gone, run KILL {holder}",
