@@ -30,6 +30,8 @@ class Commands:
         """The signals that reached a running command, by command and signal."""
         self.transcript = ""
         """The output of all runs of the last command."""
+        self.exit_code = 0
+        """The exit code of its last run."""
 
     def run(self, arguments: list[str], name: str = "", exit_codes: Collection[int] = (0,)) -> str:
         """Run a command until it has ended without a signal, with one of `exit_codes`. Return its standard output.
@@ -57,7 +59,7 @@ class Commands:
             assert sent or process.returncode in exit_codes, f"kingbus {' '.join(arguments)}{transcript}"
             if not sent:
                 self._longest[name] = max(took, 0.9 * self._longest.get(name, 0))
-        self.transcript = transcript
+        self.transcript, self.exit_code = transcript, process.returncode
         wait_until(lambda: not any(map(_is_running, groups)), _TIMEOUT, f"the children of {name} to end")
         return output.read_text()
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import re
 import threading
 import time
@@ -13,7 +12,7 @@ from pathlib import Path
 
 import pymysql
 import pytest
-from stress.failovers import run_round
+from stress.failovers import Failovers
 from support.failover.faults import acknowledges, promote_with_retry
 from support.failover.testbed import (
     MARIADB,
@@ -56,13 +55,10 @@ FAULTS = ("planned", "killed-with-the-leader", "frozen", "restarted-while-cut-of
     ],
 )
 def test_failover_loses_no_acknowledged_commit(begin, release, faults):
-    stage, rng = begin(release, servers=3), random.Random(17)
-    with Ledger(
-        stage.app_proxy.port, APPLICATION, direct=[server.port for server in stage.servers], pause=0.02
-    ) as ledger:
+    failovers = Failovers(begin(release, servers=3), seed=17, pause=0.2)
+    with failovers.writing():
         for fault in faults:
-            run_round(stage, ledger, fault, rng)
-    assert ledger.lost_commits(stage.wait_source()) == []
+            failovers.run_round(fault, irreversible="DDL" if fault == "restarted-while-cut-off" else "")
 
 
 def test_killed_source_triggers_automatic_failover(begin: Callable[..., FailoverEnv], mysql: str) -> None:

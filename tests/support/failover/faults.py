@@ -10,15 +10,15 @@ import random
 import signal
 import threading
 import time
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
-from support.failover.testbed import CommandRefused, FailoverEnv, http_status, send_command
+from support.failover.testbed import CommandRefused, FailoverEnv, has_waiting_commit, http_status, send_command
 from support.servers.nodes import NodeProcess
 from support.servers.raw import dumping, file_command, read_packet
 
@@ -44,14 +44,36 @@ def promote_with_retry(stage: FailoverEnv, to: Server | None = None, timeout: fl
     wait_until(is_done, timeout, "another source", interval=0.2, found=lambda: str(stage.view()))
 
 
+@contextmanager
+def commits_in_flight(stage: FailoverEnv, source: Server, rng: random.Random) -> Iterator[None]:
+    """In most cases, enter the context while commits are in the source's binlog but have not reached the cluster.
+
+    A busy source nearly always has such commits. These clients are too slow for that, so the network fails first.
+    """
+    if rng.random() < 0.85:
+        hold_commits(stage, source, rng)
+    try:
+        yield
+    finally:
+        stage.heal()
+
+
+def hold_commits(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
+    """Partition the source from the nodes, and let commits gather that wait for an acknowledgement."""
+    stage.cut_off(source)
+    wait_until(lambda: has_waiting_commit(source), 60, "a commit to wait")
+    time.sleep(rng.uniform(0.1, 0.4))
+
+
 def planned(stage: FailoverEnv, _source: Server, _dice: random.Random) -> None:
     """Switch over while the source is up."""
     promote_with_retry(stage)
 
 
-def killed(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
+def killed(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Kill the source with SIGKILL."""
-    source.kill()
+    with commits_in_flight(stage, source, rng):
+        source.kill()
     promote_with_retry(stage)
 
 
@@ -64,7 +86,8 @@ def killed_and_back(stage: FailoverEnv, source: Server, _dice: random.Random) ->
 
 def frozen(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Freeze the source with SIGSTOP, and resume it after the failover."""
-    os.kill(source.pid, signal.SIGSTOP)
+    with commits_in_flight(stage, source, rng):
+        os.kill(source.pid, signal.SIGSTOP)
     try:
         time.sleep(rng.uniform(0, 1))
         promote_with_retry(stage)
@@ -75,8 +98,7 @@ def frozen(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
 
 def restarted_while_cut_off(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Restart the source while its clients can reach it and the cluster cannot."""
-    stage.cut_off(source)
-    time.sleep(rng.uniform(0, 0.5))  # commits wait
+    hold_commits(stage, source, rng)
     source.kill()
     source.start()
     promote_with_retry(stage)
@@ -86,8 +108,7 @@ def restarted_while_cut_off(stage: FailoverEnv, source: Server, rng: random.Rand
 
 def deleted_while_commits_wait(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Stop the source as Kubernetes would: preStop fences it, and SIGTERM follows."""
-    stage.cut_off(source)
-    time.sleep(rng.uniform(0, 0.5))
+    hold_commits(stage, source, rng)
     prestop(source)
     source.stop()
     promote_with_retry(stage)
@@ -102,8 +123,7 @@ def prestop(source: Server) -> None:
 
 def read_by_a_stranger(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Let another replica try to acknowledge the commits that wait on a partitioned former source."""
-    stage.cut_off(source)
-    time.sleep(rng.uniform(0, 0.5))
+    hold_commits(stage, source, rng)
     promote_with_retry(stage)
     assert not acknowledges(source, APPLICATION, "")
     stage.heal()
@@ -119,11 +139,12 @@ def acknowledges(source: Server, user: str, password: str) -> bool:
     return first is not None and first.payload[0] == 0
 
 
-def killed_with_the_leader(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
+def killed_with_the_leader(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Kill the source and the leader at once."""
     leader = stage.cluster.wait_leader()
-    leader.kill()
-    source.kill()
+    with commits_in_flight(stage, source, rng):
+        leader.kill()
+        source.kill()
     stage.cluster.wait_leader(among=stage.cluster.running)
     promote_with_retry(stage)
     leader.start()
@@ -142,8 +163,9 @@ def killed_with_a_node(stage: FailoverEnv, source: Server, rng: random.Random) -
         promote_with_retry(stage, target)
     stage.wait_protected(400)
     assert stage.node_of(candidate) is node
-    node.kill()
-    source.kill()
+    with commits_in_flight(stage, source, rng):
+        node.kill()
+        source.kill()
     stage.cluster.wait_leader(among=stage.cluster.running)
     promote_with_retry(stage, candidate)
     node.start()
@@ -170,7 +192,8 @@ def _interrupt_promotion(
     other = next(node for node in stage.cluster.running if node is not leader)
     target = stage.name(stage.other(source))
     if rng.random() < 0.5:
-        source.kill()
+        with commits_in_flight(stage, source, rng):
+            source.kill()
 
     def begin() -> None:
         with suppress(CommandRefused, OSError):
@@ -228,12 +251,10 @@ def _try_promote_to(stage: FailoverEnv, server: Server) -> None:
         stage.promote(server)
 
 
-def twice(stage: FailoverEnv, source: Server, _dice: random.Random) -> None:
+def twice(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
     """Fail the new source as soon as it is promoted."""
-    source.kill()
-    promote_with_retry(stage)
-    second = stage.wait_source()
-    second.kill()
+    killed(stage, source, rng)
+    stage.wait_source().kill()
     promote_with_retry(stage)
 
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import random
 import re
-import shutil
-from collections.abc import Mapping
-from contextlib import suppress
+import tempfile
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,10 +21,30 @@ from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_s
 from kingbus_node.demo.servers.releases import RELEASES
 from kingbus_node.demo.servers.replication import Upstream, replicate, status
 from kingbus_node.demo.waiting import wait_until
+from support.killed_commands import Commands
 from support.servers.nodes import ClusterProcess, NodeProcess
 from support.servers.proxy import CuttingProxy
+from support.servers.repeating import repeating
 
 MYSQL_8_0, MYSQL, MARIADB = "mysql-8.0", "mysql-8.4", "mariadb-10.11"
+
+_TRY_AGAIN, _CANNOT_REWIND = 1, 3
+"""Exit codes of ``kingbus source rejoin``."""
+_ATTEMPTS = 5
+
+
+@dataclass(frozen=True)
+class Rejoined:
+    """How a server became a replica again.
+
+    `action`: "replicating" if it already was one, "rejoined" if it had nothing to undo, "rewound" or "rebuilt".
+    `reason`: why it could not be rewound.
+    `failures`: the output of the commands that failed and were repeated.
+    """
+
+    action: str
+    reason: str = ""
+    failures: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -171,22 +193,38 @@ class FailoverEnv:
         """Return the arguments of ``kingbus source rejoin``, for `dba`."""
         return rejoin_arguments(self.cluster.running[0], self.name(server), *options)
 
-    def rejoin(self, server: Server) -> None:
-        """Make a server other than the source a replica again, and rebuild it if necessary."""
+    def rebuild_options(self, method: str = "auto") -> list[str]:
+        """Return the options that rebuild a server from the source."""
+        return ["--rebuild", "--yes", "--from", f"127.0.0.1:{self.wait_source().port}", "--method", method]
+
+    def rejoin(self, server: Server, commands: Commands | None = None, method: str = "auto") -> Rejoined:
+        """Make a server other than the source a replica again: rewind it, or else rebuild it by `method`."""
         server.start()
         replica_status = status(server)
         if replica_status is not None and not replica_status.broken:
-            return
-        try:
-            wait_until(lambda: self.try_rejoin(server), 30, f"{server!r} to be admitted", interval=0.1)
-        except CommandRefused as refusal:
-            if not any(words in str(refusal) for words in ("errant transactions", "restart it", "rebuild it")):
-                raise
-            server.kill()
-            shutil.rmtree(server.data)
-            server.server_id += len(self.servers)  # it would skip events with its old id
-            server.start()
-            self.make_replica(server)
+            return Rejoined("replicating")
+        commands = commands or Commands(self.dba, random.Random(), kills=(0,))
+        saved = Path(tempfile.mkdtemp(prefix="errant-", dir=self.dba.directory))
+        failures: list[str] = []
+
+        def run(*options: str) -> dict[str, object] | None:
+            arguments = self.rejoin_arguments(server, *options, "--save-dir", str(saved), "-o", "json")
+            output = commands.run(arguments, options[0], exit_codes=(0, _TRY_AGAIN, _CANNOT_REWIND))
+            if commands.exit_code == _TRY_AGAIN:  # for instance during an election
+                failures.append(commands.transcript)
+                assert len(failures) < _ATTEMPTS, "".join(failures)
+                return None
+            return json.loads(output)
+
+        result = wait_until(lambda: run("--rewind"), 300, "a rewind or its refusal", interval=1)
+        if result["action"] == "refused":
+            with supervised(server):
+                wait_until(lambda: run(*self.rebuild_options(method)), 300, "a rebuild", interval=1)
+            return Rejoined("rebuilt", str(result["reason"]), failures)
+        # A run that was killed may have left nothing to undo for the last one.
+        has_saved = any(saved.iterdir())
+        assert has_saved or result["action"] == "rejoined", commands.transcript
+        return Rejoined("rewound" if has_saved else "rejoined", "", failures)
 
     def make_replica(self, server: Server) -> None:
         """Set up a new replica by hand, read-only because the cluster has no account on it yet."""
@@ -217,6 +255,11 @@ class FailoverEnv:
 
 class CommandRefused(Exception):
     """A node's refusal, with its message."""
+
+
+def supervised(server: Server) -> AbstractContextManager[None]:
+    """Restart the server inside the context whenever it has ended, as systemd would. A clone needs that."""
+    return repeating(server.start, 0.1)
 
 
 def channel(server: Server) -> dict[str, object]:

@@ -22,7 +22,7 @@ from support.servers.proxy import CuttingProxy
 
 _OPEN_POOLS = pytest.StashKey[list["Pool"]]()
 
-_LEAN_MYSQL: Options = {
+LEAN_MYSQL: Options = {
     "innodb-doublewrite": "OFF",
     "innodb-flush-method": "nosync",
     "innodb-log-writer-threads": "OFF",
@@ -111,7 +111,7 @@ def _fork_or_execute(command, environment, log):
 
 
 def _pool(request: pytest.FixtureRequest, directory: Path) -> Iterator[Pool]:
-    pool = Pool(directory, fork_nodes=request.node.get_closest_marker("exec_nodes") is None, mysql_options=_LEAN_MYSQL)
+    pool = Pool(directory, fork_nodes=request.node.get_closest_marker("exec_nodes") is None, mysql_options=LEAN_MYSQL)
     pools = request.config.stash.setdefault(_OPEN_POOLS, [])
     pools.append(pool)
     try:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from support.servers.fixtures import Pool
+from support.servers.fixtures import LEAN_MYSQL, Pool
 
 Report = Callable[[str], None]
 
@@ -27,10 +27,13 @@ def progress_printer() -> Report:
 
 
 @contextmanager
-def temporary_pool(name: str) -> Iterator[Pool]:
-    """Yield a pool in a temporary directory. On failure, print the end of each log, and keep the logs."""
+def temporary_pool(name: str, *, lean: bool = False) -> Iterator[Pool]:
+    """Yield a pool in a temporary directory. On failure, print the end of each log, and keep the logs.
+
+    A `lean` pool saves CPU time as the tests' pools do.
+    """
     with tempfile.TemporaryDirectory(prefix=f"kingbus-{name}-") as directory:
-        pool = Pool(Path(directory))
+        pool = Pool(Path(directory), fork_nodes=lean, mysql_options=LEAN_MYSQL if lean else None)
         try:
             yield pool
         except BaseException as error:
