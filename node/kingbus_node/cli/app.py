@@ -111,7 +111,7 @@ def node(path: Path) -> None:
     help="How long to write rows.  [default: 60; 12 with --check; 4 with --failover or --restore]",
 )
 @click.option(
-    "--failover", is_flag=True, help="Also kill the source, and exit with 0 only if no acknowledged commit is lost."
+    "--failover", is_flag=True, help="Also kill the source, check that no acknowledged commit is lost, and rewind it."
 )
 @click.option(
     "--restore",

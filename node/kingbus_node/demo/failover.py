@@ -4,8 +4,9 @@
    append to lists and record every commit that they see.
 2. The source and the leader are killed (SIGKILL) at the same time.
 3. A new leader is elected and the replica is promoted: automatically on MySQL, by command on MariaDB. Writes resume.
-4. The new source is checked for every recorded commit. The old source restarts fenced, and rejoins as a replica unless
-   it has errant transactions.
+4. The new source is checked for every recorded commit.
+5. The old source restarts fenced. ``kingbus source rejoin --rewind`` undoes its errant transactions, if it has any, and
+   makes it a replica. Its tables are compared with those of the new source.
 """
 
 from __future__ import annotations
@@ -19,10 +20,13 @@ from rich.console import Console
 from rich.text import Text
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.leader_loss import run_scenario
+from kingbus_node.demo.dba import Dba, rejoin_arguments
+from kingbus_node.demo.leader_loss import report_differences, run_scenario
+from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.managed import APPLICATION, FailoverTopology
 from kingbus_node.demo.servers.releases import demo_release, ensure
-from kingbus_node.demo.waiting import Timeout, wait_until
+from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 
 __all__ = ["run"]
@@ -33,16 +37,14 @@ _EVIDENCE = {"OK": "successful commits", "duplicate": "commits confirmed by a re
 
 
 def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
-    """Run the demo; return 0 only if no commit is lost. Clients write for `seconds` before and after the failover."""
+    """Run the demo; return 0 only if no commit is lost and the old source ends as an equal replica.
+
+    Clients write for `seconds` before and after the failover.
+    """
     console = Console(highlight=False)
     wanted, writes = Flavor(flavor), seconds or _WRITE_SECONDS
-    missing = run_scenario(console, lambda directory, cleanup: _Demo(console, wanted, directory, writes, cleanup).run())
-    if isinstance(missing, int):
-        return missing
-    for problem in missing:
-        console.print(Text(f"MISSING  {problem}", style="bold red"), soft_wrap=True)
-    console.print(Text(f"Acknowledged commits missing: {len(missing)}", style="bold red" if missing else "bold green"))
-    return 1 if missing else 0
+    found = run_scenario(console, lambda directory, cleanup: _Demo(console, wanted, directory, writes, cleanup).run())
+    return report_differences(console, found, "The old source is a replica, with the same data as the new source.")
 
 
 class _Demo:
@@ -55,11 +57,12 @@ class _Demo:
             self._topology = FailoverTopology(
                 binaries, directory, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup
             )
+        self._dba = Dba(directory / "dba", binaries)
         self._automatic = flavor is Flavor.MYSQL
         self._report("the source is protected: it can fail without losing an acknowledged commit")
 
     def run(self) -> list[str]:
-        """Run the failover, and return a description of each lost commit."""
+        """Run the failover, and return a sentence for each lost commit and each difference between the servers."""
         topology, cluster = self._topology, self._topology.cluster
         source, replica = topology.servers
         Ledger.create(source)
@@ -84,29 +87,15 @@ class _Demo:
         missing = ledger.lost_commits(replica)
         summary = ", ".join(f"{count} {_EVIDENCE[kind]}" for kind, count in sorted(ledger.evidence.items()))
         self._report(f"checked the new source against what the clients saw: {summary}")
+        self._report(f"Acknowledged commits missing: {len(missing)}", "bold red" if missing else "bold green")
         source.start()
-        self._report(self._rejoin(topology.name(source)))
-        return missing
+        self._report(f"the old source {topology.name(source)} has restarted, and is fenced")
+        self._dba.show(self._console, rejoin_arguments(cluster.wait_leader(), topology.name(source), "--rewind"))
+        wait_caught_up(replica, source, _TIMEOUT)
+        return missing + differences(replica, source)
 
     def _report(self, text: str, style: str = "") -> None:
         self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}", style=style), soft_wrap=True)
 
     def _try_promote(self) -> bool:
         return self._topology.post("/v1/source/promote", {})[0] == 200
-
-    def _rejoin(self, name: str) -> str:
-        """Try to rejoin the old source, and return a sentence about the outcome."""
-        refusal = ""
-
-        def is_decided() -> bool:
-            nonlocal refusal
-            status, body = self._topology.post("/v1/source/readmit", {"server": name})
-            refusal = str(body.get("detail", ""))
-            return status == 204 or "own" in body  # `own` lists the errant transactions
-
-        try:
-            wait_until(is_decided, _TIMEOUT, "the old source to rejoin", interval=0.2)
-        except Timeout:
-            return f"the old source {name} restarted, but could not rejoin: {refusal}"
-        outcome = f"stays fenced: {refusal}" if refusal else "rejoined as a replica"
-        return f"the old source {name} restarted and {outcome}"

@@ -69,6 +69,18 @@ def test_restore_demo_undoes_a_delete_with_three_commands(flavor: Flavor, tmp_pa
     assert_nothing_is_left(tmp_path)
 
 
+@pytest.mark.parametrize("flavor", list(Flavor))
+@pytest.mark.long(but="mariadb")
+def test_failover_demo_ends_with_the_former_source_as_a_replica(flavor: Flavor, tmp_path: Path) -> None:
+    with start(flavor, tmp_path, "--failover", "--seconds", "1") as demo:
+        output, _ = demo.communicate(timeout=240)
+    assert demo.returncode == 0, output
+    assert "Acknowledged commits missing: 0" in output
+    assert re.search(r"^\$ kingbus source rejoin \S+ --rewind ", output, re.MULTILINE)
+    assert "The old source is a replica, with the same data as the new source." in output
+    assert_nothing_is_left(tmp_path)
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 @pytest.mark.long(but="15")
 def test_an_interrupted_demo_leaves_nothing_behind(number: signal.Signals, tmp_path: Path) -> None:
