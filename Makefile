@@ -126,7 +126,7 @@ test-kills: venv servers ## kill, pause and partition a real cluster, comparing 
 	PYTHONPATH=tests $(PY) -m stress.chaos --kills --rounds 20 $(ARGS)
 
 .PHONY: failover
-failover: venv servers ## lose sources and leaders under load, and look for missing commits (ARGS="--rounds 100 --release mysql-8.0")
+failover: venv servers ## lose sources and leaders under load, look for missing commits, and rewind or rebuild (ARGS="--rounds 100 --release mysql-8.0")
 	PYTHONPATH=tests $(PY) -m stress.failovers $(ARGS)
 
 .PHONY: switches
@@ -199,6 +199,10 @@ bench-failover: venv servers ## how long a replica waits when the leader changes
 .PHONY: bench-promotion
 bench-promotion: venv servers ## how long writes stop during a promotion (ARGS="--rounds 20")
 	PYTHONPATH=tests $(PY) -m bench.promotion $(ARGS)
+
+.PHONY: bench-rewind
+bench-rewind: venv servers ## rejoin --rewind with 10 MB and 1 GB of tables, compared with --rebuild (ARGS="--flavor mariadb")
+	PYTHONPATH=tests $(PY) -m bench.rewind $(ARGS)
 
 .PHONY: bench-archive
 bench-archive: venv servers ## backups, restores, and what an archive costs (ARGS="backup restore memory --gigabytes 1")
