@@ -38,8 +38,6 @@ _RECOVERY_APPENDS = 2
 """Appends by each client that count as recovery."""
 _REJOIN_PAUSE = 0.5
 """Seconds between two commits of a client while servers rejoin, which leaves the CPU to them."""
-_IRREVERSIBLE_SHARE = 0.35
-"""The share of the rounds whose workload includes changes that cannot be rewound."""
 _KILLS = (0, 0, 0, 1, 1, 2)
 _ACTIONS = {
     "replicating": "were replicas already",
@@ -135,11 +133,11 @@ def _damaged_indexes(server: Server) -> list[str]:
     return [str(row) for row in server.sql(f"CHECK TABLE {tables}") if row[2:] != ("status", "OK")]
 
 
-def _plan(faults: Sequence[str], rng: random.Random) -> Iterator[tuple[str, str]]:
+def _plan(faults: Sequence[str], irreversible: float, rng: random.Random) -> Iterator[tuple[str, str]]:
     """Yield the arguments of `run_round` without end. Each fault comes once before any comes again."""
     while True:
         for fault in rng.sample(faults, len(faults)):
-            yield fault, rng.choice(list(IRREVERSIBLE)) if rng.random() < _IRREVERSIBLE_SHARE else ""
+            yield fault, rng.choice(list(IRREVERSIBLE)) if rng.random() < irreversible else ""
 
 
 def _counts(counter: Counter[str]) -> str:
@@ -169,11 +167,12 @@ def main() -> None:
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
     parser.add_argument("--release", choices=RELEASES, help="default: mysql-8.4 or mariadb-10.11, by --flavor")
     parser.add_argument("--only", default="", help="faults whose names hold this text")
+    parser.add_argument("--irreversible", type=float, default=0.4, help="share of the rounds with DDL, cascades etc.")
     parser.add_argument("--pause", type=float, default=0.2, help="seconds between two commits of a client")
     args = parser.parse_args()
     signal.signal(signal.SIGINT, signal.default_int_handler)  # the commands of a background job would ignore it
     release, log = args.release or SOURCE[args.flavor], progress_printer()
-    plan = _plan([name for name in FAULTS if args.only in name], random.Random(args.seed))
+    plan = _plan([name for name in FAULTS if args.only in name], args.irreversible, random.Random(args.seed))
     log(f"{args.rounds} rounds, seed {args.seed}, {release}")
     rounds: dict[str, list[Round]] = defaultdict(list)
     options = SERVER_OPTIONS[RELEASES[release].flavor]

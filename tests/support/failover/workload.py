@@ -116,7 +116,7 @@ class Workload:
             return self.committed.total()
 
     def change(self, pause: float, irreversible: str) -> None:
-        """Set the seconds between a client's transactions, and a key of `IRREVERSIBLE` that half of them are of."""
+        """Set the seconds between a client's transactions, and a key of `IRREVERSIBLE` that most of them are of."""
         self._pause, self._irreversible = pause, irreversible
 
     @contextmanager
@@ -152,9 +152,9 @@ class Workload:
 
     def _transaction(self, rng: Random) -> tuple[str, list[str]]:
         draw, irreversible = rng.random(), self._irreversible
-        if irreversible and draw < 0.5:
+        if irreversible and draw < 0.7:
             return irreversible, IRREVERSIBLE[irreversible](rng)
-        if draw > 0.85:
+        if draw > 0.9:
             return "foreign key", _order(rng)
         return "random", random_changes.transaction(rng, self._flavor, dumpable=True)
 

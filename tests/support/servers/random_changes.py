@@ -109,7 +109,7 @@ _KEY_TYPES = [
     Column("DECIMAL(65, 30)", ["0", "-0.000000000000000000000000000001", "1.5", "9" * 35 + "." + "9" * 30]),
     Column("DECIMAL(10, 0) ZEROFILL", ["0", "10", "9999999999"]),
     Column("DECIMAL(4, 4)", ["0", "-0.9999", "0.01"]),
-    Column("FLOAT", ["0", "0.5", "-1.25"], ["0.1", "1.0000001", "16777215", "3.4e38", "1e-45"]),
+    Column("FLOAT", ["0", "0.5", "-1.25", "0.1", "1.0000001", "16777215", "3.4e38", "1e-45"]),
     Column("FLOAT(7, 2)", ["0", "0.1", "-12345.67"]),
     Column("DOUBLE", ["0", "0.1", "0.30000000000000004e0", "1.7976931348623157e308", "-5e-324"]),
     Column("BIT(1)", ["0", "1"]),
@@ -138,7 +138,7 @@ _MARIADB_KEY_TYPES = [
     )]),
 ]  # fmt: skip
 _OTHER_TYPES = [
-    Column("FLOAT", ["0.25"], _float),
+    Column("FLOAT", _float),
     Column("DOUBLE", _double, ["-0e0"]),
     *(Column(name, _blob) for name in ("BLOB", "MEDIUMBLOB", "LONGBLOB")),
     Column("TINYBLOB", _BYTES),
