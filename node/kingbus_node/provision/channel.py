@@ -76,13 +76,14 @@ class Channel:
             source=row.get("Master_UUID", row["Master_Server_Id"]).lower(),
         )
 
-    def point_at(self, source: Address, user: str, password: str, options: Options) -> None:
+    def point_at(self, source: Address, user: str, password: str, options: Options, *, by_gtid: bool = True) -> None:
         """Create the channel or change its source. It must be stopped, and keeps its temporary tables."""
         account: Options = {"USER": user, "PASSWORD": password and self._session.secret(password)}
         options = {"HOST": source.host, "PORT": source.port, **account, **options}
         position = "MASTER_USE_GTID = slave_pos" if self._session.is_mariadb else f"{self._source}_AUTO_POSITION = 1"
         change = "CHANGE REPLICATION SOURCE" if self._source == "SOURCE" else "CHANGE MASTER"
-        self._session.run(f"{change}{self._name} TO {assignments(self._source, options)}, {position}{self._for}")
+        settings = assignments(self._source, options) + f", {position}" * by_gtid
+        self._session.run(f"{change}{self._name} TO {settings}{self._for}")
 
     def filters(self) -> dict[str, str]:
         """Return the filters that the channel has got from the server's options."""
@@ -149,7 +150,7 @@ def configured_filters(session: Session, variables: Mapping[str, str]) -> list[s
         return [name for kind in FILTERS if variables.get(name := f"replicate_{kind.lower()}")]
     if variables["performance_schema"] == "OFF":  # then only a channel shows them, so a dry run finds none
         probe = Channel(session)
-        probe.point_at(session.address, NAME, "", {})
+        probe.point_at(session.address, NAME, "", {}, by_gtid=False)  # gtid_mode may still be OFF
         filters = [f"replicate_{kind.lower()}" for kind in probe.filters()]
         session.run(f"RESET {probe.replica} ALL FOR CHANNEL '{NAME}'")
         return filters
