@@ -103,9 +103,9 @@ class Accident(ArchivedSource):
             other.query("CREATE TEMPORARY TABLE log (id INT)")  # it hides the real table
             source.sql("INSERT INTO shop.log VALUES (1)")
             self.insert = last_gtid(source)
-            self.before, self.time = contents(source), str(datetime.now())
-            self.gtids_before = executed_gtids(source)
-            self.archive()
+            self.archive()  # without commit times in the binlog, the time must come after the recorded arrival
+            self.time = str(datetime.now())
+            self.before, self.gtids_before = contents(source), executed_gtids(source)
             source.sql("DROP TABLE shop.orders")
             self.drop = last_gtid(source)
             other.query("DELETE FROM log")
