@@ -118,5 +118,5 @@ def test_status_follows_former_source_from_detached_to_errant(begin):
     errant = second.value("SELECT @@gtid_binlog_pos")
     printed = wait_status(node, rf"(?s)(?=.*promoted: {two} has errant).*former source {two} has errant")
     assert errant in printed
-    assert "source rejoin" not in printed
+    assert set(re.findall("`kingbus (source rejoin .*?)`", printed)) == {f"source rejoin {two} --rewind"}
     wait_counts(stage, down=0, errant=1)

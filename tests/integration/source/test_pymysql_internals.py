@@ -23,7 +23,15 @@ from kingbus_node.util.wakeup import Wakeup
 
 OVERRIDES = ("_request_authentication", "_process_auth", "_write_bytes", "_read_bytes")
 USED_METHODS = ("_execute_command", "_force_close", "_get_auth_plugin_handler", "_read_packet")
-USED_ATTRIBUTES = ("_auth_plugin_name", "_current_timeout", "_read_timeout", "_rfile", "_sock", "_ssl_required")
+USED_ATTRIBUTES = (
+    "_auth_plugin_name",
+    "_current_timeout",
+    "_read_timeout",
+    "_result",
+    "_rfile",
+    "_sock",
+    "_ssl_required",
+)
 
 
 def test_only_the_tested_release_can_be_installed():
