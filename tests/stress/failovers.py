@@ -88,6 +88,7 @@ class Failovers:
         self._wait_writing(1)
         started = time.monotonic()
         FAULTS[fault](testbed, source, random.Random(self._rng.random()))
+        testbed.wait_no_promotion()  # a new leader resumes one only after a delay, while the old source takes writes
         self._wait_writing(_RECOVERY_APPENDS)
         recovery = time.monotonic() - started
         self.ledger.pause = _REJOIN_PAUSE

@@ -174,6 +174,15 @@ class FailoverEnv:
 
         wait_until(is_protected, timeout, "the source to be protected", interval=0.1, found=lambda: str(self.view()))
 
+    def wait_no_promotion(self, timeout: float = 120.0) -> None:
+        """Wait until the leader has a writable source and no promotion to run or resume."""
+
+        def is_settled() -> bool:
+            view = self.view()
+            return view.get("open") is True and view["promotion"] is None
+
+        wait_until(is_settled, timeout, "the promotion to end", interval=0.1, found=lambda: str(self.view()))
+
     def promote(self, server: Server | None = None, **options: object) -> dict[str, object]:
         """Request a promotion. Raises ``CommandRefused`` or ``OSError``."""
         to = None if server is None else self.name(server)
