@@ -19,6 +19,7 @@ from kingbus_node.demo.servers.managed import APPLICATION
 from kingbus_node.demo.servers.replication import Upstream, replicate
 from kingbus_node.demo.waiting import wait_until
 from support.failover.testbed import CommandRefused, FailoverEnv, has_waiting_commit, http_status, send_command
+from support.servers.documents import blocks
 from support.servers.nodes import NodeProcess
 from support.servers.raw import dumping, file_command, read_packet
 
@@ -116,9 +117,9 @@ def deleted_while_commits_wait(stage: FailoverEnv, source: Server, rng: random.R
 
 
 def prestop(source: Server) -> None:
-    """Fence MySQL before shutdown, as docs/failover.md requires, so that waiting commits do not report success."""
-    if source.flavor is Flavor.MYSQL:
-        source.sql("SET GLOBAL offline_mode = ON")
+    """Fence a server with the manual's statement, so that waiting commits do not report success at shutdown."""
+    mysql, mariadb = blocks("docs/operations.md", "## Stop a database server", "sql")
+    source.sql(mysql if source.flavor is Flavor.MYSQL else mariadb)
 
 
 def read_by_a_stranger(stage: FailoverEnv, source: Server, rng: random.Random) -> None:
