@@ -26,11 +26,13 @@ from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
 from kingbus_node.provision.session import Session
-from kingbus_node.rewind.obstacles import CannotRewindError
+from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.rejoin import Rejoin, Result
 from kingbus_node.source.errors import Disconnected
+from kingbus_node.store.state import KEY_ARCHIVE
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
+from kingbus_node.util.signals import interruptible
 
 EXIT_CANNOT_REWIND: Final = 3
 _FENCING_SECONDS: Final = 2.0
@@ -92,8 +94,7 @@ def run(client: AdminClient, request: Request, form: Format) -> None:
         fields = {"reason": refusal and refusal.obstacle.value, "seconds": round(time.monotonic() - started, 3)}
         output.print_result({"server": str(server), **asdict(result), **fields}, form, "")
     if refusal is not None:
-        advice = f"Run `kingbus source rejoin {server} --rebuild`, which replaces its data"
-        click.ClickException(output.printable(f"cannot rewind {server}: {refusal}. {advice}")).show()
+        click.ClickException(output.printable(str(refusal))).show()
         raise click.exceptions.Exit(EXIT_CANNOT_REWIND)
     if form == "table" and not request.dry_run:
         click.echo(output.printable(_summary(server, result)))
@@ -110,16 +111,25 @@ def _attempt(client: AdminClient, request: Request, observer: Observer) -> tuple
             else:
                 rejoin.rewind()
         except CannotRewindError as error:
-            return replace(rejoin.result, action="refused"), error
+            return replace(rejoin.result, action="refused"), _with_advice(error, request.server, cluster)
     return rejoin.result, None
+
+
+def _with_advice(refusal: CannotRewindError, server: Address, cluster: ClusterView) -> CannotRewindError:
+    """Add the command that rebuilds the server. Without an archive, it has no backup to load."""
+    donor = "" if cluster.state.metadata.get(KEY_ARCHIVE) else f" --from {cluster.source}"
+    verb = "Or run" if refusal.obstacle is Obstacle.SETTINGS else "Run"  # that refusal has its own remedy
+    advice = f"{verb} `kingbus source rejoin {server} --rebuild{donor}`, which replaces its data"
+    return CannotRewindError(f"cannot rewind {server}: {refusal}. {advice}", refusal.obstacle)
 
 
 def _rebuild(client: AdminClient, session: Session, cluster: ClusterView, rejoin: Rejoin, request: Request) -> None:
     def confirm() -> None:
         question = f"Delete all databases and accounts on {request.server}?"
         try:
-            is_confirmed = request.yes or request.dry_run or click.confirm(question, err=True)
-        except click.Abort:
+            with interruptible():
+                is_confirmed = request.yes or request.dry_run or click.confirm(question, err=True)
+        except (click.Abort, KeyboardInterrupt):
             is_confirmed = False
         if not is_confirmed:
             raise ProvisionError(f"{request.server} was not rebuilt. To rebuild it without a question, add --yes")
@@ -132,7 +142,7 @@ def _rebuild(client: AdminClient, session: Session, cluster: ClusterView, rejoin
             session.lock()
         return position
 
-    rejoin.rebuild(fill, confirm)
+    rejoin.rebuild(fill, str(request.fill.backup or request.fill.donor or ""), confirm)
 
 
 def _summary(server: Address, result: Result) -> str:

@@ -27,6 +27,7 @@ from kingbus_node.failover.server.mariadb import MariadbServer
 from kingbus_node.failover.server.status import JOURNAL_SCHEMA, ServerStatus
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import ReplicationAccount, attach, catch_up, check_account
+from kingbus_node.provision.channel import Channel
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.journal import Command, Journal, unfinished_command
@@ -59,6 +60,7 @@ class Record(Journal):
     position: str = ""  # MariaDB's gtid_slave_pos for those
     server_id: str = ""  # its own, if it has been given `other_id`
     other_id: str = ""
+    origin: str = ""  # the server or backup that a rebuild was told to copy
     result: dict[str, Any] = field(default_factory=dict)  # the fields of `Result`
 
 
@@ -126,11 +128,13 @@ class Rejoin:
         self._set_gtids(record)
         self._join(kept, record)
 
-    def rebuild(self, fill: Fill, confirm: Callable[[], None]) -> None:
-        """Replace the server's data, and rejoin. `confirm` comes before that, and raises an exception to refuse."""
+    def rebuild(self, fill: Fill, origin: str, confirm: Callable[[], None]) -> None:
+        """Replace the server's data, and rejoin. `origin` names what `fill` copies, if the user has chosen that.
+        `confirm` comes before the changes, and raises an exception to refuse.
+        """
         server, command = self._server, unfinished_command(self._session)
         record = Record.read(self._session, command) if command is Command.REWIND else None
-        if record is not None and Result(**record.result).action == "rebuilt" and not server.errant:
+        if record is not None and self._has_usable_copy(record, origin):
             with contextlib.suppress(CannotRewindError):  # nothing was changed, and a new copy helps
                 self._resume(record)
                 return
@@ -161,7 +165,7 @@ class Rejoin:
         else:
             server.inspect()
         kept = server.log.with_copy(server.status, server.log.executed if position is None else position)
-        record = self._record(None, kept)
+        record = self._record(Record(origin=origin), kept)
         if not self._session.is_mariadb:
             record.executed = None
         server.write(record.statement())
@@ -190,6 +194,13 @@ class Rejoin:
         self._join(kept, record)
 
     # Checks
+
+    def _has_usable_copy(self, record: Record, origin: str) -> bool:
+        """Return whether an unfinished rebuild has left the wanted copy, and replication has found no fault in it."""
+        if Result(**record.result).action != "rebuilt" or origin not in ("", record.origin) or self._server.errant:
+            return False
+        status = Channel(self._session, default=True).status()
+        return status is None or not status.applier_error[0]
 
     def _check_account(self) -> None:
         if self._account is None and self._server.check.obstacle:

@@ -14,7 +14,7 @@ from kingbus_node.failover.protection import is_this_cluster, source_identities
 from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.server.base import ClusterIdentity, ManagedServer
 from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.failover.server.status import AccessMode, Upstream
+from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.journal import Command, unfinished_command
@@ -46,8 +46,8 @@ class Leader(Protocol):
 
 
 class Server:
-    """A managed server other than the source. `status`, `check` and `log` are as of the last `inspect`. Methods raise
-    SourceError and ProvisionError.
+    """A managed server other than the source. `status` is as of the last `inspect`, and `check` and `log` are no
+    older. Methods raise SourceError and ProvisionError.
     """
 
     def __init__(self, session: Session, leader: Leader, cluster: ClusterView) -> None:
@@ -69,15 +69,19 @@ class Server:
         return SERVER_CLASSES[self.session.flavor](self.session.statements, version, identity)
 
     def inspect(self) -> None:
-        self.status = self.managed.poll()  # first, so that the log has all that the server has got from it
+        self.status = self.managed.poll()
+        self._read_log(self.status)
+
+    def _read_log(self, status: ServerStatus) -> None:
+        """Update `check` and `log`. Call it after the poll, so that the log has all that the server has got from it."""
         deadline = time.monotonic() + _LOG_WAIT
         while True:
-            self.check = self._leader.check(self.status.identity, self.status.server_id)
+            self.check = self._leader.check(status.identity, status.server_id)
             self._cluster.refresh()  # a node that has forwarded the check has caught up with the leader
             self._accounts, self.log = frozenset(self.check.accounts), ClusterGtids.of(self._cluster.state)
             if self._cluster.flavor is not self.session.flavor:
                 raise ProvisionError(f"{self.address} is not of the source's flavor, MySQL or MariaDB", Reason.IN_USE)
-            if not self._is_ahead() or time.monotonic() > deadline:
+            if not self._is_ahead(status) or time.monotonic() > deadline:
                 return
             self.session.tick(_POLL_INTERVAL)
 
@@ -89,9 +93,9 @@ class Server:
     def errant_text(self) -> str:
         return replace(self.status, committing=GtidSet()).errant_gtids(self.log.executed, self.log.unlogged)
 
-    def _is_ahead(self) -> bool:
+    def _is_ahead(self, status: ServerStatus) -> bool:
         """Return whether the server has got transactions of the source that may still be on their way to the log."""
-        errant = self.errant
+        errant = self.log.errant(status.executed)
         if isinstance(errant, GtidSet):
             return bool(errant.only(parse_uuid(self._cluster.source_fact("server_uuid"))))
         return any(str(gtid.server) == self._cluster.source_fact("server_id") for gtid in errant)
@@ -109,6 +113,11 @@ class Server:
             return f"replicates from {source}, and not from this cluster. If that is obsolete, run RESET REPLICA ALL"
         if unfinished_command(self.session) in (Command.REWIND, Command.REBUILD) or self.session.is_empty():
             return ""
+        if upstream is not None and not status.executed and not status.applied:
+            return (
+                "has no GTIDs yet, so nothing shows how far it has replicated. Let the source log a transaction, such "
+                "as FLUSH ENGINE LOGS, and run the same command again once that has arrived"
+            )
         if not self.log.shares_history(status):
             return (
                 "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "
@@ -167,7 +176,11 @@ class Server:
         if status.upstream is not None:  # after a restart, it would replicate from wherever the GTIDs are then
             managed.reset_replication()
         managed.stop_writes()
-        if not self.session.dry_run and self.log.errant(managed.poll().executed) != self.errant:
+        if self.session.dry_run:
+            return
+        stopped = managed.poll()
+        self._read_log(stopped)  # a replica has applied more of it meanwhile
+        if self.log.errant(stopped.executed) != self.errant:
             self.refuse_if_changed()
 
     def refuse_if_changed(self) -> None:

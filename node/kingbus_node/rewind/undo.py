@@ -113,7 +113,8 @@ class Undo:
                     f"{session.address} could not undo a change, and has undone none: {error}", Obstacle.NOT_APPLIED
                 ) from error
             session.tick()
-            session.observer.progress("Undone", done, len(self._statements), "events")
+            if not session.dry_run:
+                session.observer.progress("Undone", done, len(self._statements), "events")
 
     def _check_result(self, session: Session) -> None:
         for rows in self._tables:

@@ -12,7 +12,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import FrameType
 from typing import Final
 
@@ -43,9 +43,22 @@ class ShutdownSignal:
 def catch_shutdown_signals() -> Iterator[ShutdownSignal]:
     """Catch SIGTERM and SIGINT inside the context. Main thread only."""
     shutdown = ShutdownSignal()
-    before = {number: signal.signal(number, shutdown.receive) for number in (signal.SIGTERM, signal.SIGINT)}
-    try:
+    with _handled_by(shutdown.receive):
         yield shutdown
+
+
+def interruptible() -> contextlib.AbstractContextManager[None]:
+    """Raise KeyboardInterrupt for SIGTERM and SIGINT inside the context, for a call that cannot poll, such as a prompt.
+    Main thread only.
+    """
+    return _handled_by(signal.default_int_handler)
+
+
+@contextlib.contextmanager
+def _handled_by(handler: Callable[[int, FrameType | None], object]) -> Iterator[None]:
+    before = {number: signal.signal(number, handler) for number in (signal.SIGTERM, signal.SIGINT)}
+    try:
+        yield
     finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
+        for number, earlier in before.items():
+            signal.signal(number, earlier)

@@ -5,9 +5,12 @@ from __future__ import annotations
 import itertools
 import os
 import random
+import signal
 from contextlib import closing, suppress
 from pathlib import Path
+from unittest.mock import Mock
 
+import click
 import pytest
 import yaml
 from support.commands import run
@@ -36,7 +39,7 @@ from support.servers.adding_replicas import supervised
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import backup_arguments
-from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.rewind.obstacles import Obstacle
 
@@ -78,7 +81,9 @@ def assert_not_rewound(stage, server, obstacle):
     before = state(server)
     refused = rejoin(stage, server, "--rewind", code=3)
     assert (refused.fields["action"], refused.fields["reason"]) == ("refused", obstacle)
-    assert f"kingbus source rejoin {stage.name(server)} --rebuild" in refused.text
+    has_archive = (stage.dba.directory / "kingbus.yaml").exists()
+    donor = "" if has_archive else f" --from {stage.name(stage.other(server))}"
+    assert f"`kingbus source rejoin {stage.name(server)} --rebuild{donor}`" in refused.text
     assert state(server) == before
 
 
@@ -169,6 +174,70 @@ def test_prepared_xa_transaction_needs_a_rebuild(stage):
     source.sql("XA COMMIT 'x'")
     rejoin(stage, server, *copy_of(source), "--yes")
     assert server.sql("XA RECOVER") == []
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_replica_that_applies_transactions_during_the_question_is_rebuilt(stage, monkeypatch):
+    source, server = roles(stage)
+
+    def answer_after_a_write(*_, **__):
+        source.sql(f"INSERT INTO {TABLE} (count) VALUES (0)")
+        wait_caught_up(source, server)
+        return True
+
+    monkeypatch.setattr(click, "confirm", answer_after_a_write)
+    done = rejoin(stage, server, *copy_of(source))
+    assert (done.fields["action"], done.fields["errant_gtids"]) == ("rebuilt", "")
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_write_or_ctrl_c_during_the_question_deletes_nothing(stage, monkeypatch):
+    source, server = roles(stage)
+    before, prompts = state(server), []
+
+    def press_ctrl_c(*_, **__):
+        prompts.append("began")
+        signal.raise_signal(signal.SIGINT)
+        prompts.append("kept waiting")
+
+    monkeypatch.setattr(click, "confirm", press_ctrl_c)
+    rejoin(stage, server, *copy_of(source), code=1)
+    assert prompts == ["began"]
+    assert state(server) == before
+
+    def answer_after_an_errant_write(*_, **__):
+        server.sql(*["SET GLOBAL super_read_only = OFF"] * (server.flavor is Flavor.MYSQL), CHANGE)
+        return True
+
+    monkeypatch.setattr(click, "confirm", answer_after_an_errant_write)
+    assert "was written to meanwhile" in rejoin(stage, server, *copy_of(source), code=1).text
+    assert rejoin(stage, server, "--rewind").fields["transactions"] == 1
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_unfinished_rebuild_keeps_its_copy_unless_another_is_named_or_it_cannot_replicate(stage):
+    source, server = roles(stage)
+    damage = ("SET sql_log_bin = 0", f"DELETE FROM {TABLE} WHERE id = 3")
+
+    def rebuild_until_it_replicates(*options):
+        """Return whether the command has loaded a copy. It ends before it deletes its journal."""
+        with pytest.MonkeyPatch.context() as patch, recorded_statements() as statements, pytest.raises(Killed):  # noqa: PT012
+            patch.setattr("kingbus_node.rewind.rejoin.catch_up", Mock(side_effect=Killed))
+            rejoin(stage, server, *options, "--yes")
+        return "DROP DATABASE `shop`" in statements
+
+    other_name = ("--rebuild", "--from", f"localhost:{source.port}", "--method", "dump")
+    assert rebuild_until_it_replicates(*other_name)
+    assert not rebuild_until_it_replicates(*other_name)
+    assert rebuild_until_it_replicates(*copy_of(source))
+
+    write_errant(server, *damage)
+    source.sql(f"UPDATE {TABLE} SET count = count + 1 WHERE id = 3")
+    wait_until(lambda: status(server).broken, 60, "replication to fail")
+    assert rejoin(stage, server, *copy_of(source), "--yes").fields["action"] == "rebuilt"
     assert_equal_replica(stage, server)
 
 
