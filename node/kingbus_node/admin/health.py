@@ -180,6 +180,8 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
             yield Finding(f"{name} cannot become a replica", f"it {server.obstacle}")
         elif server.state == "detached":
             advice = f"Run `kingbus source rejoin {server.server}`, or {_RETIRE_ADVICE}"
+            if server.role == "candidate":  # rejoining would leave out the data that is older than the binlogs
+                advice += f". If it is empty, use `kingbus replicas add {server.server}` instead"
             yield Finding(f"{name} is not a replica", advice=advice)
         elif server.obstacle and is_protected:  # or else the finding about protection comes first
             yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", f"Fix that, or {_RETIRE_ADVICE}")

@@ -127,6 +127,11 @@ def why_not_replica(endpoint: Address, status: ServerStatus, state: LogState) ->
     """Return why a server cannot be a replica, or None. A replica silently skips events with its own server_id."""
     if status.unfinished:
         return UNFINISHED
+    if _may_be_empty(status, state):
+        return (
+            "may lack the source's data: it is not a replica, and neither has GTIDs to compare yet. If it is empty, "
+            f"fill it with `kingbus replicas add {endpoint}`"
+        )
     former = source_identities(state).get(status.server_id, status.identity)
     skips = f"has the same server_id {status.server_id} as"
     if former != status.identity and former == source_identity(state):
@@ -145,6 +150,13 @@ def why_not_replica(endpoint: Address, status: ServerStatus, state: LogState) ->
             f"`kingbus source rejoin {endpoint} --rewind`, or else --rebuild"
         )
     return None
+
+
+def _may_be_empty(status: ServerStatus, state: LogState) -> bool:
+    """Return whether nothing shows that a server has the source's data, which can be older than the first GTID."""
+    if state.executed is None or state.executed or status.executed or status.upstream is not None:
+        return False
+    return status.identity not in source_identities(state).values()
 
 
 def _lacks_writes_of(identity: str, status: ServerStatus, state: LogState) -> bool:
@@ -180,7 +192,8 @@ def stored_list(state: LogState, name: str) -> list[str]:
 def _replication_problems(endpoint: Address, status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
     upstream = status.upstream
     if upstream is None:
-        yield "does not replicate from this cluster: make it a replica with `kingbus source rejoin`"
+        command = "source rejoin" if status.executed or status.applied else "replicas add"
+        yield f"does not replicate from this cluster: make it a replica with `kingbus {command}`"
         return
     if not is_this_cluster(upstream, state, server_id):
         yield f"replicates from {upstream.host}:{upstream.port}, which is not this cluster"

@@ -95,11 +95,17 @@ def test_readme_has_the_same_six_commands():
 )
 def test_six_commands_protect_stock_servers(site: Site):
     source, candidate = site.servers["db1"], site.server("db2")
-    prepare, *others, primary = FIRST
+    prepare, *others, add, primary = FIRST
     assert site.prepare(prepare) == (["db1", "db2"] if source.flavor is Flavor.MARIADB else [])
+    for command in others:
+        site.type(command)
+    # The source's rows are older than its first GTID, so the empty candidate has the same GTIDs.
+    advice = f"`kingbus replicas add 127.0.0.1:{candidate.port}`"
+    wait_until(lambda: advice in site.type(primary), 120, "the advice to fill db2", found=lambda: site.type(primary))
+    assert re.search(r"^Protected +no$", site.type(primary), re.MULTILINE)
+    assert site.type("kingbus source promote db2:3306 || echo refused").endswith("refused\n")
     with supervised(candidate):
-        for command in others:
-            site.type(command)
+        site.type(add)
     site.wait_protected(primary, 1)
     assert len(re.findall(r"\b(leader|follower)\b", site.type("kingbus members list"))) == 3
 

@@ -110,6 +110,12 @@ def test_candidate_that_needs_work_is_a_finding(poll, age, summaries):
     assert [finding.summary for finding in assess(replace(STATUS, servers=servers)).findings] == summaries
 
 
+def test_candidate_that_is_not_a_replica_may_need_to_be_filled():
+    servers = server_health(topology({OTHER: LastPoll(MARIADB, None, time.monotonic())}))
+    (finding,) = assess(replace(STATUS, servers=servers)).findings
+    assert "`kingbus replicas add db2:3306`" in finding.advice
+
+
 def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protects_the_source():
     made = topology({OTHER: LastPoll(replace(MARIADB, upstream=Upstream("n1", 3307, "repl")), None, time.monotonic())})
     made.candidates = lambda: [Candidate(str(OTHER), False, ["has stopped replication"])]
@@ -124,6 +130,19 @@ def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
     (finding,) = assess(replace(STATUS, servers=server_health(made))).findings
     assert finding.summary == "the candidate db2:3306 cannot become a replica"
     assert str(finding).endswith("Run `kingbus source rejoin db2:3306 --rebuild`")
+
+
+def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_source():
+    def problems(status: ServerStatus, log: str = "", sources=None) -> list[str]:
+        state = Mock(flavor=Flavor.MARIADB, executed=MariadbState.parse(log), metadata={KEY_SERVER_IDS: sources})
+        poll = LastPoll(replace(status, starts_fenced=True), None, time.monotonic())
+        return list(candidate_problems(OTHER, poll, state, None, 1))
+
+    for log in ("", "0-1-5"):
+        (problem,) = problems(MARIADB, log)
+        assert "`kingbus replicas add" in problem
+    assert problems(MARIADB, sources={"2": ["id:2", str(OTHER)]}) == []
+    assert "replicas add" not in "".join(problems(replace(MARIADB, upstream=Upstream("n1", 3307, "repl"))))
 
 
 def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():
