@@ -9,6 +9,7 @@ from __future__ import annotations
 import copy
 import hashlib
 import os
+import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -25,6 +26,7 @@ from kingbus_node.util.pem import read_pem
 
 CONFIGURATION: Final = "kingbus.yaml"
 SOURCE_PASSWORD: Final = "source.password"
+SOURCE_CA: Final = "source-ca.pem"
 PUBLIC_KEYS: Final = "source.pem"
 USERS: Final = "users.yaml"
 REPLICAS_USER: Final = "repl"
@@ -57,6 +59,12 @@ def fingerprint(pem: str) -> str:
     key = serialization.load_pem_public_key(pem.encode())
     der = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(der).hexdigest()
+
+
+def read_certificates(path: Path) -> bytes:
+    """Return only the certificates of a PEM file, which may also hold a private key. Raises OSError."""
+    blocks = re.finditer(rb"-----BEGIN ([A-Z0-9 ]*CERTIFICATE)-----.*?-----END \1-----", read_pem(path), re.DOTALL)
+    return b"".join(block[0] + b"\n" for block in blocks)
 
 
 def create_private_directory(directory: Path) -> None:

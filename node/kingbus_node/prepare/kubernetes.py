@@ -19,6 +19,7 @@ from kingbus_node.util.text_files import decode_password
 DIRECTORY: Final = "kubernetes"
 _CLUSTER: Final = "binlogcluster.yaml"
 _SECRETS: Final = "secrets.yaml"
+_TLS_MODES: Final = {"verify-ca": "VerifyCA", "verify-identity": "VerifyIdentity"}
 
 
 def has_manifests(directory: Path) -> bool:
@@ -40,6 +41,10 @@ def add_manifests(files: ClusterFiles, name: str | None, reader: Account, admin:
         secrets = [
             _secret(spec["source"]["credentialsSecretRef"], _login(reader) | ({"publicKey": keys} if keys else {}))
         ]
+        ca = config.source.tls.ca and files.read(config.source.tls.ca)
+        reference = _ca_reference(cluster["metadata"]["name"])
+        if ca and spec["source"].get("tls", {}).get("secretRef") == reference:  # any other Secret is the user's
+            secrets.append(_secret(reference, {"ca.crt": ca}))
         if admin is not None:
             _add_failover(cluster, config.source.failover.mode, config.source.servers)
             secrets.append(_secret(spec["source"]["failover"]["adminSecretRef"], _login(admin)))
@@ -64,6 +69,10 @@ def _new_cluster(name: str, files: ClusterFiles) -> Document:
     source: Document = {"endpoints": _endpoints(settings.endpoints), "credentialsSecretRef": {"name": f"{name}-source"}}
     if settings.start == "current":
         source["start"] = {"from": "Current"}
+    if settings.tls.mode != "preferred":
+        source["tls"] = {"mode": _TLS_MODES.get(settings.tls.mode, settings.tls.mode.capitalize())}
+        if settings.tls.ca is not None:
+            source["tls"]["secretRef"] = _ca_reference(name)
     return {
         "apiVersion": "kingbus.io/v1alpha1",
         "kind": "BinlogCluster",
@@ -74,6 +83,10 @@ def _new_cluster(name: str, files: ClusterFiles) -> Document:
             "storage": {"size": "50Gi"},
         },
     }
+
+
+def _ca_reference(name: str) -> Document:
+    return {"name": f"{name}-source-ca"}
 
 
 def _add_failover(cluster: Document, mode: str, servers: Iterable[Address]) -> None:

@@ -11,20 +11,23 @@ import secrets
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Final, get_args
 
+from kingbus_node.config.schema import TlsMode
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.prepare import check, kubernetes
 from kingbus_node.prepare.accounts import Account, account_statements, generate_password
 from kingbus_node.prepare.files import (
     CONFIGURATION,
     PUBLIC_KEYS,
+    SOURCE_CA,
     SOURCE_PASSWORD,
     TRIAL_DATA,
     USERS,
     ClusterFiles,
     Document,
     fingerprint,
+    read_certificates,
     replicas_account,
 )
 from kingbus_node.prepare.gtids import enable_gtids, plan_gtids
@@ -32,7 +35,7 @@ from kingbus_node.prepare.server import Server
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
-from kingbus_node.provision.session import Session
+from kingbus_node.provision.session import Session, first_login
 from kingbus_node.provision.settings import change, run_while_read_only
 from kingbus_node.source.connection import read_password, read_user
 from kingbus_node.source.errors import SourceError
@@ -77,7 +80,8 @@ def prepare(request: Request, login: Login, observer: Observer) -> Result:
         servers, mark = [], f"{_LOCK}_{secrets.token_hex(8)}"
         for address in (request.source, *request.candidates):
             with _on(address):
-                session = stack.enter_context(contextlib.closing(Session(login, address, observer)))
+                with first_login():
+                    session = stack.enter_context(contextlib.closing(Session(login, address, observer)))
                 if session.value(f"SELECT GET_LOCK('{mark}', 0)") != "1":
                     raise ProvisionError(f"{address} is a server that was already named. Name each once", Reason.IN_USE)
                 session.lock(name=_LOCK)
@@ -103,7 +107,9 @@ class _Preparation:
 
     def run(self) -> Result:
         request, files, source = self._request, self._files, self._source
+        is_new = not files.exists
         self._plan_configuration()
+        self._plan_tls(is_new=is_new)
         reader, admin = self._plan_accounts()
         self._refuse_unsuitable(failover=admin is not None)
         empty = [server for server in self._candidates if not server.channels and server.session.is_empty()]
@@ -170,6 +176,31 @@ class _Preparation:
         if files.shown(files.config.serve.users_file) == files.home / USERS and not (files.home / USERS).exists():
             for name, content in replicas_account().items():
                 files.add(Path(name), content)
+
+    def _plan_tls(self, *, is_new: bool) -> None:
+        """Make a new cluster as strict about TLS as the DBA's login. The DBA's client certificate is not the nodes'."""
+        files, tls, modes = self._files, self._source.session.login.tls, get_args(TlsMode)
+        # A node that only verifies the CA does not send its password for caching_sha2_password.
+        needs_key = tls.mode == "verify-ca" and bool(check.public_key(self._source.session.connection))
+        mode = "required" if needs_key else tls.mode
+        if modes.index(mode) <= modes.index(files.config.source.tls.mode):
+            return
+        if not is_new:  # the cluster may have servers that this run cannot check
+            self._observer.note(
+                f"The option file asks for more than source.tls.mode: {files.config.source.tls.mode}, which "
+                f"{files.home / CONFIGURATION} keeps. Change it there if the nodes should use {mode}."
+            )
+            return
+        settings: Document = {"mode": mode}
+        if mode.startswith("verify") and tls.ca is not None:
+            settings["ca"] = SOURCE_CA
+            files.changes[files.home / SOURCE_CA] = read_certificates(tls.ca)
+        files.change_source(lambda source: source.update(tls=settings))
+        if needs_key:
+            self._observer.note(
+                "The nodes will require TLS, and authenticate the servers by their public keys instead of the CA. To "
+                "verify certificates, they need verify-identity: see docs/configuration.md#authenticating-the-source."
+            )
 
     def _plan_accounts(self) -> tuple[Account, Account | None]:
         """Return the account that reads the binlog, and with failover the one that manages servers: maybe the same."""

@@ -9,6 +9,7 @@ class Reason(StrEnum):
     """The kinds of refusal and failure."""
 
     OTHER = auto()
+    LOGIN = auto()  # a server that the user has named is unreachable, or refuses the login
     PRIVILEGES = auto()
     ACCOUNT = auto()  # an account exists with another password, or could not log in
     BUSY = auto()  # another command is working on the server

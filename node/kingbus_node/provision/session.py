@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
@@ -16,6 +17,7 @@ from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
 from kingbus_node.source.checks import flavor_of, version_number
 from kingbus_node.source.connection import QUERY_TIMEOUT
+from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.util.addresses import Address
 
 LOCK: Final = "kingbus_provision"
@@ -30,6 +32,17 @@ _IDLE_TIMEOUT: Final = 300  # seconds after which the server frees the lock of a
 _PING_INTERVAL: Final = 2.0
 _DROP_TIMEOUT: Final = 3600.0
 _SHOWN_LENGTH: Final = 1024  # SHOW VARIABLES cuts longer values
+
+
+@contextlib.contextmanager
+def first_login() -> Iterator[None]:
+    """Raise ProvisionError if the block cannot log in to a server that the user has named. The errors name it."""
+    try:
+        yield
+    except Disconnected as error:
+        raise ProvisionError(f"{error}. Check the address, and that the server is running", Reason.LOGIN) from error
+    except Refused as error:
+        raise ProvisionError(str(error), Reason.LOGIN) from error
 
 
 class Session:

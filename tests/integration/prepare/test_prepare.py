@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner, Result
+from support.clusters.certificates import Authority
 from support.servers.stock import StockServer, option_lines
 
 from kingbus_node.cli import main
@@ -281,6 +282,43 @@ def test_setup_takes_the_result_and_later_changes_reach_every_host(mariadbs):
         assert not Path(f"cluster/{host}/notes.txt").exists()
         connect(candidate.port, user="reader", password=config.source.password_file.read_text()).close()
         connect(candidate.port, user="kingbus_admin", password=failover.admin_password_file.read_text()).close()
+
+
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+def test_new_cluster_is_as_strict_about_tls_as_the_option_file(pool, release):
+    authority = Authority(Path("ca").absolute())
+    own, dba = authority.issue("127.0.0.1", ["127.0.0.1"]), authority.issue("dba", ["dba"])
+    source = pool.server(release, {"ssl-ca": str(own.ca), "ssl-cert": str(own.cert), "ssl-key": str(own.key)})
+    Path("all.pem").write_text(dba.key.read_text() + own.ca.read_text(), encoding="utf-16")
+
+    def prepared(mode: str, options: str = ""):
+        tls = f"ssl-mode = {mode}\nssl-ca = all.pem\nssl-cert = {dba.cert}\nssl-key = {dba.key}\n"
+        Path(".my.cnf").write_text(f"[client]\nuser = root\n{tls}")
+        output = prepare(source, options=options).output  # it ends by logging in with the new settings
+        return load(Path("cluster/kingbus.yaml"), {}).source, output
+
+    by_ca = "required" if release == MYSQL else "verify-ca"  # MySQL's key authenticates it, and a CA alone does not
+    for mode, expected in {"DISABLED": "preferred", "VERIFY_CA": by_ca, "REQUIRED": "required"}.items():
+        settings, _ = prepared(mode)
+        assert (settings.tls.mode, settings.get_public_key) == (expected, False)
+        assert (settings.public_key_file is not None) == (release == MYSQL)
+        before = files()
+        assert "which cluster/kingbus.yaml keeps" in prepared("VERIFY_IDENTITY")[1]
+        assert files() == before
+        Path("cluster/kingbus.yaml").unlink()
+
+    prepared("VERIFY_IDENTITY", "--kubernetes orders")
+    assert not any(b"PRIVATE KEY" in content for content, _ in files().values())
+    tls = yaml.safe_load(Path("cluster/kubernetes/binlogcluster.yaml").read_text())["spec"]["source"]["tls"]
+    secrets = yaml.safe_load_all(Path("cluster/kubernetes/secrets.yaml").read_text())
+    (ca,) = (one["data"]["ca.crt"] for one in secrets if one["metadata"]["name"] == tls["secretRef"]["name"])
+    assert (tls["mode"], b64decode(ca)) == ("VerifyIdentity", own.ca.read_bytes())
+    host = f"127.{source.port >> 8}.{source.port & 255}.1"
+    done = CliRunner().invoke(main, ["setup", host])
+    assert done.exit_code == 0, done.output
+    tls = load(Path(f"cluster/{host}/kingbus.yaml"), {}).source.tls
+    assert (tls.mode, tls.cert, tls.ca.parent.name) == ("verify-identity", None, host)
+    assert tls.ca.read_bytes() == own.ca.read_bytes()
 
 
 def test_binlogcluster_keeps_edits_and_secrets_hold_the_accounts(mariadbs):
