@@ -24,7 +24,7 @@ from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.replica import NewReplica
 from kingbus_node.provision.replica_plan import Method, Origin
-from kingbus_node.provision.session import Session
+from kingbus_node.provision.session import Session, first_login
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.store.state import LogState
 from kingbus_node.util import text_files
@@ -46,7 +46,9 @@ def add(
         logins = [Login.read(defaults_file)]
         if options.source_defaults_file is not None:
             logins.append(Login.read(options.source_defaults_file))
-        with closing(log_in(logins, server, observer, "--source-defaults-file")) as session:
+        with first_login():
+            session = log_in(logins, server, observer, "--source-defaults-file")
+        with closing(session):
             cluster = read_cluster(client, options.nodes)
             is_new = NewReplica(session, cluster, _origin(client, session, cluster, options)).add(account)
     if not dry_run:

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.provision.attach import replicates_from
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_source import inspect_dump_source, read_gtids
@@ -25,7 +26,8 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> Exe
     if donor.version[:2] > recipient.version[:2]:
         raise ProvisionError(f"{name} is of a newer release series than {recipient.address}", Reason.SETTINGS)
     server = inspect_dump_source(donor.connection)
-    if server.identity == recipient.value(f"SELECT @@server_{'id' if donor.is_mariadb else 'uuid'}"):
+    identity = "server_id" if donor.is_mariadb else "server_uuid"
+    if server.identity == recipient.value(f"SELECT @@{identity}"):
         raise ProvisionError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
     if command := unfinished_command(donor):
         raise ProvisionError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
@@ -38,6 +40,14 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> Exe
         )
     if cluster.executed and not gtids:
         raise ProvisionError(f"{name} has none of the cluster's transactions. Check --from", Reason.POSITION)
+    is_source = server.identity == cluster.source_fact(identity)
+    if not (gtids or is_source or replicates_from(donor, cluster)):
+        # The source's data can be older than its first GTID, so an empty server has the same GTIDs as a copy.
+        raise ProvisionError(
+            f"{name} has no GTIDs and is not a replica of the cluster, so it may lack the source's data. Use --from "
+            f"{cluster.source}",
+            Reason.POSITION,
+        )
     if not cluster.can_continue(gtids):
         raise ProvisionError(
             f"{name} is so far behind that the cluster has purged the binlogs that it lacks. Use another server",

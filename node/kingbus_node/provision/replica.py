@@ -60,6 +60,8 @@ class NewReplica:
             run_while_read_only(session, journal.DROP)
             variables = session.variables()
         for name, value in exact_settings(variables, self._source_variables).items():
+            if name == "slave_ddl_exec_mode":  # MariaDB's default harms only a restore that skips transactions
+                continue
             self._observer.note(
                 f"{session.address} has {name}={variables[name]!r} instead of {value!r}, so its data can come to "
                 "differ from the source's."

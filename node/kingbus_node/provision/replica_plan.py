@@ -25,7 +25,7 @@ from kingbus_node.provision.load import find_client
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.roles import Use, refuse_if_in_use
 from kingbus_node.provision.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
-from kingbus_node.provision.session import Session
+from kingbus_node.provision.session import Session, first_login
 from kingbus_node.provision.settings import check_fixed_settings
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import KEY_ARCHIVE
@@ -86,7 +86,8 @@ def plan_replica(
         dump, position = _choose_backup(session, cluster, origin)
         find_client(session)
         return ReplicaPlan(next_record(dump.name), position, dump)
-    donor = stack.enter_context(contextlib.closing(Session(origin.login, origin.donor, session.observer)))
+    with first_login():
+        donor = stack.enter_context(contextlib.closing(Session(origin.login, origin.donor, session.observer)))
     position = check_donor(donor, session, cluster)
     record = next_record(str(origin.donor))
     obstacle = "" if origin.method is Method.DUMP else clone_obstacle(donor, session)
@@ -95,7 +96,8 @@ def plan_replica(
     if origin.method is Method.CLONE:
         raise ProvisionError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
     find_client(session)
-    return ReplicaPlan(record, position, StreamedDump(donor), donor, why_not_clone=obstacle)
+    why_not_clone = "" if session.is_mariadb else obstacle  # nobody expects a clone of MariaDB
+    return ReplicaPlan(record, position, StreamedDump(donor), donor, why_not_clone=why_not_clone)
 
 
 def _read_record(session: Session, command: Command) -> FillJournal | None:

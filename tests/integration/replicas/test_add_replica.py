@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 import re
+import socket
+from types import SimpleNamespace
 from unittest import mock
 
 import pytest
@@ -59,6 +61,20 @@ def test_dump_makes_a_replica_that_survives_a_restart(shop: Shop, pool: Pool) ->
     assert "already" in shop.add(server, *shop.dumping()).stdout
 
 
+@pytest.mark.long(but="mariadb-10.11")
+@pytest.mark.parametrize("release", ["mysql-8.4", "mariadb-10.11"])
+def test_empty_server_is_no_donor_for_data_that_is_older_than_the_first_gtid(release: str, pool: Pool) -> None:
+    shop = Shop(pool, release, logged=False)
+    first, second = (pool.server(release, {"server-id": number}) for number in (71, 72))
+    assert executed_gtids(shop.source) == executed_gtids(second) == ""
+    assert reason_of(shop.try_add(first, *shop.dumping(second))) is Reason.POSITION
+    output = shop.add(first, "--from", address(shop.source)).output
+    assert "can come to differ" not in output  # a server with the defaults deserves no warning
+    assert ("A clone is not possible" in output) == shop.is_mysql
+    shop.add(second, *shop.dumping(first))
+    shop.assert_replica(second)
+
+
 @pytest.mark.parametrize("shop", MYSQL, indirect=True)
 def test_clone_of_the_source_and_then_of_that_replica(shop: Shop, pool: Pool) -> None:
     with mock.patch.dict(os.environ, MYSQLD_PARENT_PID=str(os.getpid())):
@@ -95,6 +111,11 @@ def test_refusals_and_a_dry_run_change_nothing_and_the_real_run_has_that_sql(sho
     assert refusal(*shop.dumping(), at=source) is Reason.IN_USE
     assert refusal(*shop.dumping(server)) in (Reason.IN_USE, Reason.OTHER)  # itself, on MySQL without GTIDs
     assert refusal("--backup", "20261215T020000.118Z-5f0c3a") is Reason.BACKUP
+    with socket.socket() as unused:
+        unused.bind(("127.0.0.1", 0))
+        mistyped = SimpleNamespace(port=unused.getsockname()[1])
+        assert reason_of(shop.try_add(mistyped, *shop.dumping())) is Reason.LOGIN
+        assert refusal(*shop.dumping(mistyped)) is Reason.LOGIN
     wrong = pool.directory / "wrong.password"
     wrong.write_text("guess")
     assert refusal(*shop.dumping(), "--password-file", str(wrong)) is Reason.PRIVILEGES

@@ -77,14 +77,15 @@ def supervised(server: Server) -> Iterator[None]:
 
 
 class Shop(ArchivedSource):
-    """A source with tables, stored programs, an event and an account."""
+    """A source with tables, stored programs, an event and an account. Unless `logged`, they have no GTIDs."""
 
-    def __init__(self, pool: Pool, release: str) -> None:
+    def __init__(self, pool: Pool, release: str, *, logged: bool = True) -> None:
         super().__init__(pool, release)
         self.is_mysql = self.source.flavor is Flavor.MYSQL
         self.password_file = self.directory / "repl.password"
         self.password_file.write_text(f"{REPLICATION_PASSWORD}\n")
         self.source.sql(
+            f"SET sql_log_bin = {int(logged)}",
             "CREATE DATABASE shop CHARACTER SET utf8mb4",
             "CREATE TABLE shop.orders (id INT AUTO_INCREMENT PRIMARY KEY, note TEXT, photo BLOB)",
             "CREATE TABLE shop.log (id INT PRIMARY KEY)",
