@@ -113,6 +113,10 @@ def provisioning(server: object, *, dry_run: bool, again: str = AGAIN) -> Iterat
             observer = Progress(stop_signal, dry_run=dry_run, again=again)
             try:
                 yield observer
+            except ProvisionError as error:
+                if error.reason is not Reason.INTERRUPTED:
+                    observer.check_interrupt()  # Ctrl-C also ends child processes, which then seem to have failed
+                raise
             finally:
                 observer.clear()
     except SourceError as error:

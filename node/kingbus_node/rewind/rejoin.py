@@ -219,6 +219,11 @@ class Rejoin:
     def _check_catch_up(self, kept: ServerStatus, record: Record | None = None) -> None:
         """Raise CannotRewindError unless replication would give the server all that it lacks."""
         server, status = self._server, self._server.status
+        is_blank = not (kept.executed or kept.applied) and status.upstream is None
+        if record is None and is_blank and self._session.is_empty():
+            raise CannotRewindError(
+                f"{self._address} is empty, and the source may have data that is older than its GTIDs", Obstacle.EMPTY
+            )
         if not self._cluster.can_continue(kept.applied if self._session.is_mariadb else kept.executed):
             raise CannotRewindError(f"{self._address} lacks transactions that the cluster has purged", Obstacle.PURGED)
         if str(self._address) in stored_list(self._cluster.state, KEY_SKIPPED):

@@ -241,6 +241,19 @@ def test_unfinished_rebuild_keeps_its_copy_unless_another_is_named_or_it_cannot_
     assert_equal_replica(stage, server)
 
 
+@pytest.mark.long(but=MARIADB)
+def test_server_without_gtids_is_not_taken_for_a_copy_of_the_source(stage):
+    source, server = roles(stage)
+    position = ["SET GLOBAL gtid_slave_pos = ''"] * (server.flavor is Flavor.MARIADB)
+    write_errant(server, "STOP REPLICA", reset_statement(server), *position)
+    assert "has no GTIDs yet" in rejoin(stage, server, "--rewind", code=1).text
+    write_errant(server, "RESET REPLICA ALL", "SET sql_log_bin = 0", "DROP DATABASE shop")
+    assert rejoin(stage, server, "--rewind", code=3).fields["reason"] == Obstacle.EMPTY
+    assert status(server) is None
+    rejoin(stage, server, *copy_of(source), "--yes")
+    assert_equal_replica(stage, server)
+
+
 @pytest.mark.long
 def test_hung_source_is_rebuilt_and_its_client_sees_no_success(stage):
     old, new = roles(stage)
