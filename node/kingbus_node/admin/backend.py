@@ -7,7 +7,6 @@ import shutil
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from http import HTTPStatus
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -52,7 +51,7 @@ from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Corruptions, Scrub
 from kingbus_node.store.transfer import CopyError
 from kingbus_node.util.certificates import earliest_expiry
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 if TYPE_CHECKING:  # only a node with an archive imports these
     from kingbus_node.archive.client import ArchiveClient
@@ -260,13 +259,13 @@ class NodeBackend:
 
     def bootstrap_from_archive(self, request: BootstrapRequest, wait: float | None = None) -> BootstrapResult:
         if self.bootstrapper is None:
-            raise CommandRejected(HTTPStatus.CONFLICT, "archive.url is not set in this configuration")
+            raise CommandRejected("archive.url is not set in this configuration")
         return self.bootstrapper(request, wait)
 
     def repair(self, segment: str) -> RepairResult:
         try:
             return RepairResult(segment, self.cluster.repair(int(Path(segment).stem)))
         except CopyError as error:
-            raise CommandRejected(HTTPStatus.CONFLICT, str(error)) from error
+            raise CommandRejected(str(error)) from error
         except StoreError as error:
-            raise CommandRejected(HTTPStatus.NOT_FOUND, str(error)) from error
+            raise CommandRejected(str(error), Rejection.NOT_FOUND) from error

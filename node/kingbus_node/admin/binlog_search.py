@@ -17,7 +17,6 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from dataclasses import replace
-from http import HTTPStatus
 from operator import attrgetter
 from typing import Final, NamedTuple
 
@@ -43,7 +42,7 @@ from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import accepted_purged
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
 
@@ -209,7 +208,7 @@ def find(reader: LogReader, when: float | None, gtid: str | None) -> BinlogPosit
     except PurgedError as error:
         raise _not_found(f"binlogs were purged during the search, try again: {error}") from error
     except StoreError as error:
-        raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"cannot read the log: {error}") from error
+        raise CommandRejected(f"cannot read the log: {error}", Rejection.UNAVAILABLE) from error
 
 
 def _find_time(reader: LogReader, when: float) -> BinlogPosition:
@@ -296,7 +295,7 @@ def _find_gtid(reader: LogReader, text: str) -> BinlogPosition:
     try:
         wanted, holds = parse_single_gtid(state.flavor, text)
     except BinlogError as error:
-        raise CommandRejected(HTTPStatus.BAD_REQUEST, f"gtid={error}") from error
+        raise CommandRejected(f"gtid={error}", Rejection.MALFORMED) from error
     if not holds(state.executed):
         raise _not_found(f"{wanted} has not been received from the source: see `kingbus gtid executed`")
     index = None if holds(state.purged) else reader.first_entry_where(holds)
@@ -334,7 +333,7 @@ def _transactions(reader: LogReader, file: FileInfo, index: int) -> Iterator[_Fo
 
 
 def _not_found(reason: str) -> CommandRejected:
-    return CommandRejected(HTTPStatus.NOT_FOUND, reason)
+    return CommandRejected(reason, Rejection.NOT_FOUND)
 
 
 def _utc(when: float) -> str:

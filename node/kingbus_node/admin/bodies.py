@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from http import HTTPStatus
 from typing import Annotated, TypeVar
 
 from aiohttp import web
@@ -12,7 +11,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, ValidationErr
 from kingbus_node.cluster.members import MemberKind
 from kingbus_node.store.entry import Json
 from kingbus_node.util.addresses import MYSQL_PORT, RAFT_PORT, with_port
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.validation import explain
 
 
@@ -187,11 +186,11 @@ async def read_body(request: web.Request, model: type[_BodyT]) -> _BodyT:
     """Parse the request body as `model`. Raises ``CommandRejected`` with 400, 415 or 422 if it is invalid."""
     if request.content_type != "application/json":
         # This also blocks cross-site requests: browsers send this content type only after a CORS preflight.
-        raise CommandRejected(HTTPStatus.UNSUPPORTED_MEDIA_TYPE, "expected a body of Content-Type: application/json")
+        raise CommandRejected("expected a body of Content-Type: application/json", Rejection.WRONG_FORMAT)
     try:
         document: object = json.loads(await request.read())
     except (ValueError, RecursionError) as error:  # RecursionError: nested too deeply
-        raise CommandRejected(HTTPStatus.BAD_REQUEST, f"expected a JSON object as body: {error}") from error
+        raise CommandRejected(f"expected a JSON object as body: {error}", Rejection.MALFORMED) from error
     try:
         return model.model_validate(document)
     except ValidationError as error:
@@ -204,4 +203,4 @@ async def read_body(request: web.Request, model: type[_BodyT]) -> _BodyT:
             else:
                 messages.append(f"{path or 'the body'}: {explain(details, _PATTERNS.get(path))}")
         # The original error quotes the values, which may be secrets.
-        raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, "; ".join(dict.fromkeys(messages))) from None
+        raise CommandRejected("; ".join(dict.fromkeys(messages)), Rejection.INVALID) from None

@@ -24,7 +24,7 @@ from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.state import Primary, PromotionResult
 from kingbus_node.ingest.status import SourceDetails
 from kingbus_node.util.adapters import adapter
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 _THREADS = 8
 _START_TIMEOUT = 10.0
@@ -193,7 +193,7 @@ class CommandHandlers:
         def start() -> _T:
             if request.transport is None or time.monotonic() > deadline:
                 raise leaderless or CommandRejected(
-                    HTTPStatus.SERVICE_UNAVAILABLE, "too many commands are running: nothing was done", retryable=True
+                    "too many commands are running: nothing was done", Rejection.UNAVAILABLE, retryable=True
                 )
             return work()
 

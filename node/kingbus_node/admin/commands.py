@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.admin.views import Serving
@@ -35,7 +34,7 @@ from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.tokens import TokenError, TokenFile
 
 _QUERY_RPC: Final = "look"
@@ -102,7 +101,7 @@ class AdminCommands:
         try:
             return hmac.new(self._token.read().encode(), self._cluster.cluster_id.encode(), "sha256").hexdigest()
         except TokenError as error:
-            raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
+            raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
 
     # -- callable on any node
 
@@ -164,12 +163,12 @@ class AdminCommands:
         try:
             return self._forward(self._free_disk, to, before, dry_run)
         except CommandRejected as error:
-            if error.status != HTTPStatus.NOT_IMPLEMENTED:
+            if error.kind is not Rejection.UNSUPPORTED:
                 raise
             raise CommandRejected(
-                HTTPStatus.NOT_IMPLEMENTED,
                 "the leader runs an older version without --keep-archived, so nothing was deleted: upgrade it, or "
                 "move the leadership with `kingbus leader transfer`",
+                Rejection.UNSUPPORTED,
             ) from error
 
     def purge_for_client(self, to: str | None, before: float | None) -> PurgeOutcome | None:
@@ -207,9 +206,8 @@ class AdminCommands:
     def _set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
         if "endpoints" in changes and self._config.source.failover.mode != "off":
             raise CommandRejected(
-                HTTPStatus.CONFLICT,
                 "cannot change the endpoints while source.failover is on: use `kingbus source promote`, which enables "
-                "semi-sync on the new source before clients write to it",
+                "semi-sync on the new source before clients write to it"
             )
         action = "the source settings are being changed"
         leader_term = self._change_settings(
@@ -330,9 +328,9 @@ class AdminCommands:
         try:
             parsed = Address.parse(address)
         except ValueError as error:
-            raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {error}") from error
+            raise CommandRejected(f"address: {error}", Rejection.INVALID) from error
         if not parsed.port:
-            raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"address: {address} has no port")
+            raise CommandRejected(f"address: {address} has no port", Rejection.INVALID)
         with as_rejection():
             self._cluster.add_member(
                 name or str(parsed), str(parsed), role=role, priority=priority, deadline=_deadline()
@@ -352,7 +350,7 @@ class AdminCommands:
 
     def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
         if self._config.archive.url is None:
-            raise CommandRejected(HTTPStatus.CONFLICT, "--keep-archived needs an archive, and archive.url is not set")
+            raise CommandRejected("--keep-archived needs an archive, and archive.url is not set")
         with _archive_errors(), as_rejection():
             return self._retention.free_disk(to, before, dry_run=dry_run)
 
@@ -362,7 +360,7 @@ def _archive_errors() -> Iterator[None]:
     try:
         yield
     except RetryLaterError as error:
-        raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"nothing was deleted: {error}") from error
+        raise CommandRejected(f"nothing was deleted: {error}", Rejection.UNAVAILABLE) from error
 
 
 def _deadline() -> float:

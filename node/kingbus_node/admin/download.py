@@ -6,7 +6,6 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from http import HTTPStatus
 from typing import Final
 
 import numpy as np
@@ -16,7 +15,7 @@ from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, join_ranges
 from kingbus_node.store.cursor import Block
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, PurgedError, UnknownFileError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 MAGIC: Final = b"\xfebin"  # the first bytes of every binlog file
 
@@ -28,13 +27,13 @@ def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
     visible = reader.visible_index
     file = reader.file_by_name(name)
     if file is None:
-        raise CommandRejected(HTTPStatus.NOT_FOUND, f"there is no binlog file {name!r}; GET /v1/binlogs lists them")
+        raise CommandRejected(f"there is no binlog file {name!r}; GET /v1/binlogs lists them", Rejection.NOT_FOUND)
     try:
         index, offset = reader.locate(file.id, max(position, FIRST_POSITION))
     except (NoEventError, PositionPastEndError) as error:
-        raise CommandRejected(HTTPStatus.BAD_REQUEST, str(error)) from error
+        raise CommandRejected(str(error), Rejection.MALFORMED) from error
     except (PurgedError, UnknownFileError) as error:
-        raise CommandRejected(HTTPStatus.NOT_FOUND, f"binlog file {name!r} has just been purged") from error
+        raise CommandRejected(f"binlog file {name!r} has just been purged", Rejection.NOT_FOUND) from error
     return _chunks(reader, file.id, file.start_index, index, offset, visible)
 
 

@@ -59,7 +59,7 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
         return response
     except CommandRejected as error:
         fields: Mapping[str, object] = error.extra
-        rejection = problem(error.status, str(error), title=None, **fields)
+        rejection = problem(error.kind.value, str(error), title=None, **fields)
         if error.retryable:
             rejection.headers["Retry-After"] = "1"
         return rejection

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from http import HTTPStatus
 
 from kingbus_node.admin import status as admin_status
 from kingbus_node.admin.commands import AdminCommands
@@ -15,7 +14,7 @@ from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.log import Log
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
 
@@ -46,7 +45,7 @@ class ServeBackend:
         try:
             return self._commands.purge_for_client(to_file, before)
         except CommandRejected as error:
-            kind = UnknownFileNameError if error.status == HTTPStatus.NOT_FOUND else ConsensusError
+            kind = UnknownFileNameError if error.kind is Rejection.NOT_FOUND else ConsensusError
             raise kind(str(error)) from error
 
     def ask_source(self, what: str, seconds: float) -> int | None:

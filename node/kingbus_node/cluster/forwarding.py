@@ -16,14 +16,13 @@ import hmac
 import logging
 import time
 from collections.abc import Callable, Iterator, Mapping
-from http import HTTPStatus
 from typing import Final, ParamSpec, TypeVar, get_type_hints
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.util.adapters import adapter
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
 
@@ -40,7 +39,7 @@ class LeaderlessError(CommandRejected):
     """The command was not started because no leader is available. It can be retried shortly."""
 
     def __init__(self, detail: str, leader: str | None) -> None:
-        super().__init__(HTTPStatus.SERVICE_UNAVAILABLE, detail, retryable=True, leader=leader)
+        super().__init__(detail, Rejection.UNAVAILABLE, retryable=True, leader=leader)
 
 
 class LeaderForwarder:
@@ -90,7 +89,7 @@ class LeaderForwarder:
             reason = cluster.waiting_for or cluster.suspended
             text = "this command needs a leader, and there is none" + (f": {reason}" if reason else "")
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
-                raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, text, leader=None)
+                raise CommandRejected(text, Rejection.UNAVAILABLE, leader=None)
             raise LeaderlessError(text, None)
         request = [name, arguments, options, self._proof()]
         try:
@@ -99,8 +98,8 @@ class LeaderForwarder:
             raise _leader_lost(str(error)) from error
         except rpc.UnsupportedRequestError as error:
             raise CommandRejected(
-                HTTPStatus.BAD_GATEWAY,
                 f"cannot forward the command to the leader {leader}, so send it there directly: {error}",
+                Rejection.REMOTE_FAILED,
                 leader=leader,
             ) from error
         except rpc.RpcError as error:
@@ -109,15 +108,15 @@ class LeaderForwarder:
             case {"answer": result, "index": int(index)}:
                 cluster.wait_readable(index, time.monotonic() + _READABLE_TIMEOUT)
                 return adapter(self._return_types[name]).validate_python(result)
-            case {"declined": [int(status), str(text), dict(extra)]}:
-                raise CommandRejected(status, text, **extra)
+            case {"declined": [int(kind), str(text), dict(extra)]}:
+                raise CommandRejected(text, Rejection(kind), **extra)
             case {"leads": False, "begun": False}:
                 raise LeaderlessError(f"{leader} is no longer the leader: try again", None)
             case {"leads": False}:
                 raise _leader_lost(f"{leader} is no longer the leader")
             case _:
                 raise CommandRejected(
-                    HTTPStatus.BAD_GATEWAY, f"cannot parse the response of {leader}: does it run another version?"
+                    f"cannot parse the response of {leader}: does it run another version?", Rejection.REMOTE_FAILED
                 )
 
     def _handle(self, request: object) -> object:
@@ -125,7 +124,7 @@ class LeaderForwarder:
             case [str(name), list(arguments), dict(options), str(proof)] if name in self._commands:
                 pass
             case _:
-                return {"declined": [HTTPStatus.NOT_IMPLEMENTED, "the leader does not support this command", {}]}
+                return _declined(CommandRejected("the leader does not support this command", Rejection.UNSUPPORTED))
         if not self._cluster.is_leader:
             return {"leads": False, "begun": False}
         try:
@@ -134,10 +133,10 @@ class LeaderForwarder:
         except NotLeaderError as error:
             return {"leads": False, "begun": isinstance(error, OutcomeUnknownError)}
         except CommandRejected as rejection:
-            return {"declined": [rejection.status, str(rejection), rejection.extra]}
+            return _declined(rejection)
         except Exception:  # an RPC boundary: log the error here, and still respond
             logger.exception("the forwarded command %s failed", name)
-            return {"declined": [HTTPStatus.INTERNAL_SERVER_ERROR, "the command failed on the leader: see its log", {}]}
+            return _declined(CommandRejected("the command failed on the leader: see its log", Rejection.INTERNAL))
         encoded = adapter(self._return_types[name]).dump_python(result, mode="json")
         return {"answer": encoded, "index": self._cluster.commit_index}
 
@@ -145,10 +144,14 @@ class LeaderForwarder:
         expected = self._proof()
         if expected and not hmac.compare_digest(expected.encode(), proof.encode(errors="replace")):
             raise CommandRejected(
-                HTTPStatus.FORBIDDEN,
                 "the leader rejects commands from this node, whose admin token is different or missing: "
                 "admin.token_file must be the same on all nodes",
+                Rejection.FORBIDDEN,
             )
+
+
+def _declined(rejection: CommandRejected) -> object:
+    return {"declined": [rejection.kind.value, str(rejection), rejection.extra]}
 
 
 class _LeaderChanged:
@@ -181,7 +184,8 @@ def leadership_errors() -> Iterator[None]:
 def outcome_unknown(reason: str) -> CommandRejected:
     """Return the error for a command that was started but whose outcome is unknown."""
     return CommandRejected(
-        HTTPStatus.BAD_GATEWAY, f"{reason}. The command may have taken effect, or may still: check before you repeat it"
+        f"{reason}. The command may have taken effect, or may still: check before you repeat it",
+        Rejection.REMOTE_FAILED,
     )
 
 

@@ -23,7 +23,6 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
@@ -67,7 +66,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_PROMOTION, KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
 
@@ -182,7 +181,7 @@ class FailoverController:
             warning = self._topology.possible_loss(former)
             if warning is not None and not accept_loss:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
-                raise CommandRejected(HTTPStatus.CONFLICT, text)
+                raise CommandRejected(text)
             promotion = Promotion(0, str(target), str(former), accept_loss)
             promotion = replace(promotion, number=self._request_promotion(leader_term, promotion))
         progress = self._progress(promotion.number)
@@ -196,8 +195,8 @@ class FailoverController:
             except NotLeaderError as error:  # the request is committed, so the next leader resumes it
                 raise OutcomeUnknownError(error.leader) from error
             raise CommandRejected(
-                HTTPStatus.GATEWAY_TIMEOUT,
                 f"the promotion is still running (current step: {progress.activity}): see `kingbus source primary`",
+                Rejection.TIMED_OUT,
             )
         return _result(promotion.to, str(progress.old_source or promotion.former), progress)
 
@@ -264,9 +263,9 @@ class FailoverController:
 
     def _refuse_rejoin(self, endpoint: Address) -> None:
         if Promotion.current(self._topology.state.metadata) is not None:  # first: it may be changing the source
-            raise CommandRejected(HTTPStatus.CONFLICT, "a promotion is in progress: try again when it has finished")
+            raise CommandRejected("a promotion is in progress: try again when it has finished")
         if endpoint == self._topology.source():
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is the source, so it cannot become a replica")
+            raise CommandRejected(f"{endpoint} is the source, so it cannot become a replica")
 
     def rejoin(self, name: str, *, provisioning: bool = False) -> None:
         """Make a former source a replica of this cluster: see `rejoin_server`. Raises CommandRejected."""
@@ -278,7 +277,7 @@ class FailoverController:
                 with self._topology.connect_for_changes(endpoint) as server:
                     rejoin_server(self._topology, leader_term, endpoint, server, provisioning=provisioning)
             except DeadlineMissedError as error:
-                raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, f"{error}: try again") from error
+                raise CommandRejected(f"{error}: try again", Rejection.UNAVAILABLE) from error
             skipped: list[Json] = [
                 other for other in stored_list(self._topology.state, KEY_SKIPPED) if other != str(endpoint)
             ]
@@ -286,9 +285,7 @@ class FailoverController:
 
     def _choose_candidate(self, to: str | None, *, dry_run: bool = False) -> Address:
         if not (self._topology.is_managed or (dry_run and self._topology.is_polled)):
-            raise CommandRejected(
-                HTTPStatus.CONFLICT, "cannot promote a server: source.failover.mode is off (see docs/failover.md)"
-            )
+            raise CommandRejected("cannot promote a server: source.failover.mode is off (see docs/failover.md)")
         candidates = self._topology.candidates()
         # A failover waits for a candidate that is being repointed, and any promotion for one that is behind.
         is_down = self._topology.polls.get(self._topology.source(), LastPoll()).failed
@@ -299,14 +296,14 @@ class FailoverController:
             ]
             if not promotable:
                 summary = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates) or "there are no candidates"
-                raise CommandRejected(HTTPStatus.CONFLICT, f"no candidate can be promoted: {summary}")
+                raise CommandRejected(f"no candidate can be promoted: {summary}")
             return Address.parse(promotable[0].server)
         target = self._topology.resolve(to)
         if target == self._topology.source():
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{target} is already the source")
+            raise CommandRejected(f"{target} is already the source")
         chosen = next((c for c in candidates if c.server == str(target)), None)
         if chosen is not None and (reasons := [c for c in chosen.reasons if c not in passing]):
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
+            raise CommandRejected(f"{target} {'; '.join(reasons)}")
         return target
 
     def _progress(self, number: int) -> Progress:
@@ -430,7 +427,7 @@ class FailoverController:
             for number, earlier in self._progress_by_id.items():
                 if number < promotion.number and not earlier.done:
                     text = "a later promotion request has superseded this one: see `kingbus source primary`"
-                    earlier.error, earlier.done = CommandRejected(HTTPStatus.CONFLICT, text), True
+                    earlier.error, earlier.done = CommandRejected(text), True
             self._changed.notify_all()
         progress = self._progress(promotion.number)
         self._runner.run(leader_term, promotion, progress)

@@ -7,7 +7,6 @@ import logging
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -149,7 +148,7 @@ class PromotionRunner:
             except Disconnected as error:
                 logger.info("promotion: %s is unreachable: %s", source, error)
         if not self._topology.is_protected() and not request.accept_loss:
-            raise CommandRejected(HTTPStatus.CONFLICT, self._topology.describe_loss(source))
+            raise CommandRejected(self._topology.describe_loss(source))
         return False
 
     def _await_applied(
@@ -168,7 +167,7 @@ class PromotionRunner:
         target, repointer = Address.parse(request.to), Repointer(self._topology)
         log_gtids, started = self._topology.state.executed, time.monotonic()
         if log_gtids is None:
-            raise CommandRejected(HTTPStatus.CONFLICT, "the cluster has no transactions yet")
+            raise CommandRejected("the cluster has no transactions yet")
         while not server.await_applied(log_gtids, 1):
             self._check_current(leader_term, request)
             status = server.poll()
@@ -177,19 +176,19 @@ class PromotionRunner:
             if not is_stranded and (status.upstream is None or status.upstream.problem):
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
                 lacks = f" lacks {missing}, and" if (missing := status.unapplied_gtids(log_gtids)) else ":"
-                raise CommandRejected(HTTPStatus.CONFLICT, f"{request.to}{lacks} {why}")
+                raise CommandRejected(f"{request.to}{lacks} {why}")
             if self._has_recovered(failed):
                 timeout = _CATCH_UP_TIMEOUT
             if timeout is not None and time.monotonic() - started > timeout:
                 if status.stopping:
                     raise _not_ready(target, status.stopping)
                 text = f"{request.to} is too far behind for a switchover: it lacks {status.unapplied_gtids(log_gtids)}"
-                raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. Let it catch up and try again")
+                raise CommandRejected(f"{text}. Let it catch up and try again")
 
     def _check_current(self, leader_term: LeaderTerm, request: Promotion) -> None:
         leader_term.check()
         if Promotion.current(self._topology.state.metadata) != request:
-            raise CommandRejected(HTTPStatus.CONFLICT, "a later promotion request has superseded this one")
+            raise CommandRejected("a later promotion request has superseded this one")
 
     def _has_recovered(self, failed: Address | None) -> bool:
         """Return whether the old source `failed` is back, with all of the log's transactions."""
@@ -238,7 +237,7 @@ class PromotionRunner:
         except QueryError as error:
             if error.code != ER_LOCK_WAIT_TIMEOUT or self._topology.is_acknowledging(source):
                 why = old.read_only_blockers() if error.code == ER_LOCK_WAIT_TIMEOUT else f"an error: {error}"
-                raise CommandRejected(HTTPStatus.CONFLICT, blocked_message(source, why)) from error
+                raise CommandRejected(blocked_message(source, why)) from error
             old.fence(self._topology.deadline())
             final = old.poll()
         writable = self._topology.state.metadata.get(KEY_WRITABLE)
@@ -256,7 +255,7 @@ class PromotionRunner:
             return True
         if not self._topology.is_protected() and not request.accept_loss:
             text = f"the last commits on {source} did not reach the cluster, and clients may have seen them: {missing}"
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. To promote without them, use --accept-loss")
+            raise CommandRejected(f"{text}. To promote without them, use --accept-loss")
         old.fence(self._topology.deadline())
         return False
 
@@ -276,7 +275,7 @@ class PromotionRunner:
             *filter(None, [status.backup, lost, errant and describe_errant(target, errant)]),
         ]
         if reasons:
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{target} {'; '.join(reasons)}")
+            raise CommandRejected(f"{target} {'; '.join(reasons)}")
         is_own_address = not is_repointing(target, self._topology.state)  # rather than one on trial
         if status.upstream is not None and self._topology.is_this_cluster(status.upstream) and is_own_address:
             self._topology.record_upstreams(leader_term, {target: status.upstream})
@@ -341,9 +340,8 @@ class PromotionRunner:
                 reconnected = True
             if time.monotonic() > deadline:
                 raise CommandRejected(
-                    HTTPStatus.CONFLICT,
                     f"not making {target} writable, because the cluster does not acknowledge its commits: "
-                    f"{status.error or status.state.value}",
+                    f"{status.error or status.state.value}"
                 )
             time.sleep(_POLL_INTERVAL)
 
@@ -365,7 +363,7 @@ class PromotionRunner:
 
 
 def _not_ready(target: Address, waiting: str) -> CommandRejected:
-    return CommandRejected(HTTPStatus.CONFLICT, f"{target} is not ready for a switchover: {waiting}. Then try again")
+    return CommandRejected(f"{target} is not ready for a switchover: {waiting}. Then try again")
 
 
 def blocked_message(source: Address, sessions: str) -> str:
@@ -377,5 +375,5 @@ def _await_long_writes(source: Address, server: ManagedServer) -> None:
     deadline = time.monotonic() + LOCK_WAIT_TIMEOUT
     while sessions := server.long_writes():
         if time.monotonic() > deadline:
-            raise CommandRejected(HTTPStatus.CONFLICT, blocked_message(source, sessions))
+            raise CommandRejected(blocked_message(source, sessions))
         time.sleep(_WRITES_POLL_INTERVAL)

@@ -9,7 +9,6 @@ import contextlib
 import logging
 import time
 from collections.abc import Callable
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
@@ -74,7 +73,7 @@ class TopologyReconciler:
         writable = self._topology.state.metadata.get(KEY_WRITABLE)
         if writable is False and is_stopped(self._topology.state.metadata):
             text = f"applications are not routed to {source} while replication from it is stopped"
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. If it is still the source, run `kingbus source start`")
+            raise CommandRejected(f"{text}. If it is still the source, run `kingbus source start`")
         was_writable = writable == {"server": str(source)}  # and not marked as closing by a switchover
         if lost := self._lost_gtids(source, status):
             if status.access_mode is not AccessMode.FENCED:
@@ -83,7 +82,7 @@ class TopologyReconciler:
                     connection.fence(self._topology.deadline())
                     connection.stop_writes(self._topology.deadline())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{text}. It is fenced: run `kingbus source promote`")
+            raise CommandRejected(f"{text}. It is fenced: run `kingbus source promote`")
         if status.access_mode is AccessMode.READ_WRITE:
             changes: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._topology.server_ids_with(status)}
             self._topology.record(leader_term, changes | event_metadata(status))
@@ -96,13 +95,9 @@ class TopologyReconciler:
                     connection.enable_semi_sync(self._topology.deadline())
                 self._ingest.resume()  # reconnect as a semi-sync replica
         elif status.upstream is not None and str(source) not in stored_list(self._topology.state, KEY_NEXT_SOURCES):
-            raise CommandRejected(
-                HTTPStatus.CONFLICT, f"not making the source {source} writable, because it is configured as a replica"
-            )
+            raise CommandRejected(f"not making the source {source} writable, because it is configured as a replica")
         elif was_writable and status.mode_changed:
-            raise CommandRejected(
-                HTTPStatus.CONFLICT, f"{source} was fenced or made read-only outside Kingbus: undo that, or restart it"
-            )
+            raise CommandRejected(f"{source} was fenced or made read-only outside Kingbus: undo that, or restart it")
         else:
             logger.info("%s is not writable; making it writable once the cluster has all its transactions", source)
             self._runner.make_writable(leader_term, source, Progress())
@@ -134,7 +129,7 @@ class TopologyReconciler:
             if failure := self._topology.repoint_failures.get(endpoint):
                 problems.append(failure)
         if problems:
-            raise CommandRejected(HTTPStatus.CONFLICT, "; ".join(problems))
+            raise CommandRejected("; ".join(problems))
 
     def _correct_access_mode(self, leader_term: LeaderTerm, endpoint: Address) -> None:
         with self._topology.connect_for_changes(endpoint) as server:
@@ -245,29 +240,25 @@ class TopologyReconciler:
             return
         down = f"{source} has been unreachable for {poll.age:.0f} s"
         if self._topology.state.flavor is not Flavor.MYSQL:
-            raise CommandRejected(
-                HTTPStatus.CONFLICT, f"{down}. Automatic failover needs MySQL: run `kingbus source promote`"
-            )
+            raise CommandRejected(f"{down}. Automatic failover needs MySQL: run `kingbus source promote`")
         if not self._topology.is_protected():
             text = f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
-            raise CommandRejected(HTTPStatus.CONFLICT, text)
+            raise CommandRejected(text)
         target = self._best_candidate()
         if target is None and self._topology.awaits_repointing():
             return
         if target is None:
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{down}, and no candidate can be promoted")
+            raise CommandRejected(f"{down}, and no candidate can be promoted")
         reached, unanswered = self._ask_voters(source)
         if reached is not None:
             logger.warning("%s, but node %s reaches it: transferring the leadership there", down, reached)
             self._cluster.transfer(reached, time.monotonic() + _TRANSFER_TIMEOUT)
             return
         if unanswered:
-            raise CommandRejected(HTTPStatus.CONFLICT, f"{down}, but no other node confirms that: not failing over")
+            raise CommandRejected(f"{down}, but no other node confirms that: not failing over")
         with self._topology.connect(target) as server:
             if server.reaches(source):
-                raise CommandRejected(
-                    HTTPStatus.CONFLICT, f"{down} from the cluster, but {target} reaches it: check the network"
-                )
+                raise CommandRejected(f"{down} from the cluster, but {target} reaches it: check the network")
         logger.warning("%s from all nodes and from %s: starting automatic failover to that candidate", down, target)
         self._request_promotion(leader_term, Promotion(0, str(target), str(source), automatic=True))
 
@@ -296,7 +287,7 @@ class TopologyReconciler:
                     return member.name, False
                 if isinstance(response, str):
                     text = f"{source} refuses the login: {response}. If it was replaced, run `kingbus source promote`"
-                    raise CommandRejected(HTTPStatus.CONFLICT, text)
+                    raise CommandRejected(text)
                 unanswered = unanswered and response is not False
         return None, unanswered
 

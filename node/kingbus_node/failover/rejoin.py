@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -144,7 +143,7 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
 
 def _refuse_errant(topology: Topology, endpoint: Address, status: ServerStatus) -> None:
     if errant := topology.errant_gtids(status):
-        raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} {describe_errant(endpoint, errant)}", own=errant)
+        raise CommandRejected(f"{endpoint} {describe_errant(endpoint, errant)}", own=errant)
 
 
 def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tuple[Upstream, str]:
@@ -163,4 +162,4 @@ def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tu
 
 
 def _conflict(text: str) -> CommandRejected:
-    return CommandRejected(HTTPStatus.CONFLICT, text)
+    return CommandRejected(text)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 import time
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -73,7 +72,7 @@ class Repointer:
                 del self._stranded_since[endpoint]
                 text = f"cannot repoint {endpoint}: {error}" if isinstance(error, SourceError) else str(error)
                 self._topology.repoint_failures[endpoint] = text
-                raise CommandRejected(HTTPStatus.CONFLICT, text) from error
+                raise CommandRejected(text) from error
             finally:
                 self._topology.repoint_lock.release()
         return True
@@ -90,7 +89,7 @@ def repoint(
     """
     upstream = server.upstream()
     if upstream is None:
-        raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} is no longer a replica")
+        raise CommandRejected(f"{endpoint} is no longer a replica")
     if not is_repointing(endpoint, topology.state):  # otherwise it may be at a trial address
         topology.record_upstreams(leader_term, {endpoint: upstream})
         mark_repointing(topology, leader_term, endpoint, repointing=True)
@@ -118,7 +117,7 @@ def repoint(
     mark_repointing(topology, leader_term, endpoint, repointing=False)
     tried = "; ".join(failures) or f"{home} is down, and no other node has an address for it"
     advice = "check that it can connect to the nodes' serve.advertise, or to its load balancer"
-    raise CommandRejected(HTTPStatus.CONFLICT, f"{endpoint} cannot reach the cluster ({tried}): {advice}")
+    raise CommandRejected(f"{endpoint} cannot reach the cluster ({tried}): {advice}")
 
 
 def await_connected(topology: Topology, server: ManagedServer) -> str | None:

@@ -7,7 +7,6 @@ import threading
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
@@ -40,7 +39,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 _POLL_INTERVAL: Final = 0.005
 _POLL_WAIT: Final = 3.0
@@ -131,13 +130,13 @@ class Topology:
         try:
             endpoint = Address.parse(name)
         except ValueError as error:
-            raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, f"{name}: {error}") from error
+            raise CommandRejected(f"{name}: {error}", Rejection.INVALID) from error
         servers = self.settings().servers
         if endpoint not in servers:
             names = ", ".join(map(str, servers))
             raise CommandRejected(
-                HTTPStatus.NOT_FOUND,
                 f"{endpoint} is not one of the managed servers ({names}): add it to source.failover.candidates",
+                Rejection.NOT_FOUND,
             )
         return endpoint
 

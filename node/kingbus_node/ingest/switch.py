@@ -7,7 +7,6 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
@@ -39,7 +38,7 @@ from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS, KEY_WRITABLE, LogState
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
 
@@ -72,8 +71,7 @@ class CommandLock:
                 elapsed = time.monotonic() - started
                 if elapsed >= MAX_QUEUE_TIME:
                     raise CommandRejected(
-                        HTTPStatus.SERVICE_UNAVAILABLE,
-                        f"{other} (for {elapsed:.0f} s so far): try again when it has finished",
+                        f"{other} (for {elapsed:.0f} s so far): try again when it has finished", Rejection.UNAVAILABLE
                     )
                 self._changed.wait(MAX_QUEUE_TIME - elapsed)
             self._holder = command, time.monotonic()
@@ -135,9 +133,8 @@ class SourceSwitcher:
         wanted = settings.effective_settings(self._config, {KEY_SETTINGS: switched}).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
             raise CommandRejected(
-                HTTPStatus.CONFLICT,
                 f"source.failover is on, and a switch would leave {current} writable. Use `kingbus source promote "
-                f"{wanted[0]}`, or set source.failover.mode to off first",
+                f"{wanted[0]}`, or set source.failover.mode to off first"
             )
 
     @contextlib.contextmanager
@@ -176,9 +173,7 @@ class SourceSwitcher:
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
         reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
-            raise CommandRejected(
-                HTTPStatus.CONFLICT, f"cannot replicate from the new source: {reason}. Nothing was changed"
-            )
+            raise CommandRejected(f"cannot replicate from the new source: {reason}. Nothing was changed")
 
     def _check_source(
         self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool, reset_log: bool
@@ -202,13 +197,11 @@ class SourceSwitcher:
                 before, progressed = result.missing, time.monotonic()
             if result.without_gtid and not force:
                 raise CommandRejected(
-                    HTTPStatus.CONFLICT,
                     f"{result.endpoint} has transactions without a GTID, starting at {result.without_gtid}, which "
-                    "replicas would never get. See docs/operations.md, KingbusSourceRefused",
+                    "replicas would never get. See docs/operations.md, KingbusSourceRefused"
                 )
             if result.purged and not accept_purged:
                 raise CommandRejected(
-                    HTTPStatus.CONFLICT,
                     f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged}). "
                     "Switch to a server that still has them, or skip them with --accept-purged; replicas that lack "
                     "them are then refused",
@@ -222,7 +215,6 @@ class SourceSwitcher:
             if now - progressed >= STALL_TIMEOUT or now - started >= CATCH_UP_TIMEOUT:
                 if gtid := check_gtid_reuse(self._log, wanted, replica, result):
                     raise CommandRejected(
-                        HTTPStatus.CONFLICT,
                         f"{result.endpoint} lacks {result.missing}, and has reused {gtid} for a different transaction: "
                         "it was written to after a restore, so the missing transactions cannot be replayed to it. "
                         "Switch to a server that matches the log, or use --reset-log and rebuild the replicas",
@@ -230,7 +222,6 @@ class SourceSwitcher:
                     )
                 at = f"It is at {result.position}. " if result.position else ""
                 raise CommandRejected(
-                    HTTPStatus.CONFLICT,
                     f"{result.endpoint} lacks {result.missing}, which the log holds. {at}"
                     "Let it catch up. If it was restored and has had no writes since, replay the transactions from "
                     "Kingbus (docs/operations.md, Source moved). With --force, the new source goes without them, "
@@ -248,10 +239,9 @@ class SourceSwitcher:
         for reader in self._replicas():
             if reader.server_id == result.info.server_id:
                 raise CommandRejected(
-                    HTTPStatus.CONFLICT,
                     f"{result.endpoint} {OWN_REPLICA}. If {reader.user} from {reader.host} is a different replica "
                     f"with the same server_id {reader.server_id}, run `kingbus replicas kill {reader.identity}`, "
-                    "or switch with --force",
+                    "or switch with --force"
                 )
 
 
@@ -265,23 +255,23 @@ def as_rejection() -> Iterator[None]:
     except (NotLeaderError, DeadlineMissedError):
         raise
     except ConfigError as error:
-        raise CommandRejected(HTTPStatus.UNPROCESSABLE_ENTITY, "; ".join(error.problems)) from error
+        raise CommandRejected("; ".join(error.problems), Rejection.INVALID) from error
     except ChangeRefusedError as error:
-        raise CommandRejected(HTTPStatus.CONFLICT, str(error)) from error
+        raise CommandRejected(str(error)) from error
     except UnknownFileNameError as error:
-        raise CommandRejected(HTTPStatus.NOT_FOUND, str(error)) from error
+        raise CommandRejected(str(error), Rejection.NOT_FOUND) from error
     except (DeadlineError, PurgeUnfinishedError) as error:
-        raise CommandRejected(HTTPStatus.GATEWAY_TIMEOUT, str(error)) from error
+        raise CommandRejected(str(error), Rejection.TIMED_OUT) from error
     except SourceRefused as error:
-        raise CommandRejected(HTTPStatus.CONFLICT, str(error)) from error
+        raise CommandRejected(str(error)) from error
     except Disconnected as error:
-        raise CommandRejected(HTTPStatus.BAD_GATEWAY, f"cannot query the server: {error}") from error
+        raise CommandRejected(f"cannot query the server: {error}", Rejection.REMOTE_FAILED) from error
     except SourceError as error:
-        raise CommandRejected(HTTPStatus.BAD_GATEWAY, str(error)) from error
+        raise CommandRejected(str(error), Rejection.REMOTE_FAILED) from error
     except (ConsensusFailedError, ConsensusClosedError) as error:
         raise outcome_unknown(str(error)) from error
     except ConsensusError as error:
-        raise CommandRejected(HTTPStatus.SERVICE_UNAVAILABLE, str(error)) from error
+        raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
 
 
 def _log_end(state: LogState) -> LogEnd | None:

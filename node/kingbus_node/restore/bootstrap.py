@@ -22,7 +22,6 @@ from collections.abc import Callable
 from concurrent import futures
 from concurrent.futures import Future
 from contextlib import closing
-from http import HTTPStatus
 from typing import Final
 
 from kingbus_node.admin.bodies import BootstrapRequest
@@ -83,16 +82,14 @@ class Bootstrap:
         return the progress with ``fetching`` set; the caller then calls again. Raises CommandRejected.
         """
         if self._config.raft.listen is None:
-            raise CommandRejected(HTTPStatus.CONFLICT, _NO_RAFT_LISTEN)
+            raise CommandRejected(_NO_RAFT_LISTEN)
         with self._lock:
             if self._work is None or (self._work[0] != request and self._work[1].done()):
                 self._work = request, Future()
                 threading.Thread(target=self._run, args=self._work, name="bootstrap", daemon=True).start()
             running, outcome = work = self._work
         if running != request:
-            raise CommandRejected(
-                HTTPStatus.CONFLICT, "a different bootstrap is running: restart the node to cancel it"
-            )
+            raise CommandRejected("a different bootstrap is running: restart the node to cancel it")
         if not futures.wait([outcome], _PROGRESS_AFTER if wait is None else wait).done:
             return BootstrapResult("", str(self._cluster.incarnation), fetching=True, progress=self.progress)
         with self._lock:
@@ -113,7 +110,7 @@ class Bootstrap:
             logger.warning("cannot bootstrap from the archive: %s", error)
             shutil.rmtree(self._staging, ignore_errors=True)
             known = isinstance(error, StoreError | OSError)
-            outcome.set_exception(CommandRejected(HTTPStatus.CONFLICT, str(error)) if known else error)
+            outcome.set_exception(CommandRejected(str(error)) if known else error)
 
     def _bootstrap(self, request: BootstrapRequest) -> BootstrapResult:
         config, cluster = self._config, self._cluster
@@ -165,9 +162,8 @@ class Bootstrap:
         if name in self._growing or before not in (None, newest):
             self._growing.add(name)
             raise CommandRejected(
-                HTTPStatus.CONFLICT,
                 f"archive {name} has grown, so its cluster is still running: refusing to bootstrap a second one. If "
-                "all its nodes have been permanently lost since, restart this node and try again",
+                "all its nodes have been permanently lost since, restart this node and try again"
             )
         return newest
 
@@ -182,9 +178,8 @@ class Bootstrap:
         time.sleep(_CLAIM_DELAY)
         if not (found := bucket.read(name, _MAX_CLAIM)).startswith(owner):
             raise CommandRejected(
-                HTTPStatus.CONFLICT,
                 f"a cluster was already bootstrapped from this archive, on {found.decode(errors='replace')!r}: add "
-                f"this node to it. If all its disks are permanently lost, delete {name} in {bucket.url} and try again",
+                f"this node to it. If all its disks are permanently lost, delete {name} in {bucket.url} and try again"
             )
 
 

@@ -2,17 +2,41 @@
 
 from __future__ import annotations
 
+from enum import Enum
+
+
+class Rejection(Enum):
+    """The kinds of rejection. The numbers are part of the peer protocol, and the admin API uses them as statuses."""
+
+    MALFORMED = 400
+    FORBIDDEN = 403
+    NOT_FOUND = 404
+    CONFLICT = 409  # the state of the cluster or of a server does not allow the command
+    WRONG_FORMAT = 415
+    INVALID = 422  # well-formed, but with a value that cannot be used
+    INTERNAL = 500
+    UNSUPPORTED = 501
+    REMOTE_FAILED = 502  # the leader or a server failed; the command may have taken effect
+    UNAVAILABLE = 503
+    TIMED_OUT = 504
+
+    @classmethod
+    def _missing_(cls, _value: object) -> Rejection:
+        """Accept a kind that only a newer leader knows."""
+        return cls.REMOTE_FAILED
+
 
 class CommandRejected(Exception):
     """A command was rejected, for a reason that is shown to the client.
 
-    :param status: the HTTP status code
     :param retryable: no node could run the command just now, so a retry may succeed
-    :param extra: extra members of the problem details (RFC 9457), for programs
+    :param extra: further fields of the error, for programs
     """
 
-    def __init__(self, status: int, detail: str, *, retryable: bool = False, **extra: object) -> None:
+    def __init__(
+        self, detail: str, kind: Rejection = Rejection.CONFLICT, /, *, retryable: bool = False, **extra: object
+    ) -> None:
         super().__init__(detail)
-        self.status = status
+        self.kind = kind
         self.retryable = retryable
         self.extra = extra

@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 
 import pytest
@@ -22,7 +21,7 @@ from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import NotLeaderError, OutcomeUnknownError
 from kingbus_node.store.entry import Entry, Kind, Meta
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 STREAM = "kitchen"
 
@@ -84,11 +83,11 @@ def test_leader_runs_command_and_returns_result_or_rejection(kitchens: list[Kitc
         kitchen.forward(kitchen.stir)
     assert leader.baked == ["bread", "stirred"] * 3
     assert [other.baked for other in others] == [[], []]
-    leader.refusal = CommandRejected(HTTPStatus.CONFLICT, "no flour", missing="500 g")
+    leader.refusal = CommandRejected("no flour", missing="500 g")
     for kitchen in kitchens:
         with pytest.raises(CommandRejected, match="no flour") as rejected:
             kitchen.forward(kitchen.bake, ["bread"])
-        assert (rejected.value.status, rejected.value.extra) == (HTTPStatus.CONFLICT, {"missing": "500 g"})
+        assert (rejected.value.kind, rejected.value.extra) == (Rejection.CONFLICT, {"missing": "500 g"})
         with pytest.raises(LookupError):  # also on the leader, or an unregistered command would go unnoticed
             kitchen.forward(lambda: None)
 
@@ -160,7 +159,7 @@ def test_leader_rejects_commands_from_node_with_wrong_or_no_token(kitchens: list
     for kitchen in (follower, third):
         with pytest.raises(CommandRejected) as rejected:
             kitchen.forward(kitchen.bake, ["bread"])
-        assert rejected.value.status == HTTPStatus.FORBIDDEN
+        assert rejected.value.kind is Rejection.FORBIDDEN
     assert leader.baked == []
     follower.forward = LeaderForwarder(follower.node.cluster, STREAM, 60.0, {"bake": follower.bake}, lambda: "one")
     assert follower.forward(follower.bake, ["bread"]).by == leader.node.name

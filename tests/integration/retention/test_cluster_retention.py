@@ -5,7 +5,6 @@ from __future__ import annotations
 import socket
 import threading
 from collections.abc import Iterator
-from http import HTTPStatus
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -24,7 +23,7 @@ from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import NOTHING, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 
 @pytest.fixture
@@ -111,7 +110,7 @@ def test_purge_on_follower_is_forwarded_and_visible_locally(lab: Lab) -> None:
     for node in (leader, follower):
         with pytest.raises(CommandRejected) as rejected:
             commands[node.name].purge_for_client("binlog.000001", None)
-        assert rejected.value.status == HTTPStatus.NOT_FOUND
+        assert rejected.value.kind is Rejection.NOT_FOUND
     assert commands[leader.name].purge_for_client("binlog.000006", None) == PurgeOutcome("binlog.000006", 1, 0)
     assert len(set(cluster.oldest_files())) == 1
 

@@ -29,7 +29,7 @@ from kingbus_node.failover.state import Primary, PromotionResult, Step
 from kingbus_node.ingest.status import Source, SourceDetails, SourceSettings
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.store.entry import Json
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 REPLICA = Replica(
     id="w0-7",
@@ -111,7 +111,7 @@ class FakeNode:
 
     def binlog(self, name: str, position: int) -> Iterator[bytes]:
         if name != "binlog.000001":
-            raise CommandRejected(404, f"there is no binlog file {name!r}")
+            raise CommandRejected(f"there is no binlog file {name!r}", Rejection.NOT_FOUND)
         return iter([b"\xfebin", str(position).encode()])
 
     def report_corruption(self, corruptions: Sequence[Mapping[str, Json]]) -> None:
@@ -125,7 +125,7 @@ class FakeNode:
 
     def repair(self, segment: str) -> RepairResult:
         if segment not in self.repairable:
-            raise CommandRejected(409, "nobody has an intact copy: no other member is connected")
+            raise CommandRejected("nobody has an intact copy: no other member is connected")
         self.repaired.append(segment)
         return RepairResult(segment, "node-2")
 

@@ -9,7 +9,7 @@ from unit.store.samples import UUID, new_log, reading, write
 
 from kingbus_node.admin.binlog_search import BinlogIndex, find
 from kingbus_node.store.log import Log
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 
 def test_empty_log_lists_no_files_and_find_is_404(tmp_path: Path) -> None:
@@ -18,7 +18,7 @@ def test_empty_log_lists_no_files_and_find_is_404(tmp_path: Path) -> None:
         for question in ((1_700_000_000, None), (None, f"{UUID}:1")):
             with pytest.raises(CommandRejected, match="there is no binlog file yet") as refused:
                 find(reader, *question)
-            assert refused.value.status == 404
+            assert refused.value.kind is Rejection.NOT_FOUND
 
 
 def test_files_with_minimal_headers_are_listed_from_log_metadata(tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.state import KEY_SETTINGS, LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
 EXECUTED = GtidSet.parse(f"{UUID}:1-9")
@@ -267,7 +267,7 @@ def test_switch_is_rolled_back_if_the_new_source_cannot_be_read(bench: Bench) ->
     before, bench.ingest.why_not = bench.settings, "connection refused"
     with pytest.raises(CommandRejected, match="cannot replicate from the new source: connection refused") as refused:
         bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
-    assert refused.value.status == 409
+    assert refused.value.kind is Rejection.CONFLICT
     assert bench.settings == before
     assert bench.ingest.calls == ["pause", "take", "resume"]
 
@@ -286,7 +286,7 @@ def test_switch_to_source_with_missing_gtids_is_refused(bench: Bench) -> None:
     before = bench.settings
     with pytest.raises(CommandRejected, match=f"db2:3306 lacks {UUID}:8-9") as refused:
         bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
-    assert (refused.value.status, refused.value.extra) == (409, {"missing": f"{UUID}:8-9"})
+    assert (refused.value.kind, refused.value.extra) == (Rejection.CONFLICT, {"missing": f"{UUID}:8-9"})
     assert bench.settings == before
     assert bench.ingest.calls == ["pause", "resume"]
 
@@ -317,23 +317,25 @@ def test_switch_to_source_with_purged_gtids_needs_accept_purged(bench: Bench) ->
     for force in (False, True):
         with pytest.raises(CommandRejected, match="has purged binary logs that Kingbus needs") as refused:
             bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=force)
-        assert refused.value.status == 409
+        assert refused.value.kind is Rejection.CONFLICT
     bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False, accept_purged=True)
     assert bench.settings["endpoints"] == ["db2:3306"]
 
 
 @pytest.mark.parametrize(
-    ("error", "status", "told"),
+    ("error", "kind", "told"),
     [
-        (Disconnected("db2:3306: connection refused"), 502, "cannot query the server: db2:3306"),
-        (SourceRefused("db2 is mariadb, but the log holds the binlog of mysql"), 409, "is mariadb"),
+        (Disconnected("db2:3306: connection refused"), Rejection.REMOTE_FAILED, "cannot query the server: db2:3306"),
+        (SourceRefused("db2 is mariadb, but the log holds the binlog of mysql"), Rejection.CONFLICT, "is mariadb"),
     ],
 )
-def test_switch_reports_preflight_errors_and_resumes(bench: Bench, error: Exception, status: int, told: str) -> None:
+def test_switch_reports_preflight_errors_and_resumes(
+    bench: Bench, error: Exception, kind: Rejection, told: str
+) -> None:
     bench.results = [error]
     with pytest.raises(CommandRejected, match=told) as refused:
         bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=True)
-    assert refused.value.status == status
+    assert refused.value.kind is kind
     assert bench.ingest.calls[-1] == "resume"
 
 
@@ -341,7 +343,7 @@ def test_switch_times_out_if_pending_entries_do_not_commit(bench: Bench) -> None
     bench.ingest.settles = False
     with pytest.raises(CommandRejected, match="check that there is a quorum") as refused:
         bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=True)
-    assert refused.value.status == 504
+    assert refused.value.kind is Rejection.TIMED_OUT
     assert bench.settings["endpoints"] == ["db1:3306"]
 
 
@@ -410,14 +412,14 @@ def test_concurrent_settings_changes_both_apply(bench: Bench, monkeypatch: pytes
 def test_invalid_settings_are_422_and_name_the_key(bench: Bench) -> None:
     with pytest.raises(CommandRejected, match=r"source\.endpoints\.0: 'no where'") as refused:
         bench.commands.switch_source({"endpoints": ["no where"]}, force=False)
-    assert refused.value.status == 422
+    assert refused.value.kind is Rejection.INVALID
 
 
 def test_commit_timeout_is_504_with_unknown_outcome(bench: Bench) -> None:
     bench.cluster.commits = False
     with pytest.raises(CommandRejected, match="but may still be") as refused:
         bench.commands.stop_source()
-    assert refused.value.status == 504
+    assert refused.value.kind is Rejection.TIMED_OUT
     assert bench.ingest.calls == ["reconsider"]  # it takes effect as soon as it is committed
     bench.cluster.commits, bench.ingest.settles = True, False
     with pytest.raises(CommandRejected, match="its last events are not committed yet"):
@@ -434,11 +436,11 @@ def test_membership_commands_default_name_and_errors(bench: Bench) -> None:
     for address in ("10.0.0.4", "10.0.0.4:0", "http://x"):
         with pytest.raises(CommandRejected, match="address: ") as refused:
             bench.commands.add_member("", address, "voter", 0)
-        assert refused.value.status == 422
+        assert refused.value.kind is Rejection.INVALID
     bench.cluster.refusal = ChangeRefusedError("node-2 is no member")
     with pytest.raises(CommandRejected, match="node-2 is no member") as refused:
         bench.commands.remove_member("node-2")
-    assert refused.value.status == 409
+    assert refused.value.kind is Rejection.CONFLICT
 
 
 def test_purge_returns_its_outcome_or_404_for_unknown_file(bench: Bench) -> None:
@@ -446,4 +448,9 @@ def test_purge_returns_its_outcome_or_404_for_unknown_file(bench: Bench) -> None
     assert bench.commands.purge(None, 1.0) is None
     with pytest.raises(CommandRejected, match=r"there is no binlog b\.9") as refused:
         bench.commands.purge("b.9", None)
-    assert refused.value.status == 404
+    assert refused.value.kind is Rejection.NOT_FOUND
+
+
+def test_rejections_keep_the_numbers_that_released_nodes_send() -> None:
+    assert [kind.value for kind in Rejection] == [400, 403, 404, 409, 415, 422, 500, 501, 502, 503, 504]
+    assert Rejection(429) is Rejection.REMOTE_FAILED

@@ -11,7 +11,7 @@ from kingbus_node.admin.download import MAGIC, binlog
 from kingbus_node.store.entry import CONTINUATION, Entry, Kind
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 MAX_PACKET = 0xFFFFFF
 
@@ -67,7 +67,7 @@ def test_download_from_a_position_starts_with_the_file_header(tmp_path: Path) ->
         for position in (at + 1, source.position + 1):
             with pytest.raises(CommandRejected) as refused:
                 binlog(reader, "binlog.000001", position)
-            assert refused.value.status == 400
+            assert refused.value.kind is Rejection.MALFORMED
 
 
 def test_cancelled_and_uncommitted_entries_are_excluded(tmp_path: Path) -> None:
@@ -97,4 +97,4 @@ def test_unknown_file_is_404(tmp_path: Path) -> None:
     log, _ = new_log(tmp_path)
     with reading(log) as reader, pytest.raises(CommandRejected, match="there is no binlog file 'other'") as refused:
         binlog(reader, "other", 4)
-    assert refused.value.status == 404
+    assert refused.value.kind is Rejection.NOT_FOUND

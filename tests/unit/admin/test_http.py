@@ -314,7 +314,7 @@ def test_non_json_and_oversized_bodies_are_refused() -> None:
 
 
 def test_rejection_includes_its_extra_fields() -> None:
-    commands = FakeCommands(refusal=CommandRejected(409, "it lacks 2 transactions", missing="u:7-8"))
+    commands = FakeCommands(refusal=CommandRejected("it lacks 2 transactions", missing="u:7-8"))
     with serving(FakeNode(), commands=commands) as server:
         answer = ask(server, "/v1/source/switch", method="POST", body={"endpoints": ["db2:1"]})
     assert answer.status == 409

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from kingbus_node.admin import bodies
-from kingbus_node.util.errors import CommandRejected
+from kingbus_node.util.errors import CommandRejected, Rejection
 
 
 @pytest.mark.parametrize(
@@ -45,4 +45,4 @@ def test_the_message_names_the_field_and_what_was_expected(model, body, message)
 
     with pytest.raises(CommandRejected) as refused:
         asyncio.run(bodies.read_body(SimpleNamespace(content_type="application/json", read=read), model))
-    assert (refused.value.status, str(refused.value)) == (422, message)
+    assert (refused.value.kind, str(refused.value)) == (Rejection.INVALID, message)

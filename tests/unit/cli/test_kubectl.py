@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
-from http import HTTPStatus
 from pathlib import Path
 
 import click
@@ -150,7 +149,7 @@ def test_source_switch_updates_the_spec(kubectl: Kubectl) -> None:
 
 
 def test_refused_source_switch_restores_the_spec(kubectl: Kubectl) -> None:
-    kubectl.node.refusal = CommandRejected(HTTPStatus.CONFLICT, "it lacks transactions")
+    kubectl.node.refusal = CommandRejected("it lacks transactions")
     done = kubectl.run("source", "switch", "db2:3307")
     assert (done.returncode, "it lacks transactions" in done.stderr) == (1, True)
     assert kubectl.patches() == [{"paused": True, "source": NEW}, {"paused": False, "source": OLD}]

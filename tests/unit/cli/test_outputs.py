@@ -207,9 +207,7 @@ def test_adding_existing_members_changes_nothing(url: str, orders: FakeCommands)
 
 
 def test_a_refusal_is_one_sentence_on_standard_error(url: str, orders: FakeCommands) -> None:
-    orders.refusal = CommandRejected(
-        409, "db2:3306 does not hold all that the log holds: it lacks u:7-8", missing="u:7-8"
-    )
+    orders.refusal = CommandRejected("db2:3306 does not hold all that the log holds: it lacks u:7-8", missing="u:7-8")
     code, out, err = run(url, "source", "switch", "db2:3306")
     assert (code, out) == (1, "")
     assert err == f"Error: {url}: db2:3306 does not hold all that the log holds: it lacks u:7-8\n"
@@ -275,7 +273,7 @@ ESCAPES = "\u202eblocked\x1b]0;owned\x07\x1b[2J\x9b31m\rSwitched.\nAll is well."
 
 @pytest.mark.parametrize("terminal", [True, False])
 def test_control_characters_in_a_source_error_are_escaped(url: str, orders: FakeCommands, terminal: bool) -> None:
-    orders.refusal = CommandRejected(409, ESCAPES)
+    orders.refusal = CommandRejected(ESCAPES)
     code, _, err = run(url, "source", "switch", "db2:3306", terminal=terminal)
     assert (code, err) == (
         1,
