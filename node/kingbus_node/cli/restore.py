@@ -182,7 +182,7 @@ def _serve(
     stop_signal: ShutdownSignal,
 ) -> None:
     """Print or write the SQL script, and serve the binlogs until Ctrl-C."""
-    from kingbus_node.restore.server import start_serving
+    from kingbus_node.restore.script import start_serving
 
     statements = start_serving(recovery, serve, address, directory, one_time_user=sql is not None)
     if recovery.end is None:

@@ -7,8 +7,9 @@ from collections.abc import Callable
 from typing import Final
 
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.server.base import ManagedServer, Script
+from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import SERVER_CLASSES
+from kingbus_node.failover.server.statements import Script
 from kingbus_node.failover.server.status import ServerStatus, Upstream
 from kingbus_node.failover.state import KEY_EVENT_SCHEDULER, Step
 from kingbus_node.failover.steps import Stage

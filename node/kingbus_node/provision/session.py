@@ -10,8 +10,9 @@ from typing import Final
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.failover.server.base import Statements, global_privileges, old_variable
+from kingbus_node.failover.server.base import global_privileges, old_variable
 from kingbus_node.failover.server.channel import quote, quote_name
+from kingbus_node.failover.server.statements import Statements
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer

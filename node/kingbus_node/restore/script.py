@@ -7,25 +7,28 @@ server is at the target or replication has stopped, and changes the settings bac
 from __future__ import annotations
 
 import json
+import socket
 import textwrap
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Final
+from pathlib import Path
+from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.config.schema import ServeSettings
 from kingbus_node.failover.server.channel import quote
 from kingbus_node.provision.channel import FILTERS
 from kingbus_node.provision.session import variable_name
 from kingbus_node.provision.settings import PERMISSIVE, exact_values, literal
 from kingbus_node.restore import script_checks
 from kingbus_node.restore.script_checks import Check, is_at, is_beyond, lacks_domain
+from kingbus_node.restore.server import ReplicationAccount, Restore, one_time_account, serve_options
+from kingbus_node.serve.users import replication_user
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import KEY_SOURCE, LogState
-
-if TYPE_CHECKING:
-    from kingbus_node.restore.server import Restore
+from kingbus_node.util.addresses import Address
 
 _UNCHANGED: Final = ("gtid_mode", "enforce_gtid_consistency", "read_only")
 """The first two are checked instead. The last would lock out an account without SUPER."""
@@ -163,6 +166,22 @@ _SIGNAL: Final = """
   IF {0.condition} THEN
     SIGNAL SQLSTATE '45000' SET MESSAGE_TEXT = {0.message};
   END IF//"""
+
+
+def start_serving(
+    restore: Restore, serve: ServeSettings, address: Address, directory: Path, *, one_time_user: bool
+) -> str:
+    """Start serving `restore`, and return the SQL script that replays it on a server. Use the node's users if they are
+    readable here.
+    """
+    user = None if one_time_user else replication_user(serve.users_file)
+    account = (
+        one_time_account(directory, "restore") if user is None else ReplicationAccount(user, "…", serve.users_file)
+    )
+    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
+    text = restore_script(restore, host, address.port, account.user, account.password, own_id=serve.server_id)
+    restore.serve(serve_options(serve, address, directory, account))
+    return text
 
 
 def restore_script(restore: Restore, host: str, port: int, user: str, password: str, own_id: int = 0) -> str:

@@ -6,22 +6,20 @@ The server's own wait functions mean "at least", and it applies a log under any 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.failover.server.channel import quote
 from kingbus_node.failover.server.status import FENCE_INIT_CONNECT
+from kingbus_node.restore.server import Restore
 from kingbus_node.restore.writers import reserved_server_ids
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.source.settings import abandoned_gtids, accepted_missing
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
-
-if TYPE_CHECKING:
-    from kingbus_node.restore.server import Restore
 
 VARIABLES_TABLE: Final = {
     Flavor.MYSQL: "performance_schema.global_variables",

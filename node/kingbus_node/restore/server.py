@@ -8,7 +8,6 @@ import contextlib
 import os
 import secrets
 import shutil
-import socket
 import threading
 from bisect import bisect_left
 from collections.abc import Iterator
@@ -26,13 +25,11 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
-from kingbus_node.restore.script import restore_script
 from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPosition, TargetResolver, imports_at
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writer_uuids
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
-from kingbus_node.serve.users import replication_user
 from kingbus_node.source.gtid_gaps import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
@@ -266,22 +263,6 @@ class Restore:
         if self.cold is not None:
             raise RestoreError(f"cannot read the start of the last binlog file of the restore: {self.cold}")
         raise RestoreError("the start of the binlog file that contains the target is missing from the archive")
-
-
-def start_serving(
-    restore: Restore, serve: ServeSettings, address: Address, directory: Path, *, one_time_user: bool
-) -> str:
-    """Start serving `restore`, and return the SQL script that replays it on a server. Use the node's users if they are
-    readable here.
-    """
-    user = None if one_time_user else replication_user(serve.users_file)
-    account = (
-        one_time_account(directory, "restore") if user is None else ReplicationAccount(user, "…", serve.users_file)
-    )
-    host = socket.gethostname() if address.host in ("0.0.0.0", "::") else address.host
-    text = restore_script(restore, host, address.port, account.user, account.password, own_id=serve.server_id)
-    restore.serve(serve_options(serve, address, directory, account))
-    return text
 
 
 def one_time_account(directory: Path, user: str) -> ReplicationAccount:

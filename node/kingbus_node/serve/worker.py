@@ -32,8 +32,9 @@ from typing import TYPE_CHECKING, Final
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.connections import process_from_json, replica_from_json
+from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.refusals import archive_unavailable
-from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
+from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
 from kingbus_node.serve.progress_table import ProgressTable, private_cell

@@ -5,8 +5,9 @@ import pytest
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.failover.blockers import long_writes
-from kingbus_node.failover.server.base import Script, definer_privilege
+from kingbus_node.failover.server.base import definer_privilege
 from kingbus_node.failover.server.connect import SERVER_CLASSES
+from kingbus_node.failover.server.statements import Script
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 

@@ -19,10 +19,8 @@ from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.channel import Channel, DisconnectedError
 from kingbus_node.serve.connection_info import ConnectionInfo, UserValue
-from kingbus_node.serve.dump.registry import (
-    Dump,
-    Registry,
-)
+from kingbus_node.serve.dump.dump import Dump
+from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,

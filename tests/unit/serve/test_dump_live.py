@@ -22,10 +22,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.channel import Channel, DisconnectedError, PeerTimeoutError
 from kingbus_node.serve.connection_info import ConnectionInfo
+from kingbus_node.serve.dump.dump import StopReason
 from kingbus_node.serve.dump.live import LiveLoop
-from kingbus_node.serve.dump.registry import (
-    StopReason,
-)
 from kingbus_node.serve.dump.stream import run_dump
 from kingbus_node.store import segments
 from kingbus_node.store.entry import Entry, Kind, Meta

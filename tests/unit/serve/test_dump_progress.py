@@ -23,11 +23,8 @@ from kingbus_node.binlog.constants import MAX_PACKET, EventType, Flavor
 from kingbus_node.binlog.scan import CONTINUATION
 from kingbus_node.serve.channel import Channel, DisconnectedError
 from kingbus_node.serve.connection_info import ConnectionInfo
-from kingbus_node.serve.dump.registry import (
-    Dump,
-    Registry,
-    StopReason,
-)
+from kingbus_node.serve.dump.dump import Dump, StopReason
+from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.stream import (
     DumpSettings,
     run_dump,

@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import format_uuid
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.connection_info import UserValue
-from kingbus_node.serve.dump.registry import StopReason
+from kingbus_node.serve.dump.dump import StopReason
 from kingbus_node.serve.dump.semisync import (
     ENDS_TRANSACTION,
     Acknowledgements,

@@ -20,8 +20,8 @@ from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.connection_info import UserValue
+from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.live import LiveDump, LiveLoop
-from kingbus_node.serve.dump.registry import Dump, StopReason
 from kingbus_node.store import tail
 from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.entry import Entry, Kind

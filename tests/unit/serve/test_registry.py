@@ -13,11 +13,8 @@ from hypothesis import strategies as st
 
 from kingbus_node.serve.channel import Channel, DisconnectedError
 from kingbus_node.serve.connection_info import ConnectionInfo
-from kingbus_node.serve.dump.registry import (
-    Dump,
-    Registry,
-    StopReason,
-)
+from kingbus_node.serve.dump.dump import Dump, StopReason
+from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 

@@ -18,7 +18,7 @@ from unit.serve.clients import USERS
 from kingbus_node.serve import users
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
-from kingbus_node.serve.dump.registry import Dump
+from kingbus_node.serve.dump.dump import Dump
 from kingbus_node.serve.keys import ensure_keys
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.worker import Worker

@@ -8,7 +8,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import ClassVar, Final, Protocol
+from typing import ClassVar, Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
@@ -18,6 +18,7 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover import blockers
 from kingbus_node.failover.server.channel import Row, channel_rows, parse_upstream
 from kingbus_node.failover.server.events import REPLICATED, list_events, set_enabled
+from kingbus_node.failover.server.statements import Statements
 from kingbus_node.failover.server.status import (
     FILTERED,
     JOURNAL_SCHEMA,
@@ -83,14 +84,6 @@ class Session:
     statement: str
 
 
-class Statements(Protocol):
-    """A target for SQL statements: a `SourceConnection`, or a `Script` for a dry run."""
-
-    def table(self, sql: str) -> Sequence[Mapping[str, str | None]]: ...
-
-    def run(self, statements: Sequence[str]) -> None: ...
-
-
 @dataclass(frozen=True, slots=True)
 class ClusterIdentity:
     """How this cluster appears on a server, to tell its own sessions from those of clients and other replicas."""
@@ -99,20 +92,6 @@ class ClusterIdentity:
     accounts: frozenset[str] = frozenset()  # the replication and admin users
     uuid: str = ""  # the UUID and server_id with which the cluster registers as a replica
     server_id: int = 0
-
-
-class Script:
-    """A stand-in for a connection in a dry run: it records the statements instead of sending them."""
-
-    def __init__(self) -> None:
-        self.lines: list[str] = []
-
-    def table(self, sql: str) -> Sequence[Mapping[str, str | None]]:
-        del sql
-        return ()
-
-    def run(self, statements: Sequence[str]) -> None:
-        self.lines += statements
 
 
 class ManagedServer(ABC):

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kingbus_node.failover.server.channel import quote, quote_name
-
-if TYPE_CHECKING:
-    from kingbus_node.failover.server.base import Statements
+from kingbus_node.failover.server.statements import Statements
 
 REPLICATED: Final = "STATUS IN ('SLAVESIDE_DISABLED', 'REPLICA_SIDE_DISABLED')"
 """The condition for events that a replicated statement has created or altered."""

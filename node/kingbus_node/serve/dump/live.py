@@ -17,16 +17,14 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.serve.dump.dump import Dump
 from kingbus_node.serve.dump.live_block import LiveBlock, Packets, StreamFormat
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.tail import MAX_BYTES, MAX_ENTRIES, Tail, TailEntry
-
-if TYPE_CHECKING:
-    from kingbus_node.serve.dump.registry import Dump
 
 logger = logging.getLogger(__name__)
 

@@ -45,6 +45,7 @@ from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView
+from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.filters import BlockPlan, Filter
 from kingbus_node.serve.dump.live import LiveDump
 from kingbus_node.serve.dump.live_block import StreamFormat
@@ -66,7 +67,7 @@ from kingbus_node.serve.dump.refusals import (
     skipped_range,
     unknown_file,
 )
-from kingbus_node.serve.dump.registry import Dump, Registry, StopReason
+from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.replica_ahead import ReplicaAheadPolicy, SourceQueries
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
