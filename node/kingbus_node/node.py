@@ -43,11 +43,10 @@ from kingbus_node.kube.expected_cluster import expected_cluster
 from kingbus_node.kube.leader_service import LeaderService
 from kingbus_node.kube.source_service import SourceService
 from kingbus_node.raft.errors import ConsensusError, OutdatedLogError
-from kingbus_node.retention.connected_replicas import RequiredIndexes
-from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController, policy_of
-from kingbus_node.retention.disk_budget import ClusterCapacity
+from kingbus_node.retention.controller import RetentionController, policy_of
+from kingbus_node.retention.disks import ClusterDisks
+from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
-from kingbus_node.retention.leader_start import LeaderStart
 from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.settings import ServeOptions
@@ -80,7 +79,6 @@ _INGEST_STOP_TIMEOUT = 5.0
 _TRANSFER_TIMEOUT = 5.0
 SET_ASIDE = "log-set-aside"
 """The directory, next to the log, that keeps an outdated log while the node copies the cluster's."""
-_CLOCK_TIMEOUT = 3.0  # timeout for querying the source's clock
 _REPAIR_TIMEOUT = 5.0  # how long a read of a corrupt segment waits for its repair
 _SWITCH_INTERVAL = 0.0005  # Python's thread switch interval: see docs/decisions/0011-links-and-loop.md
 
@@ -202,30 +200,18 @@ class Node:
             cluster, self._log, config.raft.isolation, blocked_reason=lambda: cluster.ineligible_reason
         )
         self._cleanup.callback(self._lease.stop)
-        on_ack = self._metrics.observe_ack
         self._ingest = IngestManager(
             config,
             self._log,
             lambda: cluster.cluster_id,
-            cluster.attach_feed,
-            on_ack,
             lambda: cluster.has_quorum_contact,
+            cluster.attach_feed,
+            self._metrics.observe_ack,
         )
-        positions = RequiredIndexes(cluster, lambda: [report.index for report in self._supervisor.replicas()])
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor)
+        disks = ClusterDisks(cluster, self._log, config.storage.min_free_bytes, has_archive=self._archive is not None)
         retention = RetentionController(
-            self._log,
-            cluster,
-            policy_of(config.storage),
-            source_clock=lambda: self._ingest.source_clock(_CLOCK_TIMEOUT),
-            required_indexes=positions,
-            purged=LeaderStart(cluster, self._log, has_archive=self._archive is not None),
-            archived=self._archived_index,
-            on_gap=lambda text: logger.error(text) if self._archiver is None else self._archiver.record_gap(text),
-            disconnected=known.resumable_readers,
-            fetch_disconnected=known.file.sync_from_peers,
-            capacity=ClusterCapacity(cluster, self._log, config.storage.min_free_bytes),
-            in_archive=lambda index: self._archive is not None and self._archive.oldest(index) == index,
+            self._log, cluster, policy_of(config.storage), clock=self._ingest, readers=known, disks=disks, archive=self
         )
         if self._archive is not None:
             from kingbus_node.archive.controller import ArchiveController
@@ -266,7 +252,7 @@ class Node:
             metrics=self._metrics,
             archive=self._archive,
             archive_controller=self._archiver,
-            archived_index=self._archived_index,
+            archived_index=self.archived_index,
             bootstrapper=None if self._bootstrap is None else self._bootstrap.start,
             is_stopping=lambda: self._stopping,
         )
@@ -410,7 +396,7 @@ class Node:
         log, min_free = config.node.data_dir / "log", config.storage.min_free_bytes
         return ArchiveClient(log, config.archive, min_free, config.log.level, config.log.format)
 
-    def _archived_index(self) -> int | None:
+    def archived_index(self) -> int | None:
         """Return the last archived log index, None if unknown, or `NO_ARCHIVE`. If binlogs are only in an archive but
         archive.url is not set, return 0, which pauses retention.
         """
@@ -418,6 +404,15 @@ class Node:
             return self._archive.state.stored
         state = self._log.state
         return 0 if KEY_ARCHIVE in state.metadata and state.first_index < self._log.first_index else NO_ARCHIVE
+
+    def is_archived(self, index: int) -> bool:
+        return self._archive is not None and self._archive.oldest(index) == index
+
+    def record_gap(self, message: str) -> None:
+        if self._archiver is None:
+            logger.error(message)
+        else:
+            self._archiver.record_gap(message)
 
     def _await_repair(self, entry: int, seconds: float) -> bool:
         if self._archive is not None and entry < self._log.first_index:

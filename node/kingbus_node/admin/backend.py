@@ -39,7 +39,8 @@ from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.history import last_failover, later_promotion
 from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.retention.controller import NO_ARCHIVE, RetentionController
+from kingbus_node.retention.controller import RetentionController
+from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.supervisor import Supervisor

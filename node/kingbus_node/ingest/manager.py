@@ -105,9 +105,9 @@ class IngestManager:
         config: Config,
         log: ReadableLog,
         cluster_id: Callable[[], str],
+        has_quorum: Callable[[], bool],
         lend: Callable[[LeaderTerm, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
-        has_quorum: Callable[[], bool] = lambda: True,
     ) -> None:
         """`cluster_id` returns the id of the cluster that writes the log. `has_quorum` returns whether this node is in
         contact with a majority. For `lend`, see `Cluster.attach_feed`; for `on_ack`, see `SourceReader`.

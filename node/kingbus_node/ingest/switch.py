@@ -94,7 +94,7 @@ class SourceSwitcher:
         log: ReadableLog,
         cluster: Cluster,
         ingest: IngestManager,
-        replicas: Callable[[], Iterable[ReplicaReport]] = tuple,
+        replicas: Callable[[], Iterable[ReplicaReport]],
     ) -> None:
         self.lock = CommandLock()
         self._config = config

@@ -17,7 +17,7 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from itertools import pairwise
 from typing import Final
@@ -27,6 +27,7 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.schema import StorageSettings
 from kingbus_node.raft.errors import ChangeRefusedError, ConsensusError
 from kingbus_node.retention import disconnected_replicas
+from kingbus_node.retention.inputs import NO_ARCHIVE, Archive, Disks, Readers, SourceClock
 from kingbus_node.retention.planner import PurgeBlocked, PurgePlan, PurgePlanner
 from kingbus_node.retention.policy import NOTHING, Decision, RetentionPolicy, SegmentUse, decide
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -39,6 +40,7 @@ logger = logging.getLogger(__name__)
 
 INTERVAL: Final = 1.0
 _TIMEOUT: Final = 30.0
+_CLOCK_TIMEOUT: Final = 3.0
 LOW_SPACE_FACTOR: Final = 1.5
 """Multiple of ``storage.min_free_bytes`` below which binlogs are kept only for connected replicas."""
 _ARCHIVE_GRACE: Final = 10.0
@@ -60,9 +62,6 @@ class PurgeUnfinishedError(ConsensusError):
     """A purge is waiting for the archive, or was not committed in time and may still take effect."""
 
 
-NO_ARCHIVE: Final = -1  # the value of the `archived` callback when no archive is configured
-
-
 class RetentionController:
     """A thread that purges expired binlogs; also runs purge commands. Thread-safe. Stop it before Raft is closed."""
 
@@ -72,40 +71,19 @@ class RetentionController:
         cluster: Cluster,
         policy: RetentionPolicy,
         *,
-        source_clock: Callable[[], float | None],
-        required_indexes: Callable[[], Iterable[int]] = tuple,
-        purged: Callable[[], int] = lambda: 0,
-        archived: Callable[[], int | None] = lambda: NO_ARCHIVE,
-        on_gap: Callable[[str], None] = logger.error,
-        disconnected: Callable[[], Sequence[disconnected_replicas.DisconnectedReader]] = tuple,
-        fetch_disconnected: Callable[[], object] = tuple,
-        capacity: Callable[[], int | None] = lambda: None,
-        in_archive: Callable[[int], bool] = lambda _: True,
+        clock: SourceClock,
+        readers: Readers,
+        disks: Disks,
+        archive: Archive,
         interval: float = INTERVAL,  # seconds between checks
     ) -> None:
-        """
-        :param source_clock: queries the source's current time in Unix seconds; None if it does not respond
-        :param required_indexes: the oldest entry that each replica on any node still needs: the last one sent to it
-        :param purged: on a follower, the leader's first entry if this node should keep nothing older; otherwise 0
-        :param archived: the index up to which the archive is complete; None if unknown; or `NO_ARCHIVE`
-        :param on_gap: called with a message when a purge leaves a gap in the archive
-        :param disconnected: the disconnected readers that this node knows of
-        :param fetch_disconnected: fetches the other nodes' lists of disconnected readers
-        :param capacity: asks the nodes how many bytes of log fit on a majority of the disks; None if unknown
-        :param in_archive: asks the object store whether it still has an entry. It may raise RetryLaterError
-        """
         self._log = log
         self._cluster = cluster
         self._policy = policy
-        self._source_clock = source_clock
-        self._required = required_indexes
-        self._purged = purged
-        self._archived = archived
-        self._on_gap = on_gap
-        self._disconnected = disconnected
-        self._fetch_disconnected = fetch_disconnected
-        self._capacity = capacity
-        self._in_archive = in_archive
+        self._clock = clock
+        self._readers = readers
+        self._disks = disks
+        self._archive = archive
         self.at_risk: list[disconnected_replicas.ReaderAtRisk] = []
         """On the leader: the disconnected readers whose binlogs will be purged soon."""
         self._progress_at = time.monotonic()  # when the archive's progress was last known
@@ -129,16 +107,16 @@ class RetentionController:
         """Run one retention check, and purge if this node is the leader. Raises ConsensusError, StoreError, OSError."""
         if not self._cluster.is_leader:
             self.at_risk, self._progress_at = [], time.monotonic()
-            self._log.drop_segments_before(self._purged())
+            self._log.drop_segments_before(self._disks.leader_start())
             return NOTHING
         leader_term = self._cluster.leader_term()
         with self._lock:
             policy, now = self._policy, time.time()
             segments, free_bytes = self._planner.segments(now), self._space.free_bytes()
             self._track_segments(segments)
-            archived = self._archived()
+            archived = self._archive.archived_index()
             self.at_risk = (
-                disconnected_replicas.readers_at_risk(self._disconnected(), segments, policy)
+                disconnected_replicas.readers_at_risk(self._readers.resumable_readers(), segments, policy)
                 if archived == NO_ARCHIVE
                 else []
             )
@@ -151,7 +129,7 @@ class RetentionController:
             if decision.cut is None:
                 return decision
             if policy.max_age is not None:
-                source_now = self._source_clock()
+                source_now = self._clock.source_clock(_CLOCK_TIMEOUT)
                 segments = (
                     self._observed_ages(segments)
                     if source_now is None
@@ -161,8 +139,8 @@ class RetentionController:
                 return self._evict_archived(leader_term, segments, free_bytes, archived)
             decision = self._decide(segments, free_bytes, ())
             if decision.cut is not None:  # ask the other nodes only when there is something to purge
-                positions = list(self._required())
-                self._fetch_disconnected()
+                positions = list(self._readers.required_indexes())
+                self._readers.fetch_disconnected()
                 decision = self._decide(segments, free_bytes, positions)
             if decision.cut is None:
                 return decision
@@ -176,7 +154,7 @@ class RetentionController:
 
     def _decide(self, segments: Sequence[SegmentUse], free_bytes: int, connected: Sequence[int]) -> Decision:
         """Decide what to purge without an archive, sparing the `connected` positions and disconnected readers."""
-        absent = disconnected_replicas.required_indexes(self._disconnected(), segments, self._policy)
+        absent = disconnected_replicas.required_indexes(self._readers.resumable_readers(), segments, self._policy)
         if absent and decide(segments, self._policy, free_bytes, absent).held is not None:
             absent = [max(*absent, self._cut_for_space(segments, free_bytes))]
         return decide(segments, self._policy, free_bytes, [*connected, *absent])
@@ -190,7 +168,7 @@ class RetentionController:
 
     def _max_log_size(self, segments: Sequence[SegmentUse], free_bytes: int) -> int:
         """Return how many bytes of log fit both on this disk and on a majority of the disks."""
-        own, others = sum(seg.bytes for seg in segments) + free_bytes, self._capacity()
+        own, others = sum(seg.bytes for seg in segments) + free_bytes, self._disks.capacity()
         own -= int(LOW_SPACE_FACTOR * self._policy.min_free_bytes)
         return own if others is None else min(own, others)
 
@@ -211,7 +189,8 @@ class RetentionController:
         if cut > (archived or 0) + 1:
             plan = self._planner.plan_at(cut)
             self._commit_purge(leader_term, plan, "the disk is low on space")
-            self._on_gap(f"disk full: binlogs before {plan.oldest.name} were purged before they were all archived")
+            gap = f"disk full: binlogs before {plan.oldest.name} were purged before they were all archived"
+            self._archive.record_gap(gap)
         return decision
 
     def purge_lost(self, name: str) -> None:
@@ -239,7 +218,7 @@ class RetentionController:
         """
         leader_term = self._catch_up()
         with self._lock:
-            positions = self._required()
+            positions = self._readers.required_indexes()
             found = (
                 self._planner.plan_to_file(to, positions)
                 if to is not None
@@ -254,7 +233,7 @@ class RetentionController:
         self._catch_up()
         with self._lock:
             plan = self._planner.plan_to_file(to) if to is not None else self._planner.plan_before(before or 0.0)
-            first, archived = self._log.retained_index, self._archived() or 0
+            first, archived = self._log.retained_index, self._archive.archived_index() or 0
             if not isinstance(plan, PurgePlan) or plan.oldest.start_index <= first:
                 return 0
             if plan.oldest.start_index > archived + 1:
@@ -265,7 +244,7 @@ class RetentionController:
             cut = min(plan.oldest.start_index, archived)  # the writer compares the last stored entry with the archive
             segments = pairwise(self._log.segment_files())
             freed = sum(seg.size + seg.index_size for seg, following in segments if following.first_index <= cut)
-            if freed and not self._in_archive(first):
+            if freed and not self._archive.is_archived(first):
                 raise ChangeRefusedError(
                     "the oldest binlogs on the disk are no longer in the archive, so nothing was deleted: purge them "
                     "without --keep-archived, and check the bucket's lifecycle rule"
@@ -297,7 +276,7 @@ class RetentionController:
         """Raise PurgeUnfinishedError if files before `oldest` are not archived yet, unless the disk is full. If the
         archive is lost or no longer configured, files whose beginning is no longer on the disk may be purged.
         """
-        archived = self._archived()
+        archived = self._archive.archived_index()
         if archived == NO_ARCHIVE or oldest.start_index <= (archived or 0) + 1:
             return
         segments = self._planner.segments()
@@ -322,7 +301,7 @@ class RetentionController:
         last_error, queried = "", time.monotonic()
         while not self._stopping.wait(self._interval):
             if self._cluster.is_leader and time.monotonic() - queried >= CLOCK_INTERVAL:
-                self._source_clock()
+                self._clock.source_clock(_CLOCK_TIMEOUT)
                 queried = time.monotonic()
             try:
                 self.run_once()

@@ -1,4 +1,4 @@
-"""The history of replicas that have disconnected, which the nodes share so that any leader can keep their binlogs."""
+"""The replicas of all nodes. Nodes share the disconnected ones, so that any leader can keep their binlogs."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
+from kingbus_node.retention.connected_replicas import RequiredIndexes
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader, resumable_readers
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.replica_history import ReplicaHistory
@@ -21,14 +22,21 @@ _RPC_TIMEOUT = 3.0
 
 
 class KnownReplicas:
-    """The disconnected replicas that this node knows of, from all nodes. The caller starts and stops `file`."""
+    """The `Readers` of a cluster, as far as this node knows them. The caller starts and stops `file`."""
 
     def __init__(self, path: Path, log: Log, cluster: Cluster, supervisor: Supervisor) -> None:
         self._log = log
         self._cluster = cluster
         self._supervisor = supervisor
         self.file = ReplicaHistory(path, supervisor, self._fetch_from_peers)
+        self._required = RequiredIndexes(cluster, lambda: [report.index for report in supervisor.replicas()])
         rpc.register(cluster, _RPC, lambda _: self.file.export())
+
+    def required_indexes(self) -> list[int]:
+        return self._required()
+
+    def fetch_disconnected(self) -> None:
+        self.file.sync_from_peers()
 
     def disconnected_replicas(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""

@@ -21,6 +21,7 @@ from pathlib import Path
 import pytest
 from support.clusters.certificates import Authority
 from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, notes
+from support.retention import retention_controller
 from unit.store.samples import Source
 
 from kingbus_node.cluster import rpc
@@ -33,7 +34,6 @@ from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.messages import TimeoutNow
-from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.policy import RetentionPolicy
 
 PEER = "10.255.255.1:7401"
@@ -153,7 +153,7 @@ def test_malformed_peer_request_crashes_no_thread(
         entries += [source.transaction((79, 60_000, 31)), source.end_of_file(), source.file()]
     assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), new_deadline())
     rpc.register(node.cluster, "echo", lambda asked: asked)
-    retention = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
+    retention = retention_controller(node.log, node.cluster, RetentionPolicy())
     LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge})
     with connect_raw(node) as connection:
         first = hello_for(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
@@ -175,7 +175,7 @@ def test_non_member_cannot_copy_log_or_send_commands(lab: Lab) -> None:
     """It may be a removed member that still has its certificate."""
     node = lab.start_cluster(3)[0]
     lab.write("known to all")
-    retention = RetentionController(node.log, node.cluster, RetentionPolicy(), source_clock=lambda: None)
+    retention = retention_controller(node.log, node.cluster, RetentionPolicy())
     LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge})
     for kind in ("segments", "order"):
         answer = send_hello(node, hello_for(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}))

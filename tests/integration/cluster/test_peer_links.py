@@ -29,7 +29,9 @@ class Peer:
         self.port: int = listener.getsockname()[1]
         self.links: list[NewLink] = []
         self._lock = threading.Lock()
-        self.transport = Transport(listener, address, self._hello, self._on_link, tls=None, timeout=5)
+        self.transport = Transport(
+            listener, address, self._hello, self._on_link, tls=None, timeout=5, is_member=lambda _: True
+        )
 
     def _hello(self, purpose: Purpose, link: int, receiver: str) -> Hello:
         return Hello(purpose, link, self.incarnation, self.address, receiver, self.address)

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from support.clusters.lab import TIMEOUT, Lab, Node, new_deadline, note
+from support.retention import retention_controller
 from unit.store.samples import Source
 
 from kingbus_node.admin.commands import AdminCommands
@@ -59,9 +60,7 @@ class RetentionCluster:
 
     def _controller(self, node: Node) -> RetentionController:
         ask = RequiredIndexes(node.cluster, lambda: self.replicas[node.name])
-        return RetentionController(
-            node.log, node.cluster, RetentionPolicy(max_bytes=1), source_clock=lambda: None, required_indexes=ask
-        )
+        return retention_controller(node.log, node.cluster, RetentionPolicy(max_bytes=1), required_indexes=ask)
 
     def commands(self, node: Node) -> AdminCommands:
         """Build the node's admin commands without a source, which purging does not need."""

@@ -379,7 +379,7 @@ def test_source_commands_during_a_switch_get_503(bench: Bench, monkeypatch: pyte
     bench.during_preflight = others_come
     monkeypatch.setattr(module, "MAX_QUEUE_TIME", 0.0)
     bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
-    assert [refusal.status for refusal in refusals] == [503] * 3
+    assert [refusal.kind for refusal in refusals] == [Rejection.UNAVAILABLE] * 3
     assert bench.settings["endpoints"] == ["db2:3306"]
     bench.commands.stop_source()
     assert (bench.settings["endpoints"], bench.settings["stopped"]) == (["db2:3306"], True)

@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
+from support.retention import retention_controller
 from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.store.samples import new_log, write
 
@@ -60,15 +61,8 @@ class Node:
         self.source_clock: Callable[[], float | None] = time.time
 
     def controller(self, policy: RetentionPolicy, interval: float = 0.01, **options: Any) -> RetentionController:
-        return RetentionController(
-            self.log,
-            self.cluster,
-            policy,
-            source_clock=lambda: self.source_clock(),
-            required_indexes=lambda: self.required_indexes,
-            interval=interval,
-            **options,
-        )
+        options |= {"source_clock": lambda _: self.source_clock(), "required_indexes": lambda: self.required_indexes}
+        return retention_controller(self.log, self.cluster, policy, interval, **options)
 
     def files(self) -> list[str]:
         return [file.name for file in LogReader(self.directory).files()]

@@ -12,6 +12,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from support.retention import retention_controller
 from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.retention.node import FakeCluster, Node
 from unit.store.samples import UUID, Source, append, executed, new_log, write
@@ -20,8 +21,9 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Retention, StorageSettings
 from kingbus_node.raft.errors import NotLeaderError
 from kingbus_node.retention import controller as keeper_module
-from kingbus_node.retention.controller import PurgeUnfinishedError, RetentionController, policy_of
+from kingbus_node.retention.controller import PurgeUnfinishedError, policy_of
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader
+from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.planner import PurgePlanner
 from kingbus_node.retention.policy import Decision, RetentionPolicy
 from kingbus_node.serve.sql.view import PurgeOutcome
@@ -266,7 +268,9 @@ def test_uncommitted_purge_is_reported_and_does_not_block_stop(node: Node) -> No
 def test_an_empty_log_has_nothing_to_purge(tmp_path: Path) -> None:
     log = Log.open(tmp_path)
     cluster: Any = FakeCluster(log)
-    controller = RetentionController(log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=time.time)
+    controller = retention_controller(
+        log, cluster, RetentionPolicy(max_age=1e-9, max_bytes=0), source_clock=lambda _: time.time()
+    )
     assert controller.run_once() == Decision(None)
     assert controller.purge(None, time.time()) is None
     with pytest.raises(UnknownFileNameError):
@@ -291,7 +295,7 @@ def test_the_purged_set_is_exact_with_many_servers(tmp_path: Path) -> None:
             write(log, source.end_of_file(), source.file())
             before.append(total.copy())
     cluster: Any = FakeCluster(log)
-    controller = RetentionController(log, cluster, RetentionPolicy(), source_clock=time.time)
+    controller = retention_controller(log, cluster, RetentionPolicy(), source_clock=lambda _: time.time())
     for file_id in (2, 5, 11, 16):
         controller.purge(f"binlog.{file_id:06}", None)
         assert log.state.purged == before[file_id - 1]
@@ -328,9 +332,9 @@ def test_disconnected_replica_of_any_node_delays_purge_until_timeout(
     known: list[DisconnectedReader] = []
     theirs = DisconnectedReader("x", "cdc", node.start_of(7) + 2, 10.0)
     policy = RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0)
-    node.controller(policy, disconnected=lambda: known, fetch_disconnected=lambda: known.append(theirs)).run_once()
+    node.controller(policy, resumable_readers=lambda: known, fetch_disconnected=lambda: known.append(theirs)).run_once()
     assert node.files()[0] in names(2, 5)  # includes the margin for data in flight
-    node.controller(policy, disconnected=lambda: [replace(theirs, seconds=61.0)]).run_once()
+    node.controller(policy, resumable_readers=lambda: [replace(theirs, seconds=61.0)]).run_once()
     assert node.files()[0] in names(9)
 
 
@@ -341,9 +345,9 @@ def test_low_local_space_overrides_replica_and_archive_holds(
     gaps: list[str] = []
     controller = node.controller(
         RetentionPolicy(max_bytes=1, min_free_bytes=100_000, keep_for_replicas_for=60.0),
-        disconnected=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
-        archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
-        on_gap=gaps.append,
+        resumable_readers=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
+        archived_index=lambda: 2 if who == "archive" else NO_ARCHIVE,
+        record_gap=gaps.append,
     )
     monkeypatch.setattr(DiskSpace, "free_bytes", lambda _: 150_000)
     controller.run_once()
@@ -359,8 +363,8 @@ def test_low_cluster_capacity_overrides_replica_and_archive_holds(node: Node, wh
     capacity = node.log.stats().bytes
     controller = node.controller(
         RetentionPolicy(max_bytes=1, keep_for_replicas_for=60.0),
-        disconnected=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
-        archived=lambda: 2 if who == "archive" else keeper_module.NO_ARCHIVE,
+        resumable_readers=lambda: [DisconnectedReader("x", "cdc", 2, 10.0)],
+        archived_index=lambda: 2 if who == "archive" else NO_ARCHIVE,
         capacity=lambda: capacity,
     )
     controller.run_once()
@@ -372,7 +376,7 @@ def test_low_cluster_capacity_overrides_replica_and_archive_holds(node: Node, wh
 
 @pytest.mark.parametrize("stored", [None, 0])
 def test_unconfirmed_archive_limits_purge_to_dropped_segments(node: Node, stored: int | None) -> None:
-    controller = node.controller(RetentionPolicy(), archived=lambda: stored)
+    controller = node.controller(RetentionPolicy(), archived_index=lambda: stored)
     node.log.drop_segments_before(node.start_of(5))
     with pytest.raises(PurgeUnfinishedError, match="not in the archive yet") as refusal:
         controller.purge("binlog.000008", None)
@@ -383,7 +387,7 @@ def test_unconfirmed_archive_limits_purge_to_dropped_segments(node: Node, stored
 
 def test_partly_archived_file_is_purged_only_on_a_full_disk(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     node.log.drop_segments_before(node.start_of(5))
-    controller = node.controller(RetentionPolicy(min_free_bytes=1000), archived=lambda: node.log.first_index - 1)
+    controller = node.controller(RetentionPolicy(min_free_bytes=1000), archived_index=lambda: node.log.first_index - 1)
     following = next(file for file in LogReader(node.directory).files() if file.start_index > node.log.first_index)
     with pytest.raises(PurgeUnfinishedError):
         controller.purge(following.name, None)

@@ -24,7 +24,7 @@ def on_disk(node):
 
 @pytest.mark.parametrize("by_time", [False, True])
 def test_disk_space_is_freed_and_no_file_is_purged(node, by_time):
-    controller = node.controller(RetentionPolicy(), archived=lambda: node.log.last_index)
+    controller = node.controller(RetentionPolicy(), archived_index=lambda: node.log.last_index)
     files, size, last = node.files(), on_disk(node), node.log.last_index
     selection = (None, time.time()) if by_time else (files[5], None)
     node.required_indexes = [1]  # a replica at the very beginning holds nothing back
@@ -40,7 +40,7 @@ def test_disk_space_is_freed_and_no_file_is_purged(node, by_time):
     [(None, True, "not in the archive yet"), (20, True, "not in the archive yet"), (999, False, "no longer in the")],
 )
 def test_nothing_is_deleted_that_the_archive_lacks(node, stored, present, reason):
-    controller = node.controller(RetentionPolicy(), archived=lambda: stored, in_archive=lambda _: present)
+    controller = node.controller(RetentionPolicy(), archived_index=lambda: stored, is_archived=lambda _: present)
     with pytest.raises(ChangeRefusedError, match=reason):
         controller.free_disk(node.files()[5], None)
     assert node.log.first_index == 1

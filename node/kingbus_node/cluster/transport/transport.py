@@ -154,7 +154,7 @@ class Transport:
         *,
         tls: PeerTls | None,
         timeout: float,
-        is_member: Callable[[str], bool] = lambda _address: True,
+        is_member: Callable[[str], bool],
     ) -> None:
         self._listener = listener
         self._address = address
