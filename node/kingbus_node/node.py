@@ -263,7 +263,7 @@ class Node:
         self._cleanup.callback(self._transfer_leadership)
         self._cleanup.callback(retention.stop)
         self._cleanup.callback(self._ingest.stop, _INGEST_STOP_TIMEOUT)
-        self._cleanup.callback(failover.stop)
+        self._cleanup.callback(failover.thread.stop)
         self._cleanup.callback(scrub.stop)
         cluster.add_commit_listener(self._on_commit)
         self._start_kube_services()
@@ -274,8 +274,8 @@ class Node:
         self._lease.start()
         self._ingest.start()
         cluster.add_term_listener(self._ingest.set_leader_term)
-        failover.start()
-        cluster.add_term_listener(failover.set_leader_term)
+        failover.thread.start()
+        cluster.add_term_listener(failover.thread.set_term)
         retention.start()
         scrub.start()
 
@@ -326,14 +326,11 @@ class Node:
 
     def _start_kube_services(self) -> None:
         """In Kubernetes, start the threads that update the leader and source Services while this node leads."""
-        service = LeaderService.in_pod()
-        if service is not None:
-            self._cleanup.callback(service.close)
-            self._cluster.add_term_listener(service.set_leader_term)
-        source = SourceService.in_pod(self._writable_server)
-        if source is not None:
-            self._cleanup.callback(source.close)
-            self._cluster.add_term_listener(source.set_leader_term)
+        for service in (LeaderService.in_pod(), SourceService.in_pod(self._writable_server)):
+            if service is not None:
+                self._cleanup.callback(service.thread.stop)
+                service.thread.start()
+                self._cluster.add_term_listener(service.thread.set_term)
 
     def _writable_server(self) -> Address | None:
         """Return the server that applications may write to, if there is one."""

@@ -107,10 +107,11 @@ def test_stale_leader_cannot_overwrite_successor(pod_api: ServiceApi) -> None:
 
 
 def test_highest_term_wins_among_concurrent_leaders(pod_api: ServiceApi) -> None:
-    leaders = [LeaderService(pod_api, "orders", f"orders-{number}") for number in range(6)]
+    leaders = [LeaderService(pod_api, "orders", f"orders-{number}").thread for number in range(6)]
     try:
         for number, leader in enumerate(leaders):
-            leader.set_leader_term(leader_term(2000 + number))
+            leader.start()
+            leader.set_term(leader_term(2000 + number))
         done = threading.Event()
         for _ in range(600):
             if selected(pod_api) == ("orders-5", "2005"):
@@ -120,7 +121,7 @@ def test_highest_term_wins_among_concurrent_leaders(pod_api: ServiceApi) -> None
         assert done.is_set(), selected(pod_api)
     finally:
         for leader in leaders:
-            leader.close()
+            leader.stop()
     assert selected(pod_api) == ("orders-5", "2005"), "nobody came after"
 
 

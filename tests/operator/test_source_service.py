@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from contextlib import closing
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -70,12 +70,17 @@ class Leader:
                 raise socket.gaierror(host, "injected")
         return self._getaddrinfo(host, port, *args, **kwargs)
 
+    @contextmanager
     def elected(self):
-        """Return the SourceService of a newly elected leader, which has no cached state."""
+        """Run the SourceService of a newly elected leader, which has no cached state."""
         self._term += 1
-        service = SourceService(self.slices, "orders-source", self._where)
-        service.set_leader_term(FakeLeaderTerm(MemoryLog(), self._term))
-        return closing(service)
+        thread = SourceService(self.slices, "orders-source", self._where).thread
+        thread.start()
+        thread.set_term(FakeLeaderTerm(MemoryLog(), self._term))
+        try:
+            yield
+        finally:
+            thread.stop()
 
     def routes(self, source, dns):
         """Return the slice's addresses after a full sync in which DNS returns this address or error."""

@@ -18,15 +18,14 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.dry_run import planned_steps
@@ -78,7 +77,7 @@ _RETRY_WINDOW: Final = 600.0
 
 
 class FailoverController:
-    """The failover thread and its commands. Call `start` and `stop` once; everything else is thread-safe."""
+    """Failover and its commands. Thread-safe. The caller runs `thread`; the next leader finishes an open promotion."""
 
     def __init__(
         self, config: Config, log: ReadableLog, cluster: Cluster, ingest: IngestManager, switcher: SourceSwitcher
@@ -89,31 +88,12 @@ class FailoverController:
         self._topology = Topology(config, log, cluster, ingest)
         self._runner = PromotionRunner(self._topology, ingest, switcher)
         self._reconciler = TopologyReconciler(self._topology, cluster, ingest, self._runner, self._request_promotion)
-        self._changed = threading.Condition()
-        self._leader_term: LeaderTerm | None = None
-        self._closing = False
+        self.thread = LeaderThread("failover", self._lead)
+        self._changed = self.thread.changed
         self._woken = False
         self._progress_by_id: dict[int, Progress] = {}
         self._errors: list[str] = []  # of the last round
         self._failover_refusal: str | None = None  # why the last round started no automatic failover
-        self._thread = threading.Thread(target=self._run, name="failover", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
-
-    def stop(self) -> None:
-        """Stop the thread. The next leader finishes any promotion in progress."""
-        with self._changed:
-            self._closing = True
-            self._changed.notify_all()
-        if self._thread.is_alive():
-            self._thread.join(10)
-
-    def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
-        """Handle the start or end of a leader term. This is a `TermListener`."""
-        with self._changed:
-            self._leader_term = leader_term
-            self._changed.notify_all()
 
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
 
@@ -336,45 +316,30 @@ class FailoverController:
 
     # The thread
 
-    def _run(self) -> None:
-        while (leader_term := self._next_term()) is not None:
-            if not self._topology.is_polled:  # without polling, the stored state of the servers would go stale
-                keys = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
-                while not self._is_over(leader_term) and any(key in self._topology.state.metadata for key in keys):
-                    self._run_task(self._clear_metadata, leader_term)
-                    self._sleep(leader_term, _ROUND_INTERVAL)
-                with self._changed:
-                    self._changed.wait_for(partial(self._is_over, leader_term))
-                continue
-            with contextlib.suppress(ConfigError):
-                if not self._topology.uuid():
-                    self._sleep(leader_term, _ROUND_INTERVAL)
-                    continue
-                with self._topology.polling() as settings:
-                    self._reconcile(leader_term, settings)
-            self._sleep(leader_term, _ROUND_INTERVAL)
-
-    def _next_term(self) -> LeaderTerm | None:
-        with self._changed:
-            self._changed.wait_for(
-                lambda: self._closing or (self._leader_term is not None and not self._leader_term.ended)
-            )
-            return None if self._closing else self._leader_term
-
-    def _is_over(self, leader_term: LeaderTerm) -> bool:
-        return self._closing or leader_term.ended
+    def _lead(self, leader_term: LeaderTerm) -> None:
+        if not self._topology.is_polled:  # without polling, the stored state of the servers would go stale
+            keys = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
+            while not self.thread.is_over(leader_term) and any(key in self._topology.state.metadata for key in keys):
+                self._run_task(self._clear_metadata, leader_term)
+                self._sleep(leader_term, _ROUND_INTERVAL)
+            self.thread.wait(leader_term)
+            return
+        if self._topology.uuid():
+            with contextlib.suppress(ConfigError), self._topology.polling() as settings:
+                self._reconcile(leader_term, settings)
+        self._sleep(leader_term, _ROUND_INTERVAL)
 
     def _sleep(self, leader_term: LeaderTerm, seconds: float) -> None:
         with self._changed:
-            self._changed.wait_for(lambda: self._is_over(leader_term) or self._woken, seconds)
+            self.thread.wait(leader_term, seconds, lambda: self._woken)
             self._woken = False
 
     def _reconcile(self, leader_term: LeaderTerm, settings: SourceSettings) -> None:
         """Keep the managed servers in their intended state until the term ends or `settings` are out of date."""
         start_at = time.monotonic() + self._topology.config.raft.election_timeout  # see rule 2
-        while not self._is_over(leader_term) and (left := start_at - time.monotonic()) > 0:
+        while not self.thread.is_over(leader_term) and (left := start_at - time.monotonic()) > 0:
             self._sleep(leader_term, left)
-        while not self._is_over(leader_term) and self._topology.settings() == settings:
+        while not self.thread.is_over(leader_term) and self._topology.settings() == settings:
             self._topology.sample_gtids()
             problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
             if problems and problems != self._errors:

@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
 import time
 import uuid
 from collections.abc import Callable, Mapping
@@ -31,6 +30,7 @@ from typing import Final
 
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.cluster.metadata import Metadata
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
@@ -122,9 +122,8 @@ class IngestManager:
         self._config = config
         self._log = log
         self._cluster_id = cluster_id
-        self._changed = threading.Condition()
-        self._leader_term: LeaderTerm | None = None  # the current leader term; written in the Raft thread
-        self._closing = False
+        self._thread = LeaderThread("ingest", self._lead)
+        self._changed = self._thread.changed
         self._reader_ended = False
         self._restart = False
         self._pending: set[int] = set()  # uncommitted entries that change the source settings
@@ -138,7 +137,6 @@ class IngestManager:
         self._reader_term: LeaderTerm | None = None  # the leader term that `_reader` belongs to
         self._reader: SourceReader | None = None
         self._probe: tuple[UnloggedRecorder, SourceProbe] | None = None  # those of the running reader
-        self._thread = threading.Thread(target=self._run, name="ingest", daemon=True)
 
     def start(self) -> None:
         self._thread.start()
@@ -147,19 +145,14 @@ class IngestManager:
     def stop(self, timeout: float = 30.0) -> None:
         """Stop replicating. Complete transactions that were already received are proposed first."""
         self._monitor.stop()
-        with self._changed:
-            self._closing = True
-            self._changed.notify_all()
-        if self._thread.is_alive():
-            self._thread.join(timeout)
+        self._thread.stop(timeout)
 
     def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
         """Set the current leader term, or None if this node is not the leader. This is a `TermListener`."""
         with self._changed:
-            self._leader_term = leader_term
             if leader_term is None:
                 self._pending.clear()
-            self._changed.notify_all()
+            self._thread.set_term(leader_term)
 
     def reload_settings(self, leader_term: LeaderTerm, index: int) -> None:
         """Reconnect with the source settings of entry `index` once it is committed. Does not block."""
@@ -199,7 +192,7 @@ class IngestManager:
         """
         deadline = time.monotonic() + timeout
         with self._changed:
-            if self._leader_term is not leader_term:  # a new leader term starts with the committed settings
+            if self._thread.term is not leader_term:  # a new leader term starts with the committed settings
                 return True
             applied = self._changed.wait_for(
                 lambda: (self._applied and not self._pending) or leader_term.ended, timeout
@@ -278,14 +271,14 @@ class IngestManager:
         """Tell the reader of commits up to `index`. Call it in the Raft thread, so it sees only those of its term."""
         if self._pending:
             self._reload_committed(index)
-        reader, leader_term = self._reader, self._leader_term
+        reader, leader_term = self._reader, self._thread.term
         if reader is not None and leader_term is not None and leader_term is self._reader_term:
             reader.committed(index)
 
     def status(self) -> SourceStatus:
         """Return the source status, with counters summed over all leader terms."""
         with self._changed:  # so that no reader is counted twice
-            reader, totals, is_leader = self._reader, self._totals, self._leader_term is not None
+            reader, totals, is_leader = self._reader, self._totals, self._thread.term is not None
         endpoint = first_endpoint(self._config, self._log.state.metadata)
         if reader is None:
             return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
@@ -314,7 +307,7 @@ class IngestManager:
         """Return how to reach the source, if this node is to watch it for waiting commits.
         The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
         """
-        if self._leader_term is None and self._has_quorum():
+        if self._thread.term is None and self._has_quorum():
             return None
         metadata, status = self._log.state.metadata, self.status()
         if status.semi_sync:
@@ -325,38 +318,24 @@ class IngestManager:
 
     # The thread
 
-    def _run(self) -> None:
-        while (leader_term := self._next_term()) is not None:
-            backoff = Backoff(_FIRST_RETRY, _MAX_RETRY)
-            while not self._is_over(leader_term):
-                started = time.monotonic()
-                try:
-                    if self._run_reader(leader_term):
-                        continue
-                except ConfigError as error:
-                    logger.error("cannot replicate from the source: %s", error)
-                except (NotLeaderError, ConsensusClosedError) as error:
-                    logger.debug("the source reader is stopping: %s", error)
-                except ConsensusError as error:
-                    logger.warning("cannot start the source reader yet; retrying: %s", error)
-                except Exception:
-                    logger.exception("unexpected error while running the source reader; retrying")
-                if time.monotonic() - started > _BACKOFF_RESET_AFTER:
-                    backoff.reset()
-                self._back_off(leader_term, backoff.next())
-
-    def _next_term(self) -> LeaderTerm | None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._closing or self._leader_term is not None)
-            return None if self._closing else self._leader_term
-
-    def _is_over(self, leader_term: LeaderTerm) -> bool:
-        with self._changed:
-            return self._closing or leader_term.ended
-
-    def _back_off(self, leader_term: LeaderTerm, seconds: float) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._closing or leader_term.ended or self._restart, seconds)
+    def _lead(self, leader_term: LeaderTerm) -> None:
+        backoff = Backoff(_FIRST_RETRY, _MAX_RETRY)
+        while not self._thread.is_over(leader_term):
+            started = time.monotonic()
+            try:
+                if self._run_reader(leader_term):
+                    continue
+            except ConfigError as error:
+                logger.error("cannot replicate from the source: %s", error)
+            except (NotLeaderError, ConsensusClosedError) as error:
+                logger.debug("the source reader is stopping: %s", error)
+            except ConsensusError as error:
+                logger.warning("cannot start the source reader yet; retrying: %s", error)
+            except Exception:
+                logger.exception("unexpected error while running the source reader; retrying")
+            if time.monotonic() - started > _BACKOFF_RESET_AFTER:
+                backoff.reset()
+            self._thread.wait(leader_term, backoff.next(), lambda: self._restart)
 
     def _run_reader(self, leader_term: LeaderTerm) -> bool:
         """Run one reader until the term ends, the reader ends or a restart is requested. Return True to restart."""
@@ -419,12 +398,11 @@ class IngestManager:
         """Stop the reader and wait for it. Its last proposals must not interleave with those of the next reader."""
         while not reader.stop():
             logger.warning("still waiting for the source reader to stop: the log is not accepting its entries")
-            if self._is_over(leader_term):
+            if self._thread.is_over(leader_term):
                 return  # its proposals are rejected from now on
 
     def _wait(self, leader_term: LeaderTerm) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._closing or leader_term.ended or self._reader_ended or self._restart)
+        self._thread.wait(leader_term, until=lambda: self._reader_ended or self._restart)
 
     def _on_reader_end(self) -> None:
         with self._changed:
@@ -475,6 +453,6 @@ class IngestManager:
 
     def _check(self, leader_term: LeaderTerm) -> None:
         """Raise `ConsensusClosedError` on shutdown, or `NotLeaderError` if the term has ended."""
-        if self._closing:
+        if self._thread.is_stopping:
             raise ConsensusClosedError("the node is being stopped")
         leader_term.check()

@@ -16,11 +16,11 @@ from __future__ import annotations
 
 import logging
 import os
-import threading
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.util.backoff import Backoff
 
@@ -43,18 +43,13 @@ class Services(Protocol):
 
 
 class LeaderService:
-    """A background thread that points the Service named `service` at `pod` when this node is elected."""
+    """Points the Service named `service` at `pod` when this node is elected. The caller runs `thread`."""
 
     def __init__(self, services: Services, service: str, pod: str) -> None:
         self._services = services
         self._service = service
         self._pod = pod
-        self._changed = threading.Condition()
-        self._term: int | None = None
-        self._done: int | None = None  # the last term that was handled
-        self._closed = False
-        self._thread = threading.Thread(target=self._run, name="leader-service", daemon=True)
-        self._thread.start()
+        self.thread = LeaderThread("leader-service", self._update)
 
     @classmethod
     def in_pod(cls, environ: Mapping[str, str] = os.environ) -> LeaderService | None:
@@ -65,57 +60,26 @@ class LeaderService:
             return None
         return cls(services, service, pod)
 
-    def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
-        """Record a leadership change without blocking. This is a `TermListener`."""
-        with self._changed:
-            self._term = None if leader_term is None else leader_term.term
-            self._changed.notify_all()
-
-    def close(self) -> None:
-        """Stop the thread. The Service is left for the next leader to update."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify_all()
-        self._thread.join(10)
-
-    def _run(self) -> None:
-        while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._closed or self._term not in (None, self._done))
-                if self._closed:
-                    return
-                term = self._term
-            assert term is not None
-            self._update(term)
-            self._done = term
-
-    def _update(self, term: int) -> None:
-        """Retry until the Service selects this pod or has a later term, or this leader term ends."""
-        backoff = Backoff(_MIN_BACKOFF, _MAX_BACKOFF)
-        while self._is_leader(term):
+    def _update(self, leader_term: LeaderTerm) -> None:
+        """Retry until the Service selects this pod or has a later term, and then wait for the end of this term."""
+        backoff, details = Backoff(_MIN_BACKOFF, _MAX_BACKOFF), {"service": self._service, "term": leader_term.term}
+        while not self.thread.is_over(leader_term):
             try:
-                outcome = select_pod(self._services, self._service, self._pod, term)
+                is_selected = select_pod(self._services, self._service, self._pod, leader_term.term)
             except ApiError as error:
                 wait = backoff.next()
                 logger.log(
                     logging.INFO if error.conflict else logging.WARNING,
                     "could not update the leader Service; retrying",
-                    extra={"service": self._service, "term": term, "error": str(error), "seconds": round(wait, 2)},
+                    extra={**details, "error": str(error), "seconds": round(wait, 2)},
                 )
-                with self._changed:
-                    self._changed.wait_for(lambda: self._closed or self._term != term, wait)
+                self.thread.wait(leader_term, wait)
                 continue
-            if outcome:
-                logger.info("the leader Service now selects this pod", extra={"service": self._service, "term": term})
+            if is_selected:
+                logger.info("the leader Service now selects this pod", extra=details)
             else:
-                logger.warning(
-                    "the leader Service already selects a later leader", extra={"service": self._service, "term": term}
-                )
-            return
-
-    def _is_leader(self, term: int) -> bool:
-        with self._changed:
-            return not self._closed and self._term == term
+                logger.warning("the leader Service already selects a later leader", extra=details)
+            self.thread.wait(leader_term)
 
 
 def select_pod(services: Services, service: str, pod: str, term: int) -> bool:

@@ -10,11 +10,11 @@ from __future__ import annotations
 import logging
 import os
 import socket
-import threading
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.kube.api import ApiError, Json, ServiceApi
 from kingbus_node.kube.leader_service import MANAGER, Services, term_of, term_patch
 from kingbus_node.util.addresses import Address
@@ -30,17 +30,13 @@ _RESYNC_POLLS: Final = 20  # after this many polls, the EndpointSlice is reread 
 
 
 class SourceService:
-    """A thread that points the source Service at the writable server, given by `primary`, while this node leads."""
+    """Points the source Service at the writable server, given by `primary`. The caller runs `thread`."""
 
     def __init__(self, slices: Services, name: str, primary: Callable[[], Address | None]) -> None:
         self._slices = slices
         self._name = name
         self._primary = primary
-        self._changed = threading.Condition()
-        self._leader_term: LeaderTerm | None = None
-        self._closed = False
-        self._thread = threading.Thread(target=self._run, name="source-service", daemon=True)
-        self._thread.start()
+        self.thread = LeaderThread("source-service", self._follow)
 
     @classmethod
     def in_pod(
@@ -50,33 +46,14 @@ class SourceService:
         name, slices = environ.get("KINGBUS_SOURCE_SERVICE"), ServiceApi.in_pod(environ, kind="endpointslices")
         return None if not name or slices is None else cls(slices, name, primary)
 
-    def set_leader_term(self, leader_term: LeaderTerm | None) -> None:
-        """Record a leadership change without blocking. This is a `TermListener`."""
-        with self._changed:
-            self._leader_term = leader_term
-            self._changed.notify_all()
-
-    def close(self) -> None:
-        """Stop the thread. The Service keeps its current address."""
-        with self._changed:
-            self._closed = True
-            self._changed.notify_all()
-        self._thread.join(10)
-
-    def _run(self) -> None:
+    def _follow(self, leader_term: LeaderTerm) -> None:
         written: object = None
         polls = 0
-        while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._closed or self._leader_term is not None)
-                if self._closed:
-                    return
-                leader_term = self._leader_term
-            assert leader_term is not None
+        while not self.thread.is_over(leader_term):
             try:
                 server = self._primary()
                 addresses = resolve(server)
-                now = leader_term, server, addresses
+                now = server, addresses
                 polls += 1
                 if now != written or polls % _RESYNC_POLLS == 0:
                     details = {"service": self._name, "where": str(server), "addresses": addresses}
@@ -93,11 +70,7 @@ class SourceService:
                     "could not update the source's Service; retrying",
                     extra={"service": self._name, "error": str(error)},
                 )
-            self._pause(leader_term)
-
-    def _pause(self, leader_term: LeaderTerm) -> None:
-        with self._changed:
-            self._changed.wait_for(lambda: self._closed or self._leader_term is not leader_term, _POLL_INTERVAL)
+            self.thread.wait(leader_term, _POLL_INTERVAL)
 
 
 def resolve(server: Address | None) -> tuple[str, ...] | None:

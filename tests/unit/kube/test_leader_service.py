@@ -142,17 +142,18 @@ def test_in_any_order_of_attempts_the_highest_term_wins(terms: list[int], retrie
 
 def test_service_is_patched_only_while_leading() -> None:
     services = FakeServices()
-    follower = LeaderService(services, "orders", "orders-0")
+    follower = LeaderService(services, "orders", "orders-0").thread
+    follower.start()
     try:
-        follower.set_leader_term(None)
-        follower.set_leader_term(leader_term(3))
+        follower.set_term(None)
+        follower.set_term(leader_term(3))
         services.wait_for("orders-0", 3)
-        follower.set_leader_term(None)
+        follower.set_term(None)
         select_pod(services, "orders", "orders-1", 4)
-        follower.set_leader_term(leader_term(5))
+        follower.set_term(leader_term(5))
         services.wait_for("orders-0", 5)
     finally:
-        follower.close()
+        follower.stop()
     assert services.patches == 3
 
 
@@ -164,12 +165,13 @@ def test_patch_is_retried_until_the_api_server_is_back() -> None:
         ApiError(429, "slow down"),
         ApiError(0, "reset"),
     ]
-    follower = LeaderService(services, "orders", "orders-0")
+    follower = LeaderService(services, "orders", "orders-0").thread
+    follower.start()
     try:
-        follower.set_leader_term(leader_term(3))
+        follower.set_term(leader_term(3))
         services.wait_for("orders-0", 3)
     finally:
-        follower.close()
+        follower.stop()
 
 
 def test_retries_stop_when_leadership_is_lost() -> None:
@@ -182,11 +184,12 @@ def test_retries_stop_when_leadership_is_lost() -> None:
         raise ApiError(0, "refused")
 
     services.get = get  # type: ignore[method-assign]
-    follower = LeaderService(services, "orders", "orders-0")
-    follower.set_leader_term(leader_term(3))
+    follower = LeaderService(services, "orders", "orders-0").thread
+    follower.start()
+    follower.set_term(leader_term(3))
     assert asked.wait(_DEADLINE)
-    follower.set_leader_term(None)
-    follower.close()
+    follower.set_term(None)
+    follower.stop()
     assert services.patches == 0
 
 
