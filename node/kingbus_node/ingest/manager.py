@@ -292,16 +292,14 @@ class IngestManager:
             transactions=totals.transactions + status.transactions,
             reconnects=max(0, totals.connections + reader.connections - 1),
             acks=totals.acks + status.acks,
-            warnings=self._current_warnings(status.warnings),
+            warnings=self._current_warnings(status),
             commit_wait_seconds=self._monitor.waiting_seconds,
         )
 
-    def _current_warnings(self, at_login: tuple[str, ...]) -> tuple[str, ...]:
+    def _current_warnings(self, status: SourceStatus) -> tuple[str, ...]:
         """Return the reader's warnings, with the one about binlog_format updated: it dates from the login."""
         variables = stored_variables(self._log.state.metadata)
-        if variables is None:
-            return at_login
-        return (*(text for text in at_login if "binlog_format" not in text), *row_logging_warnings(variables))
+        return status.warnings if variables is None else status.login_warnings + row_logging_warnings(variables)
 
     def _source_to_monitor(self) -> SourceSettings | None:
         """Return how to reach the source, if this node is to watch it for waiting commits.

@@ -78,7 +78,7 @@ class SourceInfo:
     `clusters`: if the source is a Kingbus cluster, the chain of clusters that its data passed through, itself first.
     `replicates`: the source is itself a running replica.
     `tls`, `compression`: the protocol version and the algorithm in use, or None.
-    `warnings`: messages for the user.
+    `warnings`: messages for the user. `login_warnings` are those among them that no change of a variable outdates.
     """
 
     flavor: Flavor
@@ -100,6 +100,7 @@ class SourceInfo:
     tls: str | None = None
     compression: str | None = None
     warnings: tuple[str, ...] = ()
+    login_warnings: tuple[str, ...] = ()
     semi_sync_dormant: bool = False
 
     @property
@@ -303,6 +304,7 @@ def _query_mysql(
         tls=connection.tls,
         compression=connection.compression,
         warnings=warnings,
+        login_warnings=connection.warnings,
     )
 
 

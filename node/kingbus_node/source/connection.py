@@ -32,7 +32,7 @@ from pymysql.protocol import MysqlPacket
 
 from kingbus_node.config.schema import SourceSettings, SourceTls
 from kingbus_node.source.compression import FLAGS, LEVEL, CompressedStream, choose_algorithm
-from kingbus_node.source.errors import Disconnected, Refused, SourceError, Stopped
+from kingbus_node.source.errors import Disconnected, LoginRefused, Refused, SourceError, Stopped
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.login import CachingSha2, NotCachedError, Parsec, Sha256
 from kingbus_node.util import pem, text_files
@@ -444,7 +444,7 @@ class SourceConnection:
             hint = text_files.password_hint(password)
             if _code(error) == ER.ACCESS_DENIED_ERROR and hint and login is None and settings.password_file is not None:
                 what += f" (the password in {settings.password_file} {hint})"
-            raise _translate_error(error, what) from error
+            raise _translate_error(error, what, LoginRefused) from error
         except BaseException as error:
             sock.close()
             if isinstance(error, Exception) and not isinstance(error, SourceError):
@@ -664,20 +664,20 @@ def _text(error: pymysql.err.MySQLError) -> str:
     return str(error.args[-1]) if error.args else type(error).__name__
 
 
-def _translate_error(error: pymysql.err.MySQLError, what: str) -> SourceError:
-    """Translate a PyMySQL error: Refused if an administrator must act, Disconnected if a retry may help."""
+def _translate_error(error: pymysql.err.MySQLError, what: str, refusal: type[Refused] = Refused) -> SourceError:
+    """Translate a PyMySQL error: `refusal` if an administrator must act, Disconnected if a retry may help."""
     code, text = _code(error), _text(error)
     cause = getattr(error, "original_exception", None)
     if isinstance(cause, ssl.SSLCertVerificationError):
         mismatch = cause.verify_code in _NAME_MISMATCH
         advice = "use the certificate's host name in source.endpoints" if mismatch else "check source.tls.ca"
-        return Refused(f"{what}: certificate verification failed: {cause.verify_message} ({advice})", code=code)
+        return refusal(f"{what}: certificate verification failed: {cause.verify_message} ({advice})", code=code)
     if code == _ER_WRONG_COMPRESSION_ALGORITHM:
-        return Refused(
+        return refusal(
             f"{what}: {text} (error {code}). Set source.compression to one of the server's "
             "protocol_compression_algorithms",
             code=code,
         )
     if code in _PERMANENT_ERRORS:
-        return Refused(f"{what}: {text} (error {code})", code=code)
+        return refusal(f"{what}: {text} (error {code})", code=code)
     return Disconnected(f"{what}: {text}" + (f" (error {code})" if code else ""))

@@ -26,6 +26,10 @@ class Refused(SourceError):
         self.missing = missing
 
 
+class LoginRefused(Refused):
+    """A refusal during the login. MySQL sends the same codes later on for a missing privilege."""
+
+
 class StillStopping(Refused):
     """A replica that is still carrying out Kingbus's STOP REPLICA. Wait for it: further statements would queue up."""
 

@@ -50,6 +50,7 @@ from kingbus_node.source.errors import (
     Disconnected,
     Diverged,
     DumpError,
+    LoginRefused,
     PositionGone,
     Refused,
     SourceError,
@@ -156,6 +157,7 @@ class SourceStatus:
     compression: str | None = None
     semi_sync: bool = False
     warnings: tuple[str, ...] = ()
+    login_warnings: tuple[str, ...] = ()  # see `SourceInfo`
     file: str | None = None  # with `position`: the end of the received events, under the source's file name
     position: int | None = None
     # The newest event's age while catching up, and 0 once caught up. While disconnected, the seconds since the last
@@ -340,6 +342,7 @@ class SourceReader:
             semi_sync=info is not None and connected and self._uses_semi_sync(info),
             source_waits=self._async_since is None or self._last_commit_at - self._async_since < _ASYNC_AFTER,
             warnings=() if info is None else info.warnings,
+            login_warnings=() if info is None else info.login_warnings,
             file=file or None,
             position=position if file else None,
             lag_seconds=self._lag(connected),
@@ -443,9 +446,7 @@ class SourceReader:
         except Diverged as error:
             self._fail(SourceState.REFUSED, error if error.missing else self._with_advice(error), error.missing)
         except Refused as error:
-            # MySQL sends the same error after the login, if the account lacks REPLICATION SLAVE.
-            at_login = error.code == ErrorCode.ACCESS_DENIED and str(error).startswith("cannot log in")
-            hint = _WRONG_PASSWORD if at_login else ""
+            hint = _WRONG_PASSWORD if isinstance(error, LoginRefused) and error.code == ErrorCode.ACCESS_DENIED else ""
             self._fail(SourceState.REFUSED, Refused(f"{error}{hint}"), error.missing)
         except SourceError as error:
             self._corrupt = isinstance(error, StreamError)
