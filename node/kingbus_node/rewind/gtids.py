@@ -100,6 +100,13 @@ class ClusterGtids:
         return None if last is None else gtid._replace(sequence=min(last, gtid.sequence))
 
 
+def has_only_own_gtids(status: ServerStatus) -> bool:
+    """Return whether a server has written all of its transactions itself."""
+    if isinstance(status.executed, GtidSet):
+        return status.executed == status.executed.only(parse_uuid(status.identity.removeprefix("uuid:")))
+    return all(str(gtid.server) == status.server_id for gtid in (*status.executed, *status.applied))
+
+
 def is_same(one: ExecutedSet, other: ExecutedSet) -> bool:
     """Compare GTIDs without regard to their order, which a restart of MariaDB may change."""
     return sorted(one.to_json().split(",")) == sorted(other.to_json().split(","))

@@ -98,6 +98,10 @@ class Rejoin:
     def rewind(self) -> None:
         """Undo the server's errant transactions, if it has any, and rejoin. Also raises CannotRewindError."""
         server, record = self._server, Record.read(self._session, Command.REWIND)
+        if record is None and not server.log.shares_history(server.status) and not self._session.is_empty():
+            raise CannotRewindError(
+                f"{self._address} has no transaction in common with the cluster", Obstacle.NO_COMMON_GTID
+            )
         if server.status.commits_waiting or server.errant:
             self._check_account()
         server.settle()

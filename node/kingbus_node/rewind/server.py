@@ -19,7 +19,7 @@ from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.journal import Command, unfinished_command
 from kingbus_node.provision.session import Session
-from kingbus_node.rewind.gtids import ClusterGtids
+from kingbus_node.rewind.gtids import ClusterGtids, has_only_own_gtids
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.state import KEY_CLUSTER_UUID
@@ -118,7 +118,8 @@ class Server:
                 "has no GTIDs yet, so nothing shows how far it has replicated. Let the source log a transaction, such "
                 "as FLUSH ENGINE LOGS, and run the same command again once that has arrived"
             )
-        if not self.log.shares_history(status):
+        # A source can fail before the cluster has its first transaction.
+        if not self.log.shares_history(status) and not (self.check.was_source and has_only_own_gtids(status)):
             return (
                 "has data, but none of this cluster's transactions, so it may belong to another. To use it here, "
                 "empty it and run `kingbus replicas add`"

@@ -88,6 +88,18 @@ def assert_not_rewound(stage, server, obstacle):
 
 
 @pytest.mark.long(but=MARIADB)
+def test_former_source_without_a_common_transaction_is_rebuilt(stage):
+    old, new = roles(stage)
+    crash(stage, old, CHANGE)
+    old.start()
+    forget = ["SET GLOBAL gtid_slave_pos = ''"] * (old.flavor is Flavor.MARIADB)
+    write_errant(old, reset_statement(old), *forget)
+    assert_not_rewound(stage, old, Obstacle.NO_COMMON_GTID)
+    assert rejoin(stage, old, *copy_of(new), "--yes").fields["action"] == "rebuilt"
+    assert_equal_replica(stage, old)
+
+
+@pytest.mark.long(but=MARIADB)
 def test_rebuilt_source_has_no_errant_objects_and_can_be_promoted(stage):
     old, new = roles(stage)
     crash(stage, old, CHANGE)
