@@ -22,7 +22,7 @@ from kingbus_node.binlog.scan import PACKET_HEADER
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.durable import read_at
-from kingbus_node.store.entry import CONTINUATION, HEADER_SIZE, OFFSET_MASK, Entry, Flag, Json, Kind
+from kingbus_node.store.entry import CONTINUATION, HEADER_SIZE, OFFSET_MASK, Entry, Flag, Kind
 from kingbus_node.store.errors import (
     CorruptLogError,
     LogClosedError,
@@ -35,6 +35,7 @@ from kingbus_node.store.errors import (
     UnknownFileError,
 )
 from kingbus_node.store.index import Records
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.retry import CorruptionHandler, no_repair, retry_after_repair
 from kingbus_node.store.segments import RemoteSegments, Segment, Segments, apply_stored
 from kingbus_node.store.state import LogState
@@ -108,7 +109,7 @@ class LogReader:
                 self._snapshot = self._state.copy()
             return self._snapshot
 
-    def metadata(self) -> dict[str, Json]:
+    def metadata(self) -> Metadata:
         return self.state().metadata
 
     def purged(self) -> ExecutedSet | None:

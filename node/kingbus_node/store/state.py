@@ -19,7 +19,6 @@ The rules for each entry:
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -30,6 +29,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.store.entry import WHOLE, Flag, Header, Json, Kind, Meta
 from kingbus_node.store.errors import InvalidEntryError
+from kingbus_node.store.metadata import Metadata
 
 _DATA = int(Kind.DATA)
 _DATA_FLAGS = Flag.FIRST | Flag.LAST | Flag.FILE_START | Flag.FILE_END
@@ -55,16 +55,12 @@ KEY_WRITABLE = "opened"
 KEY_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents to replicas and to the source
 
 
-def accepted_purged(flavor: Flavor, metadata: Mapping[str, Json]) -> dict[int, ExecutedSet]:
+def accepted_purged(flavor: Flavor, metadata: Metadata) -> dict[int, ExecutedSet]:
     """Return the GTIDs that the log never held because a new source had already purged them. Raises ValueError.
 
     Each set is keyed by the id of the first source file after that switch.
     """
-    gaps = metadata.get(KEY_ACCEPTED_PURGED)
-    return {
-        int(file): executed_from_json(flavor, str(gtids))
-        for file, gtids in (gaps.items() if isinstance(gaps, dict) else ())
-    }
+    return {int(file): executed_from_json(flavor, gtids) for file, gtids in metadata.accepted_purged.items()}
 
 
 class CurrentFile(NamedTuple):
@@ -91,7 +87,7 @@ class LogState:
     flavor: Flavor | None = None
     executed: ExecutedSet | None = None
     purged: ExecutedSet | None = None
-    metadata: dict[str, Json] = field(default_factory=dict)
+    metadata: Metadata = field(default_factory=Metadata)
     file: CurrentFile | None = None
     open_index: int | None = None  # the first fragment of the open transaction, if any
     open_pos: int = 0  # where it begins in the source file
@@ -122,7 +118,6 @@ class LogState:
             self,
             executed=None if self.executed is None else self.executed.copy(),
             purged=None if self.purged is None else self.purged.copy(),
-            metadata=dict(self.metadata),
         )
 
     def apply(self, header: Header, meta: Meta) -> None:
@@ -253,13 +248,7 @@ class LogState:
         self.flavor, self.executed, self.purged = flavor, executed, purged
         if reset is not None:
             self.oldest_file, self.first_index = self.file_id + 1, header.index
-        for key, value in changes.items():
-            if key == KEY_PURGED:
-                continue
-            if value is None:
-                self.metadata.pop(key, None)
-            else:
-                self.metadata[key] = value
+        self.metadata |= {**changes, KEY_PURGED: None}
 
     def _apply_purge(self, header: Header, meta: Meta) -> None:
         purge = _require_json(header, meta)
@@ -313,7 +302,7 @@ class LogState:
             flavor=flavor,
             executed=None if flavor is None else executed_from_json(flavor, str(value["executed"])),
             purged=None if flavor is None else executed_from_json(flavor, str(value["purged"])),
-            metadata=dict(metadata),
+            metadata=Metadata(metadata),
             file=None if file is None else _parse_file(file),
             open_index=None if opened[0] is None else _int(opened[0]),
             open_pos=_int(opened[1]),

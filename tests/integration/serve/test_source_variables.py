@@ -74,7 +74,7 @@ def test_log_holds_no_secrets_or_paths_and_stays_small(chain):
     assert "'auto_increment_increment': 7" in decoded
     assert SECRET not in decoded
     assert "/" not in decoded
-    assert len(json.dumps(metadata)) < 10_000
+    assert len(json.dumps(dict(metadata))) < 10_000
 
 
 @pytest.mark.long(but="mariadb")

@@ -82,7 +82,7 @@ class Cluster:
     def propose(self, entries: Sequence[Entry]) -> int:
         for entry in entries:
             assert entry.kind == Kind.STATE
-            self.state.metadata.update(entry.meta.json or {})
+            self.state.metadata |= entry.meta.json or {}
         return 2
 
     def wait_committed(self, index: int, _deadline: float) -> bool:
@@ -216,7 +216,7 @@ PREFLIGHT = Preflight(
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     state = LogState(flavor=Flavor.MYSQL, executed=EXECUTED, purged=GtidSet())
-    state.metadata[KEY_SETTINGS] = seed(config())
+    state.metadata |= {KEY_SETTINGS: seed(config())}
     log = MemoryLog()
     log.folded = state
     cluster, ingest = Cluster(log), FakeIngest(Metadata(log))

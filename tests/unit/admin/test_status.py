@@ -8,6 +8,7 @@ from kingbus_node.admin.status import bytes_after, file_ends, leader_fields, mer
 from kingbus_node.admin.views import Binlog
 from kingbus_node.ingest.status import source_view
 from kingbus_node.source.reader import SourceState, SourceStatus
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.state import KEY_SETTINGS, LogState
 from kingbus_node.util.addresses import Address
 
@@ -45,7 +46,7 @@ def test_source_state_is_stopped_only_after_a_stop_command(
     reader: SourceState, leads: bool, by_command: bool, told: str
 ) -> None:
     now = SourceStatus(reader, Address("db1", 3306))
-    state = LogState(metadata={KEY_SETTINGS: {"stopped": by_command}})
+    state = LogState(metadata=Metadata({KEY_SETTINGS: {"stopped": by_command}}))
     assert source_view(now, state, is_leader=leads).state == told
 
 

@@ -178,7 +178,7 @@ def test_discontinuous_segments_are_rejected(tmp_path: Path) -> None:
         receiver.write(offer, 0, SegmentReader(origin.directory, offer.first_index).read(0, offer.size))
         receiver.finish(offer)
     state = origin.state_at(wanted[1].first_index - 1)
-    state.metadata["another"] = "past"
+    state.metadata |= {"another": "past"}
     path = log_path(tmp_path / "incoming", wanted[1].first_index)
     header = SegmentHeader(wanted[1].first_index, 1, state.to_json()).encode()
     old = Segments(origin.directory, lambda: 0).open(wanted[1].first_index).header().data_start

@@ -1,0 +1,279 @@
+"""The cluster metadata: small values that STATE entries replicate. `Metadata` declares each stored key and its type.
+
+Names and JSON forms are part of the log's format. A change names only the keys that it replaces, so those that this
+release does not know are kept.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, get_args, get_type_hints, overload
+
+from kingbus_node.store.entry import Json
+from kingbus_node.util.typed_json import decode, encode
+
+_T = TypeVar("_T")
+Changes: TypeAlias = dict[str, Json]
+"""The JSON of a STATE entry. Build it with `Key.to`."""
+
+
+@dataclass(frozen=True, slots=True)
+class Source:
+    """The server whose binlogs the log holds. Its fields are empty until one has been reached."""
+
+    flavor: str = ""
+    version: str = ""
+    identity: str = ""
+    server_id: int = 0
+    server_uuid: str = ""
+    checksum: str = ""
+    row_metadata: str = ""
+    clusters: str = ""  # the Kingbus clusters that its data has passed through
+    since_file: int = 0  # the id of the first file from it. A crash can leave the metadata without that file
+    inherited: str | None = None  # MariaDB: the log's GTID state before this source. Release 0.1.0 omits it
+
+
+class ForcedSwitch(NamedTuple):
+    """A forced switch to a MariaDB server. Only the last GTID of each domain is compared, so the same gap could not be
+    detected on a later source.
+    """
+
+    missing: str  # the GTIDs that it lacked
+    log_gtids: str  # the log's state at the time
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """The source settings: see `source.settings`."""
+
+    configured: Mapping[str, Json] = field(default_factory=dict, metadata={"rest": True})  # as in a configuration file
+    stopped: bool = False  # by an administrator
+    accept_missing: str = ""  # the GTIDs that a forced switch allows the source to lack
+    forced: Sequence[ForcedSwitch] = field(default=(), metadata={"key": "given_up", "sparse": True})
+    switches: int = 0  # makes each switch distinct, even to the same server
+
+
+@dataclass(frozen=True, slots=True)
+class Variables:
+    """The source's system variables: see `store.source_variables`."""
+
+    identity: str  # of the server that they were read from
+    zlib: str
+
+
+class ForgottenDomain(NamedTuple):
+    """A MariaDB domain that the log has and the source lacks."""
+
+    last_gtid: str
+    position: str  # from which a replica that omits the domain is known to have it
+    file: int  # the id of the source's first file, which stands for an empty position
+    abandoned: bool = False  # by a forced switch: this source lacks its data, but another may have them
+
+
+@dataclass(frozen=True, slots=True)
+class ImportRecord:
+    """A change of a MySQL source's unlogged GTIDs: see `source.imports`."""
+
+    before: str
+    after: str
+    executed: str
+    at: int
+    history: int | None
+
+
+class Part(NamedTuple):
+    """A part of the archive: its name, and the first entry for which it is valid."""
+
+    name: str
+    first: int
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    cluster: str = ""  # the one that writes to the newest part
+    parts: Sequence[Part] = ()
+    # The URL at which another history was found. Nothing is ever stored there again.
+    foreign: str | None = field(default=None, metadata={"sparse": True})
+    rest: Mapping[str, Json] = field(default_factory=dict, metadata={"rest": True})
+
+
+class ArchiveGap(NamedTuple):
+    time: int  # Unix seconds
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Writable:
+    """The server that Kingbus last made writable."""
+
+    server: str
+    # A switchover is making it read-only: load balancers still route to it, and a later leader knows who did that.
+    closing: bool = field(default=False, metadata={"sparse": True})
+
+
+@dataclass(frozen=True, slots=True)
+class Promotion:
+    """A request to make the server `to` the source in place of `former`."""
+
+    number: int  # counts the promotions in this log
+    to: str
+    former: str
+    accept_loss: bool = field(default=False, metadata={"key": "lossy"})  # even of commits that clients saw succeed
+    automatic: bool = False
+
+
+class FinishedPromotion(NamedTuple):
+    number: int
+    to: str
+    former: str
+    time: int  # Unix seconds
+
+
+@dataclass(frozen=True, slots=True)
+class Failover:
+    """The promotion `number`, which replaces a source that has failed: see `failover.history`."""
+
+    number: int
+    time: int
+    former: str
+    to: str
+    reason: str
+    automatic: bool
+    protected: bool
+
+
+class KnownSource(NamedTuple):
+    identity: str
+    address: str
+
+
+class Boot(NamedTuple):
+    """The start of a MySQL server: see `failover.restarts`."""
+
+    time: int
+    ignored: bool  # it ignored its persisted settings
+
+
+class Account(NamedTuple):
+    """The address and account with which a server replicates from this cluster. The password is not stored."""
+
+    host: str
+    port: int
+    user: str
+    tls: bool
+
+
+class Channel(NamedTuple):
+    """An `Account`, and the options of the server's replication channel."""
+
+    host: str
+    port: int
+    user: str
+    tls: bool
+    options: Mapping[str, str | int | float]
+
+
+class Key(Generic[_T]):
+    """A typed attribute of `Metadata`. It has its default while the stored value is missing or of another type."""
+
+    def __init__(self, name: str, default: _T) -> None:
+        self.name = name
+        self._default = default
+
+    def __set_name__(self, owner: type, attribute: str) -> None:
+        self._attribute = attribute
+
+    @overload
+    def __get__(self, metadata: None, owner: type) -> Self: ...
+    @overload
+    def __get__(self, metadata: Metadata, owner: type) -> _T: ...
+    def __get__(self, metadata: Metadata | None, owner: type) -> Any:
+        if metadata is None:
+            return self
+        try:
+            value = decode(_kinds()[self._attribute], metadata[self.name])
+        except (KeyError, TypeError):
+            value = self._default
+        vars(metadata)[self._attribute] = value  # Python looks there first, so each value is parsed once
+        return value
+
+    def to(self, value: _T) -> Changes:
+        """Return the change that sets this key. The default removes it."""
+        stored = encode(value)
+        return {self.name: None if stored == encode(self._default) else stored}
+
+
+class Metadata(Mapping[str, Json]):
+    """The cluster metadata, which is immutable. The mapping is its stored form."""
+
+    # The source
+    cluster_uuid: Key[str] = Key("cluster_uuid", "")  # the server_uuid that replicas and the source see
+    source: Key[Source] = Key("source", Source())
+    settings: Key[Settings] = Key("source_settings", Settings())
+    variables: Key[Variables | None] = Key("source_variables", None)
+    semi_sync: Key[bool] = Key("semi_sync", False)  # a source has used it with this cluster
+
+    # GTIDs that are in no binlog of the log
+    reset_file: Key[int] = Key("anew", 0)  # the id of the first file after the last log reset
+    discarded: Key[str | None] = Key("given_up", None)  # MySQL: by log resets
+    accepted_purged: Key[Mapping[str, str]] = Key("accepted_purged", {})  # see `state.accepted_purged`
+    unlogged: Key[str] = Key("untold", "")  # MySQL: executed by the source, as when a dump is loaded
+    forgotten_domains: Key[Mapping[str, ForgottenDomain]] = Key("untold", {})  # MariaDB: by domain id
+    imports: Key[Sequence[ImportRecord]] = Key("imports", ())
+
+    # The archive
+    archive: Key[Archive | None] = Key("archive", None)
+    archive_gap: Key[ArchiveGap | None] = Key("archive_hole", None)  # the latest
+    writers: Key[Sequence[str]] = Key("writers", ())  # only in a restore's log: the whole archive's server_uuids
+
+    # Promotions
+    promotion: Key[Promotion | None] = Key("promotion", None)  # in progress
+    promotion_count: Key[int] = Key("promotions", 0)
+    last_promotion: Key[FinishedPromotion | None] = Key("finished_promotion", None)  # recognizes a repeated command
+    next_failover: Key[Failover | None] = Key("next_failover", None)
+    last_failover: Key[Failover | None] = Key("last_failover", None)
+    # False while no server is writable; None if Kingbus has never changed an access mode.
+    writable: Key[Writable | Literal[False] | None] = Key("opened", None)
+    # Candidates whose promotion has begun since a source was last made writable. If one of them is named as the source,
+    # it must be made writable, whatever happened to its promotion.
+    next_sources: Key[Sequence[str]] = Key("next_sources", ())
+    event_scheduler: Key[bool] = Key("events", False)  # whether the source runs it. The next source will do the same
+    disabled_events: Key[Sequence[str]] = Key("resting_events", ())  # they stay disabled on the next source
+
+    # The managed servers, by address
+    protected: Key[Sequence[str]] = Key("protected", ())  # the log has every commit that a client saw succeed on them
+    starts_fenced: Key[Sequence[str]] = Key("begin_closed", ())  # as seen before their access mode was changed
+    # MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions.
+    skipped: Key[Sequence[str]] = Key("lack", ())
+    repointing: Key[Sequence[str]] = Key("repointing", ())  # if one is found stopped, that was not the administrator
+    boots: Key[Mapping[str, Boot]] = Key("unproven_boots", {})
+    exact_boots: Key[Mapping[str, Boot]] = Key("exact_boots", {})
+    channels: Key[Mapping[str, Channel]] = Key("upstreams", {})  # of each server that has been a replica
+    last_account: Key[Account | None] = Key("upstream", None)  # of any candidate
+    known_sources: Key[Mapping[str, KnownSource]] = Key("server_ids", {})  # past and present, by server_id
+
+    def __init__(self, stored: Mapping[str, Json] | None = None) -> None:
+        self._stored = {name: value for name, value in (stored or {}).items() if value is not None}
+
+    def __or__(self, changes: Mapping[str, Json]) -> Metadata:
+        return Metadata({**self._stored, **changes})
+
+    def __getitem__(self, name: str) -> Json:
+        return self._stored[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._stored)
+
+    def __len__(self) -> int:
+        return len(self._stored)
+
+    def difference(self, changes: Changes) -> Changes:
+        """Return those of `changes` that change something."""
+        return {name: value for name, value in changes.items() if self._stored.get(name) != value}
+
+
+@cache
+def _kinds() -> dict[str, object]:
+    return {attribute: get_args(hint)[0] for attribute, hint in get_type_hints(Metadata).items()}

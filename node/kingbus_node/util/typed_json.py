@@ -1,0 +1,64 @@
+"""Converts records to and from JSON by their type annotations. Unlike `util.adapters`, it does not import pydantic,
+which serve processes do without.
+
+A NamedTuple is an array, and a dataclass is an object. A missing field takes its default, and an unknown one is
+ignored, so that releases can add fields. The ``metadata`` of a dataclass field may set:
+
+- ``key``: its name in JSON.
+- ``sparse``: leave it out while it has its default.
+- ``rest``: it holds the object's unknown keys, which are written back unchanged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import fields, is_dataclass
+from functools import cache
+from types import UnionType
+from typing import Any, Literal, Union, get_args, get_origin, get_type_hints
+
+_hints = cache(get_type_hints)
+
+
+def decode(kind: Any, value: Any) -> Any:  # noqa: ANN401
+    """Return a JSON value as an instance of `kind`. Sequences become tuples. Raises TypeError if it does not fit."""
+    origin, args = get_origin(kind), get_args(kind)
+    if origin in (Union, UnionType):
+        for option in args:
+            try:
+                return decode(option, value)
+            except TypeError:
+                continue
+    elif origin is Sequence and isinstance(value, list):
+        return tuple(decode(args[0], item) for item in value)
+    elif origin is Mapping and isinstance(value, dict):
+        return {key: decode(args[1], item) for key, item in value.items()}
+    elif hasattr(kind, "_fields") and isinstance(value, list):
+        return kind(*map(decode, _hints(kind).values(), value))
+    elif isinstance(kind, type) and is_dataclass(kind) and isinstance(value, dict):
+        rest, found = dict(value), dict[str, object]()
+        for field in fields(kind):
+            if field.metadata.get("rest"):
+                found[field.name] = rest
+            elif (key := field.metadata.get("key", field.name)) in rest:
+                found[field.name] = decode(_hints(kind)[field.name], rest.pop(key))
+        return kind(**found)
+    elif value in args if origin is Literal else type(value) is kind or (kind is float and type(value) is int):
+        return value
+    raise TypeError(f"expected {kind}, found {type(value).__name__}")
+
+
+def encode(value: object) -> Any:  # noqa: ANN401
+    """Return the JSON value from which `decode` restores `value`."""
+    if is_dataclass(value):
+        encoded: dict[str, object] = {}
+        for field in fields(value):
+            item = getattr(value, field.name)
+            if field.metadata.get("rest"):
+                encoded |= item
+            elif not (field.metadata.get("sparse") and item == field.default):
+                encoded[field.metadata.get("key", field.name)] = encode(item)
+        return encoded
+    if isinstance(value, Mapping):
+        return {key: encode(item) for key, item in value.items()}
+    return [encode(item) for item in value] if isinstance(value, tuple | list) else value

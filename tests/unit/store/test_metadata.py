@@ -1,0 +1,98 @@
+"""The typed cluster metadata reads what the releases stored, and writes the same JSON."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import ForgottenDomain, Key, Metadata, Promotion, Source, Writable
+from kingbus_node.store.state import LogState
+
+A, B = "db1:3306", "db2:3306"
+SETTINGS = {"endpoints": [A], "tls": {"mode": "preferred"}, "stopped": False, "accept_missing": "", "switches": 2}
+FIRST_SOURCE = {"flavor": "mysql", "version": "8.4.3", "identity": "uuid:a", "server_id": 1, "server_uuid": "a"}
+FIRST_SOURCE |= {"checksum": "CRC32", "row_metadata": "MINIMAL", "since_file": 4}
+FAILOVER = {"number": 1, "time": 9, "former": A, "to": B, "reason": "down", "automatic": True, "protected": False}
+STORED: list[tuple[str, str, Json]] = [
+    ("cluster_uuid", "cluster_uuid", "028aba47"),
+    ("source", "source", FIRST_SOURCE | {"clusters": "", "inherited": ""}),
+    ("settings", "source_settings", SETTINGS),
+    ("settings", "source_settings", SETTINGS | {"stopped": True, "given_up": [["0-1-7", "0-1-7,1-1-2"]]}),
+    ("variables", "source_variables", {"identity": "uuid:a", "zlib": "eNqd"}),
+    ("semi_sync", "semi_sync", True),
+    ("reset_file", "anew", 3),
+    ("discarded", "given_up", ""),
+    ("accepted_purged", "accepted_purged", {"2": "0-1-5"}),
+    ("unlogged", "untold", "a:1-5"),
+    ("forgotten_domains", "untold", {"1": ["1-1-2", "", 1, False]}),
+    ("imports", "imports", [{"before": "", "after": "a:1", "executed": "", "at": 9, "history": None}]),
+    ("archive", "archive", {"cluster": "c", "parts": [["e1cd", 1]]}),
+    ("archive", "archive", {"cluster": "c", "parts": [["e1cd", 1]], "foreign": "file:///archive"}),
+    ("archive_gap", "archive_hole", [9, "binlogs were purged"]),
+    ("writers", "writers", ["a"]),
+    ("promotion", "promotion", {"number": 1, "to": B, "former": A, "lossy": True, "automatic": False}),
+    ("promotion_count", "promotions", 1),
+    ("last_promotion", "finished_promotion", [1, B, A, 9]),
+    ("next_failover", "next_failover", FAILOVER),
+    ("last_failover", "last_failover", FAILOVER),
+    ("writable", "opened", False),
+    ("writable", "opened", {"server": A}),
+    ("writable", "opened", {"server": A, "closing": True}),
+    ("next_sources", "next_sources", [B]),
+    ("event_scheduler", "events", True),
+    ("disabled_events", "resting_events", ["`shop`.`nightly`"]),
+    ("protected", "protected", [A, B]),
+    ("starts_fenced", "begin_closed", [A]),
+    ("skipped", "lack", [B]),
+    ("repointing", "repointing", [B]),
+    ("boots", "unproven_boots", {A: [9, False]}),
+    ("exact_boots", "exact_boots", {A: [9, True]}),
+    ("channels", "upstreams", {B: ["n1", 3306, "repl", True, {"SSL_CA": "ca", "RETRY_COUNT": 0, "PERIOD": 0.5}]}),
+    ("last_account", "upstream", ["n1", 3306, "repl", True]),
+    ("known_sources", "server_ids", {"1": ["uuid:a", A]}),
+]
+
+
+@pytest.mark.parametrize(("attribute", "name", "stored"), STORED)
+def test_stored_value_is_read_and_written_unchanged(attribute: str, name: str, stored: Json) -> None:
+    assert getattr(Metadata, attribute).to(getattr(Metadata({name: stored}), attribute)) == {name: stored}
+
+
+def test_every_key_has_a_pinned_value() -> None:
+    assert {name for name, key in vars(Metadata).items() if isinstance(key, Key)} == {row[0] for row in STORED}
+
+
+def test_fields_that_an_earlier_release_omits_have_defaults() -> None:
+    metadata = Metadata({"source": FIRST_SOURCE, "untold": {"1": ["1-1-2", "", 1]}})
+    assert (metadata.source.since_file, metadata.source.clusters, metadata.source.inherited) == (4, "", None)
+    assert (metadata.forgotten_domains, metadata.unlogged) == ({"1": ForgottenDomain("1-1-2", "", 1, False)}, "")
+
+
+def test_unknown_keys_survive_a_change() -> None:
+    metadata = Metadata({"later": [1], "archive": {"cluster": "c", "parts": [], "later": 2}})
+    assert metadata.archive is not None
+    changed = metadata | Metadata.archive.to(replace(metadata.archive, foreign="url"))
+    assert changed == {"later": [1], "archive": {"cluster": "c", "parts": [], "later": 2, "foreign": "url"}}
+
+
+def test_fields_that_a_later_release_adds_are_ignored() -> None:
+    metadata = Metadata({"promotion": {"number": 1, "to": B, "former": A, "later": 1}, "archive_hole": [9, "text", 1]})
+    assert (metadata.promotion, metadata.archive_gap) == (Promotion(1, B, A), (9, "text"))
+
+
+@pytest.mark.parametrize("stored", [True, 7, "text", [1], {"number": 1}, {"server": 1, "since_file": "1"}])
+def test_value_of_another_type_reads_as_the_default(stored: Json) -> None:
+    metadata = Metadata(dict.fromkeys(("promotion", "opened", "source", "protected"), stored))
+    assert (metadata.promotion, metadata.writable, metadata.source, metadata.protected) == (None, None, Source(), ())
+
+
+def test_default_removes_a_key() -> None:
+    metadata = Metadata(Metadata.protected.to([A]) | Metadata.writable.to(Writable(A)))
+    assert metadata | Metadata.protected.to([]) | Metadata.writable.to(None) == {}
+
+
+def test_copies_of_the_state_share_the_parsed_values() -> None:
+    state = LogState(metadata=Metadata({"source": FIRST_SOURCE}))
+    assert state.copy().metadata.source is state.metadata.source
