@@ -3,6 +3,8 @@
 examples:
   make bench-live ARGS="--must-reach"
   make bench-live ARGS="--setups 3-nodes --clients 1 --no-baseline"
+  make bench-live ARGS="--setups floor --seconds 2 --rounds 3"
+  make bench-live ARGS="--setups group-replication"
   make bench-live ARGS="--tables lag --setups 1-node --readers 100"
   make bench-live ARGS="--tables gtid-set"
   make bench-live ARGS="--from-json live.json --plots docs/pictures"
@@ -24,7 +26,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from bench.live.cases import CASES, MANY_READERS, Case, Table
-from bench.live.deployment import Environment
+from bench.live.deployment import Environment, release_of
 from bench.live.errors import BenchmarkError
 from bench.live.plots import write_plots
 from bench.live.report import format_progress, format_report
@@ -67,7 +69,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--seconds", type=_positive, default=5, metavar="N", help="length of each measurement (default: 5)")
     add("--rounds", type=_positive, default=1, metavar="N", help="measure each row N times and keep the median")
     add("--no-baseline", action="store_true", help="skip the baselines, and with them the ratios")
-    add("--mysql", choices=_series(Flavor.MYSQL), default="9.7", help="default: %(default)s")
+    add("--mysql", choices=_series(Flavor.MYSQL), default="9.7", help="except in group-replication (default: 9.7)")
     add("--mariadb", choices=_series(Flavor.MARIADB), default="10.11", help="default: %(default)s")
     add("--directory", type=Path, metavar="DIR", help="existing parent for data directories (default: $TMPDIR)")
     add("--json", type=Path, metavar="FILE", help="save the results here, after every row")
@@ -102,11 +104,8 @@ def _measure(cases: Sequence[Case], options: argparse.Namespace) -> Results:
     _, open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (open_files, open_files))
     releases = {Flavor.MYSQL: f"mysql-{options.mysql}", Flavor.MARIADB: f"mariadb-{options.mariadb}"}
-    servers = {
-        flavor: ensure(release, _log)
-        for flavor, release in releases.items()
-        if any(case.subject.flavor is flavor for case in cases)
-    }
+    setups = dict.fromkeys(setup for case in cases for setup in (case.subject, case.baseline))
+    servers = {setup: ensure(release_of(setup, releases), _log) for setup in setups}
     results = Results(
         {
             **{binaries.release.name: binaries.version for binaries in servers.values()},

@@ -30,6 +30,14 @@ class Setup:
     """Make the real replica sync its relay log after every event."""
     uuids: int = 1
     """Server UUIDs in the source's executed GTID set."""
+    floor: bool = False
+    """Have the processes of `floor.py` acknowledge commits."""
+    group_replication: bool = False
+    """Make the source the primary of a group of three, without semi-sync."""
+    applying_replica: bool = False
+    """Add a replica that reads from a Kingbus follower and applies what it reads."""
+    like_group_member: bool = False
+    """Give all servers the release and options that Group Replication needs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +56,8 @@ class Case:
 
 THREE_NODES: Final = "3-nodes"
 ONE_NODE: Final = "1-node"
+FLOOR: Final = "floor"
+GROUP_REPLICATION: Final = "group-replication"
 MANY_READERS: Final = "1000-readers"
 LAG_RATE: Final = 500
 
@@ -63,6 +73,14 @@ CASES: Final = (
     Case(Table.COMMITS, "tls", Setup(nodes=3, tls=True), Setup(), _CLIENTS),
     Case(Table.COMMITS, "sync-relay-log", Setup(sync_relay_log=True), Setup(), _CLIENTS),
     Case(Table.COMMITS, "mariadb", Setup(nodes=3, flavor=_MARIADB), Setup(flavor=_MARIADB), _CLIENTS),
+    Case(Table.COMMITS, FLOOR, Setup(nodes=3), Setup(floor=True), _CLIENTS),
+    Case(
+        Table.COMMITS,
+        GROUP_REPLICATION,
+        Setup(nodes=3, applying_replica=True, like_group_member=True),
+        Setup(group_replication=True, like_group_member=True),
+        _CLIENTS,
+    ),
     Case(Table.LAG, ONE_NODE, Setup(nodes=1), Setup(), _READERS, LAG_RATE),
     Case(Table.LAG, MANY_READERS, Setup(nodes=1), Setup(), (1000,), 100),
     Case(Table.LAG, "tls", Setup(nodes=1, tls=True), Setup(tls=True), _READERS, LAG_RATE),

@@ -1,8 +1,8 @@
-"""Measuring commits while the source waits for semi-sync."""
+"""Measuring commits while the source waits for semi-sync, or for its group."""
 
 from __future__ import annotations
 
-from bench.live import semi_sync
+from bench.live import group_replication, semi_sync
 from bench.live.deployment import Deployment
 from bench.live.results import Measurement
 from bench.live.usage import cpu_seconds
@@ -14,11 +14,15 @@ def measure_commits(deployment: Deployment, *, clients: int, seconds: int) -> Me
     deployment.reset()
     leader_pids = deployment.leader_pids()
     groups = (deployment.measured_pids(), [source.pid], leader_pids)
-    counters = semi_sync.Counters.read(source)
+    counters = None if deployment.setup.group_replication else semi_sync.Counters.read(source)
     before = [cpu_seconds(pids) for pids in groups]
     report = deployment.sysbench.run(source.port, clients=clients, seconds=seconds)
     cpu, source_cpu, leader_cpu = (cpu_seconds(pids) - start for pids, start in zip(groups, before, strict=True))
-    semi_sync.verify(counters, semi_sync.Counters.read(source), commits=report.commits, clients=clients)
+    if counters is None:
+        group_replication.verify(source)
+    else:
+        semi_sync.verify(counters, semi_sync.Counters.read(source), commits=report.commits, clients=clients)
+    deployment.wait_applied()
     return Measurement(
         commits=report.commits,
         seconds=report.seconds,

@@ -4,30 +4,35 @@ from __future__ import annotations
 
 import os
 import signal
+import subprocess
+import sys
 import tempfile
 import uuid
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from bench.live import semi_sync
+from bench.live import group_replication, semi_sync
 from bench.live.cases import Setup
+from bench.live.errors import BenchmarkError
 from bench.live.sysbench import DATABASE, TABLE, Sysbench
 from bench.live.usage import process_group, pss_megabytes
 from support.clusters.certificates import Authority
 from support.servers.nodes import ClusterProcess
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
-from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate
+from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
 
 MAX_CONNECTIONS: Final = 4000
 
 _TIMEOUT_SECONDS: Final = 60
+_APPLY_SECONDS: Final = 300
 _WARM_UP_COMMITS: Final = 300
 
 # A production source syncs every commit. These are MySQL's defaults, which the demo's servers turn off.
@@ -41,6 +46,9 @@ _SOURCE_OPTIONS_BY_FLAVOR: Final[Mapping[Flavor, Options]] = {
     Flavor.MYSQL: {"plugin-load-add": "semisync_source.so"},
     Flavor.MARIADB: {"innodb-log-file-size": "128M"},
 }
+# The build of MySQL 9.7 has no Group Replication plugin.
+_GROUP_MEMBER_RELEASE: Final = "mysql-8.4"
+_GROUP_MEMBER_OPTIONS: Final[Options] = {"performance-schema": "ON"}
 _REPLICA_OPTIONS_BY_FLAVOR: Final[Mapping[Flavor, Options]] = {
     Flavor.MYSQL: {"plugin-load-add": "semisync_replica.so", "rpl-semi-sync-replica-enabled": "ON"},
     Flavor.MARIADB: {"rpl-semi-sync-slave-enabled": "ON"},
@@ -51,10 +59,15 @@ _REPLICA_OPTIONS_BY_FLAVOR: Final[Mapping[Flavor, Options]] = {
 class Environment:
     """The programs and the directory that all set-ups of a run share."""
 
-    servers: Mapping[Flavor, ServerBinaries]
+    servers: Mapping[Setup, ServerBinaries]
     sysbench: Sysbench
     directory: Path | None
     """Parent of all data directories; None is the system's temporary directory."""
+
+
+def release_of(setup: Setup, chosen: Mapping[Flavor, str]) -> str:
+    """Return the name of the release that a set-up's servers run."""
+    return _GROUP_MEMBER_RELEASE if setup.like_group_member else chosen[setup.flavor]
 
 
 @dataclass(slots=True)
@@ -64,8 +77,11 @@ class Deployment:
     setup: Setup
     sysbench: Sysbench
     source: Server
-    replica: Server | None
-    cluster: ClusterProcess | None
+    cluster: ClusterProcess | None = None
+    stand_in_pids: list[int] = field(default_factory=list)
+    """The processes that do the job of Kingbus in a set-up without it."""
+    appliers: list[Server] = field(default_factory=list)
+    """The servers that apply the source's transactions."""
     idle_memory_mb: float = 0.0
     """PSS of the measured processes after the warm-up, before any reader has connected."""
 
@@ -74,9 +90,9 @@ class Deployment:
         return self.source.port if self.cluster is None else self.cluster.nodes[0].port
 
     def measured_pids(self) -> list[int]:
-        """Return all Kingbus processes, or the server that does their job."""
+        """Return all Kingbus processes, or those that do their job."""
         if self.cluster is None:
-            return [(self.replica or self.source).pid]
+            return self.stand_in_pids or [self.source.pid]
         self.cluster.check()
         return [pid for node in self.cluster.nodes for pid in process_group(node.pid)]
 
@@ -84,9 +100,20 @@ class Deployment:
         """Return the processes of the leading node; none without Kingbus."""
         return [] if self.cluster is None else process_group(self.cluster.wait_leader().pid)
 
+    def wait_applied(self) -> None:
+        """Wait until no server has a backlog, whose work would slow down the next measurement."""
+        position = executed_gtids(self.source)
+        wait_until(
+            lambda: all(caught_up(server, position) for server in self.appliers),
+            _APPLY_SECONDS,
+            "all servers to apply the source's transactions",
+            interval=0.2,
+        )
+
     def reset(self) -> None:
         """Empty the table and start a new binlog file, so that every measurement starts from the same state."""
         self.source.sql(f"TRUNCATE TABLE {TABLE}", "FLUSH BINARY LOGS")
+        self.wait_applied()
         if self.cluster is None:
             return
         position = _gtids(executed_gtids(self.source))
@@ -110,20 +137,28 @@ def deploy(setup: Setup, environment: Environment, *, with_semi_sync: bool) -> I
         directory = Path(
             stack.enter_context(tempfile.TemporaryDirectory(prefix="kingbus-bench-", dir=environment.directory))
         )
-        options = {**_SOURCE_OPTIONS, **_SOURCE_OPTIONS_BY_FLAVOR[setup.flavor]}
-        source = Server(environment.servers[setup.flavor], directory / "source", server_id=1, options=options)
-        _start_server(source, stack)
+        source = _start_durable_server(setup, environment.servers[setup], directory, 1, stack)
+        deployment = Deployment(setup, environment.sysbench, source)
+        if setup.group_replication:
+            _start_group(deployment, directory, stack)
         _prepare_source(source, setup, environment.sysbench)
+        with_semi_sync &= not setup.group_replication
         if with_semi_sync:
             semi_sync.enable(source)
-        cluster = _start_cluster(source, setup, directory, stack) if setup.nodes else None
-        replica = _start_replica(source, setup, directory, stack) if with_semi_sync and cluster is None else None
+        if setup.nodes:
+            deployment.cluster = cluster = _start_cluster(source, setup, directory, stack)
+            if setup.applying_replica:
+                deployment.appliers = [_start_applying_replica(cluster, deployment, directory, stack)]
+        elif setup.floor:
+            deployment.stand_in_pids = _start_floor(source, directory, stack)
+        elif with_semi_sync:
+            deployment.stand_in_pids = [_start_replica(source, setup, directory, stack).pid]
         if with_semi_sync:
             wait_until(lambda: semi_sync.Counters.read(source).replicas, _TIMEOUT_SECONDS, "a semi-sync replica")
         environment.sysbench.run(source.port, clients=4, seconds=2, commits=_WARM_UP_COMMITS)
+        deployment.wait_applied()
         # Write back the copied data directories now, not during a measurement.
         os.sync()
-        deployment = Deployment(setup, environment.sysbench, source, replica, cluster)
         deployment.idle_memory_mb = pss_megabytes(deployment.measured_pids())
         yield deployment
 
@@ -132,6 +167,57 @@ def _start_server(server: Server, stack: ExitStack) -> None:
     # Registered before the start, so that an interrupt during the start also kills the server.
     stack.callback(server.kill)
     server.start()
+
+
+def _start_durable_server(
+    setup: Setup, binaries: ServerBinaries, directory: Path, server_id: int, stack: ExitStack
+) -> Server:
+    """Start the source, or a server that could take its place."""
+    options = {**_SOURCE_OPTIONS, **_SOURCE_OPTIONS_BY_FLAVOR[setup.flavor]}
+    if setup.like_group_member:
+        options |= _GROUP_MEMBER_OPTIONS
+    if setup.group_replication:
+        options |= {"plugin-load-add": "group_replication.so", "group-replication-start-on-boot": "OFF"}
+    server = Server(binaries, directory / f"server-{server_id}", server_id=server_id, options=options)
+    _start_server(server, stack)
+    return server
+
+
+def _start_group(deployment: Deployment, directory: Path, stack: ExitStack) -> None:
+    primary = deployment.source
+    deployment.appliers = [
+        _start_durable_server(deployment.setup, primary.binaries, directory, server_id, stack)
+        for server_id in range(2, group_replication.MEMBERS + 1)
+    ]
+    deployment.stand_in_pids = [server.pid for server in deployment.appliers]
+    group_replication.form([primary, *deployment.appliers])
+
+
+def _start_applying_replica(
+    cluster: ClusterProcess, deployment: Deployment, directory: Path, stack: ExitStack
+) -> Server:
+    replica = _start_durable_server(deployment.setup, deployment.source.binaries, directory, 2, stack)
+    leader = cluster.wait_leader()
+    follower = next(node for node in cluster.nodes if node is not leader)
+    replicate(replica, Upstream(follower.port), options=", SOURCE_SSL = 0")
+    return replica
+
+
+def _start_floor(source: Server, directory: Path, stack: ExitStack) -> list[int]:
+    """Start the floor's two followers and its leader, and return their process ids."""
+
+    def start(role: str, file: str, *ports: int) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "bench.live.floor", role, str(directory / file), *map(str, ports)]
+        process = stack.enter_context(subprocess.Popen(command, stdout=subprocess.PIPE, start_new_session=True))
+        stack.callback(process.kill)
+        return process
+
+    ports = [ReservedPort(), ReservedPort()]
+    followers = [start("follower", f"follower-{port.number}.log", port.number) for port in ports]
+    if not all(follower.stdout and follower.stdout.readline() for follower in followers):
+        raise BenchmarkError("a follower of the floor exited before it listened")
+    leader = start("leader", "leader.log", source.port, *(port.number for port in ports))
+    return [process.pid for process in (leader, *followers)]
 
 
 def _prepare_source(source: Server, setup: Setup, sysbench: Sysbench) -> None:
@@ -158,7 +244,11 @@ def _start_replica(source: Server, setup: Setup, directory: Path, stack: ExitSta
 
 def _start_cluster(source: Server, setup: Setup, directory: Path, stack: ExitStack) -> ClusterProcess:
     settings: dict[str, dict[str, object]] = {
-        "source": {"start": "current", "tls": {"mode": "required" if setup.tls else "disabled"}},
+        "source": {
+            # A replica starts empty, so it needs the transaction that created the table.
+            "start": "earliest" if setup.applying_replica else "current",
+            "tls": {"mode": "required" if setup.tls else "disabled"},
+        },
         "serve": {"max_connections": MAX_CONNECTIONS, "tls": {"require": setup.tls}},
     }
     if setup.tls and setup.nodes > 1:

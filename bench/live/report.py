@@ -54,7 +54,10 @@ _LAG_COLUMNS: Final = (
 _LAYOUTS: Final[Mapping[Table, _Layout]] = {
     Table.COMMITS: _Layout(
         "Commits while the source waits for semi-sync. The baseline is a semi-sync replica (I/O thread only).\n"
-        "CPU is that of all Kingbus processes, or of the replica. tls and mariadb have 3 nodes.",
+        "In floor, it is the least that three Python processes must do (bench/live/floor.py). In group-replication,\n"
+        "it is a group of three MySQL 8.4 servers, and Kingbus has one applying replica behind it.\n"
+        "CPU is that of all Kingbus processes, or of the replica, the floor or the group's two secondaries.\n"
+        "tls, mariadb, floor and group-replication have 3 nodes.",
         "clients",
         _COMMIT_COLUMNS,
     ),

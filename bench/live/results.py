@@ -19,7 +19,7 @@ class Measurement:
     """Median lag from commit to reader in the lag table; median commit latency in the others."""
     p99_ms: float
     cpu_seconds: float
-    """CPU time of all Kingbus processes, or of the server that does their job in the baseline."""
+    """CPU time of all Kingbus processes, or of those that do their job in the baseline."""
     source_cpu_seconds: float
     leader_cpu_seconds: float | None = None
     reader_cpu_seconds: float | None = None
@@ -42,7 +42,7 @@ class Measurement:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A measurement, and that of its baseline taken just before."""
+    """A measurement, and that of its baseline taken just before or after."""
 
     table: Table
     setup: str

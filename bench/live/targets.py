@@ -6,12 +6,16 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from bench.live.cases import LAG_RATE, MANY_READERS, ONE_NODE, THREE_NODES, Table
+from bench.live.cases import FLOOR, GROUP_REPLICATION, LAG_RATE, MANY_READERS, ONE_NODE, THREE_NODES, Table
 from bench.live.results import Row
 
-CASES_WITH_TARGETS: Final = {(Table.COMMITS, THREE_NODES), (Table.LAG, ONE_NODE), (Table.LAG, MANY_READERS)}
+_MIN_RATE_RATIO_BY_CLIENTS: Final = {
+    (Table.COMMITS, THREE_NODES): {1: 0.45, 8: 0.55, 64: 0.70},
+    (Table.COMMITS, FLOOR): {1: 0.85, 8: 0.85, 64: 0.85},
+    (Table.COMMITS, GROUP_REPLICATION): {1: 0.8, 8: 1.3, 64: 1.6},
+}
+CASES_WITH_TARGETS: Final = {*_MIN_RATE_RATIO_BY_CLIENTS, (Table.LAG, ONE_NODE), (Table.LAG, MANY_READERS)}
 
-_MIN_RATE_RATIO_BY_CLIENTS: Final = {1: 0.45, 8: 0.55, 64: 0.70}
 _MAX_LAG_RATIO_BY_READERS: Final = {1: 4.0, 16: 3.0, 100: 2.5}
 _READERS_WITH_CPU_TARGET: Final = 100
 _MAX_ADDED_MEMORY_MB: Final = 100
@@ -38,8 +42,8 @@ def checks(row: Row) -> Iterator[Check]:
         yield Check(f"added memory, readers={count}", f"{added:.0f} MB", f"<= {limit} MB", added <= limit)
     if row.baseline is None or (ratio := row.ratio) is None:
         return
-    if case == (Table.COMMITS, THREE_NODES) and (least := _MIN_RATE_RATIO_BY_CLIENTS.get(count)):
-        yield Check(f"commit rate, clients={count}", f"{ratio:.3f}x", f">= {least:.2f}x", ratio >= least)
+    if least := _MIN_RATE_RATIO_BY_CLIENTS.get(case, {}).get(count):
+        yield Check(f"commit rate, {row.setup}, clients={count}", f"{ratio:.3f}x", f">= {least:.2f}x", ratio >= least)
     if case == (Table.LAG, ONE_NODE) and row.offered_rate == LAG_RATE:
         slowest = min(row.subject.rate, row.baseline.rate)
         if slowest < (needed := _MIN_SHARE_OF_OFFERED_RATE * LAG_RATE):
