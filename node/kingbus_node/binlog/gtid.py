@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from itertools import repeat
 from struct import Struct
 from typing import Final, TypeAlias
 
@@ -71,6 +72,19 @@ def normalize_tag(text: str) -> str:
             f"expected a GTID tag (a letter or _, then at most 31 letters, digits or _), found {text[:64]!r}"
         )
     return text.lower()
+
+
+def encode_gtids(gtids: list[tuple[bytes, int, str]]) -> bytes:
+    """Return the binary form of a set, given as (uuid, number, tag) of each GTID. Raises BinlogError."""
+    if gtids:  # at the end of the log, they nearly always are consecutive numbers of one source
+        uuid, start, _ = gtids[0]
+        end = start + len(gtids)
+        if start > 0 and end <= MAX_NUMBER + 1 and gtids == list(zip(repeat(uuid), range(start, end), repeat(""))):
+            return _ONE_RANGE.pack(1, uuid, 1, start, end)
+    out = GtidSet()
+    for gtid in gtids:
+        out.add(*gtid)
+    return out.encode()
 
 
 class GtidSet:

@@ -201,7 +201,7 @@ class Batcher:
 
     @property
     def is_idle(self) -> bool:
-        """Whether the stream is between transactions, past all that the log holds, and no entry awaits `collect`."""
+        """Whether the stream is between transactions, past all that the log holds, and all received is collected."""
         return (
             self._positioned
             and self._pos >= self._log_end
@@ -210,22 +210,22 @@ class Batcher:
             and self._announced is None
             and self._unfinished is None
             and self._builder.open is None
-            and self._framer.unframed
+            and self._framer.is_empty
         )
 
-    def take_small(self) -> Batch | None:
-        """Make one entry of the whole transactions in the framer's buffer, with the scalar parser.
+    def take_small(self, data: bytes) -> tuple[Batch, bytes] | None:
+        """Make one entry of the whole transactions at the start of `data`, and return it with the remaining bytes.
 
         Valid only while `is_idle`, which stays true. The batch is empty if no transaction is whole yet. Returns None,
-        with nothing changed, if the bytes need `Framer.frame` and `feed`.
+        with nothing changed, if the bytes need the framer and `feed`.
         """
-        if self._framer.waiting >= self._target:
+        if len(data) >= self._target:
             return None
-        found = self._scalar.parse(self._framer.peek(), self._pos, checksums=self._algorithm is _CRC32)
+        found = self._scalar.parse(data, self._pos, checksums=self._algorithm is _CRC32)
         if found is None:
             return None
         if not found.consumed:
-            return Batch(())
+            return Batch(()), data
         entry = Entry(
             _DATA,
             WHOLE,
@@ -233,13 +233,12 @@ class Batcher:
             found.timestamp,
             self._pos,
             found.end_pos,
-            Meta(found.gtids.encode()),
+            Meta(found.gtids),
             np.array(found.packets, np.uint32),
             found.payload,
             len(found.packets),
             found.transactions,
         )
-        self._framer.skip(found.consumed)
         self._pos, self._skip_to, self._got_transaction = found.end_pos, None, True
         counters = self._counters
         counters.events += len(found.packets)
@@ -247,7 +246,7 @@ class Batcher:
         counters.transactions += found.transactions
         counters.ack_requests += found.ack is not None
         counters.timestamp = found.timestamp or counters.timestamp
-        return Batch((entry,), 0, None if found.ack is None else (self._file, found.ack))
+        return Batch((entry,), 0, None if found.ack is None else (self._file, found.ack)), data[found.consumed :]
 
     # Parsing a frame
 

@@ -190,6 +190,7 @@ class IngestCounters:
     transactions: int = 0
     timestamp: int = 0  # of the newest event, in Unix seconds by the source's clock
     ack_requests: int = 0  # how often the source has requested a semi-sync acknowledgement
+    acks: int = 0  # how many were sent
 
 
 @dataclass(slots=True)

@@ -106,9 +106,7 @@ class Framer:
     def __init__(self, *, semi_sync: bool, buffers: Buffers | None = None) -> None:
         self._buffers = buffers or Buffers()
         self.buffer = self._buffers.get(self._buffers.size)
-        """The packets of the frames. `free_space` may replace the buffer; only `release`, `drop` and `skip` shift
-        offsets.
-        """
+        """The packets of the frames. `free_space` may replace the buffer; only `release` and `drop` shift offsets."""
         self._stripper = PrefixStripper() if semi_sync else None
         self._done = 0  # end of the finished packets
         self._raw = 0  # start of the unprocessed bytes: `_done` plus the stripper's unfinished packet
@@ -130,20 +128,14 @@ class Framer:
         return self._fill - self._done
 
     @property
-    def unframed(self) -> bool:
-        """Whether the buffer holds only unprocessed bytes, starting at an event boundary."""
-        return not self._raw and not self._continued and self._end is None
+    def is_empty(self) -> bool:
+        """Whether the buffer is empty, and the stream continues with a new event."""
+        return not self._fill and not self._continued and self._end is None
 
-    def peek(self) -> bytes:
-        """Return all received bytes. Valid only while `unframed`."""
-        return bytes(self.buffer[: self._fill])
-
-    def skip(self, count: int) -> None:
-        """Remove the first `count` bytes, which the caller has parsed itself. Valid only while `unframed`."""
-        self._fill -= count
-        if self._fill:
-            self.buffer[: self._fill] = self.buffer[count : count + self._fill]
-        self._crc = None
+    def append(self, data: bytes) -> None:
+        """Add at most `MIN_FREE` bytes that were received elsewhere."""
+        self.free_space()[: len(data)] = data
+        self.received(len(data))
 
     def free_space(self) -> memoryview:
         """Return the space to receive into. It is large enough for the rest of the current packet."""

@@ -25,6 +25,7 @@ class DumpSocket:
         sock.setblocking(False)
         self._stream = stream
         self._sock = sock
+        self._is_tls = isinstance(sock, ssl.SSLSocket)
         self._wakeup = wakeup
         self._poll = select.poll()
         self._poll.register(sock, select.POLLIN)
@@ -63,6 +64,13 @@ class DumpSocket:
     def has_data(self, timeout: float) -> bool:
         """Return whether data arrives within `timeout` seconds. Ignores the wake-up."""
         return bool(self._arrivals.poll(timeout * 1000))
+
+    def has_next_record(self) -> bool:
+        """Return whether more has arrived than a read that did not fill its buffer has returned.
+
+        Only TLS stops early: it reads one record at a time, and leaves the others in the socket.
+        """
+        return self._is_tls and bool(self._arrivals.poll(0))
 
     def send(self, data: bytes) -> None:
         """Send all of `data`, which should be small enough for the socket's buffer."""

@@ -4,7 +4,7 @@ Waking another thread costs more than handling a small transaction. So once the 
 its connection to the Raft loop and sleeps. The loop receives, proposes, syncs and acknowledges in one thread.
 
 Nothing here may block. Whatever could (a big batch, a refused proposal, a full socket) or is unusual (a heartbeat, a
-new file, an error) hands the connection back to the reader's thread, with every received byte still in the buffer.
+new file, an error) hands the connection back to the reader's thread, with every received byte still at hand.
 """
 
 from __future__ import annotations
@@ -14,11 +14,10 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import TypeAlias
 
+from kingbus_node.source.acknowledger import Acknowledger
 from kingbus_node.source.batch import Batcher
 from kingbus_node.source.entry_builder import Batch
-from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.proposal_queue import ProposalQueue
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.store.entry import Entry
 
@@ -29,28 +28,26 @@ Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
 class LiveIngest:
     """One period in which the Raft loop drives a dump. Implements `cluster.feed.Feed`.
 
-    `acknowledge` acknowledges commits up to an index, without waiting for the socket. `on_batch` is called after each
-    batch, for the reader's statistics. `returned` is set when the reader's thread must take the connection back.
+    `on_commit` updates the statistics, after the acknowledgement. `returned` is set when the reader's thread must take
+    the connection back.
     """
 
     def __init__(
         self,
         link: DumpSocket,
-        framer: Framer,
         batcher: Batcher,
-        queue: ProposalQueue,
-        *,
-        acknowledge: Callable[[int], None],
-        on_batch: Callable[[], None],
+        acknowledger: Acknowledger,
+        on_commit: Callable[[], None],
         returned: threading.Event,
     ) -> None:
         self._link = link
-        self._framer = framer
         self._batcher = batcher
-        self._queue = queue
-        self._acknowledge = acknowledge
-        self._on_batch = on_batch
+        self._acknowledger = acknowledger
+        self._on_commit = on_commit
         self._returned = returned
+        self._buffer = memoryview(bytearray(SCALAR_BYTES))
+        self.unparsed = b""
+        """The received bytes that are in no batch yet. The reader's thread passes them to the framer."""
         self.handed_back = False
         """Whether this object asked to return the connection, as opposed to the Raft loop or the reader taking it."""
         self.unproposed: Batch | None = None
@@ -64,7 +61,8 @@ class LiveIngest:
     def committed(self, index: int) -> bool:
         """Send the semi-sync acknowledgement for entries up to `index`. Returns False to hand the connection back."""
         try:
-            self._acknowledge(index)
+            self._acknowledger.committed(index)
+            self._on_commit()
             self.handed_back = bool(self._link.backlog)
         except Exception as error:  # noqa: BLE001 - the reader's thread raises it
             self.error, self.handed_back = error, True
@@ -79,22 +77,23 @@ class LiveIngest:
         return not self.handed_back
 
     def _pull(self, offer: Callable[[Entry], int | None]) -> bool:
-        framer = self._framer
-        while count := self._link.receive_into(framer.free_space()[:SCALAR_BYTES]):
-            framer.received(count)
-            if framer.waiting > SCALAR_BYTES:
+        while count := self._link.receive_into(self._buffer):
+            self.unparsed += self._buffer[:count]
+            if len(self.unparsed) >= SCALAR_BYTES:
                 return False
-        batch = self._batcher.take_small()
-        if batch is None:
+            if not self._link.has_next_record():  # whatever arrives from now on ends the loop's next poll
+                break
+        taken = self._batcher.take_small(self.unparsed)
+        if taken is None:
             return False
+        batch, self.unparsed = taken
         if batch.entries:
             self.unproposed = batch
             index = offer(batch.entries[0])
             if index is None:
                 return False
             self.unproposed = None
-            self._queue.record_proposal(batch, index)
-            self._on_batch()
+            self._acknowledger.proposed(batch, index)
         return True
 
     def dropped(self) -> None:

@@ -10,18 +10,13 @@ The queue holds at most `DEPTH` bytes, in addition to what Raft accepts before i
 from __future__ import annotations
 
 import threading
-import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from types import TracebackType
 from typing import Final, Protocol, Self
 
-from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import commit_time
-from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.source.entry_builder import Batch
-from kingbus_node.store.entry import Entry, Flag
+from kingbus_node.store.entry import Entry
 
 INLINE: Final = 256 << 10
 """Batches with fewer bytes than this are proposed by the caller."""
@@ -47,25 +42,20 @@ class Proposer(Protocol):
     def last_index(self) -> int: ...
 
 
-@dataclass(slots=True)
-class Acknowledgement:
-    """A position in the source's binlog to acknowledge once entry `index` is committed."""
-
-    index: int
-    position: tuple[str, int]
-    committed_at: float
-    """When the source committed the entry's first transaction, or else when the entry was proposed; Unix seconds."""
-
-
 class ProposalQueue:
     """Proposes one dump's batches to Raft in order. As a context manager, it waits on exit until all are proposed.
 
     Only one thread may call `put`. An error in the queue's thread is raised by the next `put`, `check` or `drain`.
     """
 
-    def __init__(self, consensus: Proposer, wake: Callable[[], None]) -> None:
-        """`wake`: called in the queue's thread after each proposal or failure. It must not block."""
+    def __init__(
+        self, consensus: Proposer, on_proposed: Callable[[Batch, int], None], wake: Callable[[], None]
+    ) -> None:
+        """`on_proposed`: called with each batch and its last index, before the batch leaves the queue.
+        `wake`: called in the queue's thread after each proposal or failure. Neither may block.
+        """
         self._consensus = consensus
+        self._on_proposed = on_proposed
         self._wake = wake
         self._changed = threading.Condition()
         self._waiting: deque[Batch] = deque()  # a batch stays queued while it is being proposed
@@ -73,10 +63,6 @@ class ProposalQueue:
         self._failure: Exception | None = None
         self._closing = False
         self._thread: threading.Thread | None = None
-        self._last = consensus.last_index
-        self.committed_at = 0.0
-        """When the source committed the position that `take_ack_position` returned last, in Unix seconds."""
-        self._acks: deque[Acknowledgement] = deque()
 
     def __enter__(self) -> Self:
         return self
@@ -94,11 +80,6 @@ class ProposalQueue:
     def empty(self) -> bool:
         """Whether every batch has been proposed."""
         return not self._waiting and self._failure is None
-
-    @property
-    def idle(self) -> bool:
-        """Whether every batch has been committed."""
-        return not self._waiting and self._consensus.commit_index >= self._last
 
     def put(self, batch: Batch) -> None:
         """Propose a batch. An error from `propose` is raised by this call or a later one."""
@@ -136,25 +117,8 @@ class ProposalQueue:
             self._changed.wait_for(lambda: self._failure or not self._waiting)
             self.check()
 
-    def take_ack_position(self, index: int) -> tuple[str, int] | None:
-        """Return the last new position, if any, to acknowledge now that entries up to `index` are committed."""
-        due = None
-        while self._acks and self._acks[0].index <= index:
-            due = self._acks.popleft()
-        if due is None:
-            return None
-        self.committed_at = due.committed_at
-        return due.position
-
     def _propose(self, batch: Batch) -> None:
-        self.record_proposal(batch, self._consensus.propose(batch.entries))
-
-    def record_proposal(self, batch: Batch, last: int) -> None:
-        """Record that `batch` is in the log up to index `last`. From outside the queue, call it only while `empty`."""
-        self._last = last
-        if batch.ack_position is not None:
-            committed_at = _commit_time(batch.entries[-1 - batch.after_ack]) or time.time()
-            self._acks.append(Acknowledgement(last - batch.after_ack, batch.ack_position, committed_at))
+        self._on_proposed(batch, self._consensus.propose(batch.entries))
 
     def _run(self) -> None:
         while True:
@@ -177,16 +141,6 @@ class ProposalQueue:
                 self._cost -= _cost(batch)
                 self._changed.notify_all()
             self._wake()
-
-
-def _commit_time(entry: Entry) -> float:
-    """Return when the source committed the transaction that `entry` begins with, or 0 if the entry does not say."""
-    if not entry.flags & Flag.FIRST:
-        return 0.0
-    try:
-        return commit_time(memoryview(entry.payload)[EVENT_AT:])
-    except BinlogError:  # a metric is no reason to stop reading
-        return 0.0
 
 
 def _cost(batch: Batch) -> int:

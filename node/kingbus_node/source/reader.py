@@ -32,6 +32,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError, NoSpaceError, NotLeaderError
+from kingbus_node.source.acknowledger import Acknowledger
 from kingbus_node.source.batch import TARGET, Batcher
 from kingbus_node.source.checks import (
     ReplicaIdentity,
@@ -67,7 +68,6 @@ from kingbus_node.source.live import Lender, LiveIngest
 from kingbus_node.source.metadata import KEY_SEMI_SYNC, source_identity, source_metadata, unlogged_after_switch
 from kingbus_node.source.proposal_queue import ProposalQueue, Proposer
 from kingbus_node.source.refusals import classify
-from kingbus_node.source.requests import semi_sync_ack
 from kingbus_node.source.resume import Plan, make_plan
 from kingbus_node.source.scalar import SCALAR_BYTES
 from kingbus_node.source.settings import Switch
@@ -250,7 +250,6 @@ class SourceReader:
         """See `checks.clock_offset_of`. Measured at login, and updated by later queries."""
         self._batcher: Batcher | None = None
         self._connections = 0
-        self._acks = 0
         self._last_contact: float | None = None
         self._drained = False
         self._last_event_at = 0.0
@@ -351,7 +350,7 @@ class SourceReader:
             bytes=counters.bytes,
             transactions=counters.transactions,
             reconnects=max(0, self._connections - 1),
-            acks=self._acks,
+            acks=counters.acks,
         )
 
     def _uses_semi_sync(self, info: SourceInfo) -> bool:
@@ -625,9 +624,10 @@ class SourceReader:
         self._batcher = batcher
         self._earlier_transactions, self._started_at = self._counters.transactions, time.monotonic()
         self._earlier_ack_requests = self._counters.ack_requests
-        with ProposalQueue(self._consensus, self._wakeup.set) as queue:
+        acks = Acknowledger(link, self._counters, self._on_ack)
+        with ProposalQueue(self._consensus, acks.proposed, self._wakeup.set) as queue:
             try:
-                self._receive(link, framer, batcher, queue, changes, searching=plan.connect_state is not None)
+                self._receive(link, framer, batcher, queue, acks, changes, searching=plan.connect_state is not None)
             except DumpError as end:
                 self._propose(batcher, queue, changes, everything=True)
                 queue.drain()
@@ -653,6 +653,7 @@ class SourceReader:
         framer: Framer,
         batcher: Batcher,
         queue: ProposalQueue,
+        acks: Acknowledger,
         changes: dict[str, Json],
         *,
         searching: bool,
@@ -661,6 +662,10 @@ class SourceReader:
         self._last_contact = time.monotonic()
         timeout = SEARCH_TIMEOUT if searching else FIRST_EVENT_TIMEOUT
         trickled, lend = 0, self._lend
+
+        def is_committed() -> bool:
+            return queue.empty and self._consensus.commit_index >= acks.last_proposed
+
         while True:
             if self._stopping.is_set():
                 raise Stopped("stopped")
@@ -679,17 +684,17 @@ class SourceReader:
                     timeout = self._heartbeat * MISSED_HEARTBEATS
             self._drained = count == 0
             queue.check()
-            self._propose(batcher, queue, changes, everything=queue.idle)
-            if queue.idle and not changes:
+            self._propose(batcher, queue, changes, everything=is_committed())
+            if is_committed() and not changes:
                 batcher.acknowledge_skip()
-            self._acknowledge(link, batcher, queue)
+            self._acknowledge(link, batcher, acks)
             framer.check_end()
-            caught_up = count < SCALAR_BYTES and not framer.waiting and not changes
+            caught_up = count < SCALAR_BYTES and not changes
             if lend is not None and caught_up and queue.empty and batcher.is_idle and self._silence() < timeout:
-                if not self._go_live(lend, link, framer, batcher, queue, timeout):
+                if not self._go_live(lend, link, framer, batcher, queue, acks, timeout):
                     lend = None
-                self._propose(batcher, queue, changes, everything=queue.idle)
-                self._acknowledge(link, batcher, queue)
+                self._propose(batcher, queue, changes, everything=is_committed())
+                self._acknowledge(link, batcher, acks)
                 continue
             if count and not trickled:
                 continue
@@ -723,26 +728,23 @@ class SourceReader:
         )
 
     def _go_live(
-        self, lend: Lender, link: DumpSocket, framer: Framer, batcher: Batcher, queue: ProposalQueue, timeout: float
+        self,
+        lend: Lender,
+        link: DumpSocket,
+        framer: Framer,
+        batcher: Batcher,
+        queue: ProposalQueue,
+        acks: Acknowledger,
+        timeout: float,
     ) -> bool:
         """Lend the connection to the Raft loop until the loop returns it or no data comes for `timeout` seconds.
 
         Afterwards the batcher has been fed all received bytes. Returns False if the loop dropped the connection of its
         own accord, as it does when this node has lost the leadership.
         """
-
-        def acknowledge(index: int) -> None:
-            position = queue.take_ack_position(index)
-            if position is not None:
-                link.send_nowait(semi_sync_ack(*position))
-                self._acks += 1
-                self._on_ack(time.time() - queue.committed_at)
-
         returned = self._returned
         returned.clear()
-        live = LiveIngest(
-            link, framer, batcher, queue, acknowledge=acknowledge, on_batch=self._record_progress, returned=returned
-        )
+        live = LiveIngest(link, batcher, acks, self._record_progress, returned)
         self._drained = True
         with lend(live):
             while not self._stopping.is_set() and (left := timeout - self._silence()) > 0 and not returned.wait(left):
@@ -750,6 +752,7 @@ class SourceReader:
             rejected = returned.is_set() and not live.handed_back
         if live.unproposed is not None:
             queue.put(live.unproposed)
+        framer.append(live.unparsed)
         frame = framer.frame()
         if len(frame.packets) or framer.waiting >= TRICKLE:
             self._last_contact = time.monotonic()
@@ -826,14 +829,12 @@ class SourceReader:
             changes.clear()
         queue.put(batch)
 
-    def _acknowledge(self, link: DumpSocket, batcher: Batcher, queue: ProposalQueue) -> None:
+    def _acknowledge(self, link: DumpSocket, batcher: Batcher, acks: Acknowledger) -> None:
         """Acknowledge events that are now committed, or that the log already had."""
-        repeated, committed = batcher.take_pending_ack(), queue.take_ack_position(self._commit_index)
-        if (position := committed or repeated) is not None:
-            link.send(semi_sync_ack(*position))
-            self._acks += 1
-        if committed is not None:
-            self._on_ack(time.time() - queue.committed_at)
+        repeated = batcher.take_pending_ack()
+        if not acks.committed(self._commit_index) and repeated is not None:
+            acks.send(repeated)
+        link.drain()
 
 
 def _is_start_unconfirmed(plan: Plan, batcher: Batcher) -> bool:

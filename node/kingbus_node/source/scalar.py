@@ -11,7 +11,7 @@ included, is left in the buffer for the vectorised parser, which handles it or r
 from __future__ import annotations
 
 from struct import Struct
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kingbus_node.binlog.checksum import VALID_CRC
 from kingbus_node.binlog.constants import (
@@ -25,8 +25,7 @@ from kingbus_node.binlog.constants import (
 )
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import mysql_gtid
-from kingbus_node.binlog.executed import ExecutedSet
-from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.gtid import GtidSet, encode_gtids
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
 from kingbus_node.binlog.statements import BEGIN, COMMIT, statement_kind
@@ -44,7 +43,6 @@ _SEMI_SYNC: Final = Struct("<I3sIBIIIH")
 _NO_ACK: Final = bytes([0, SEMI_SYNC_MAGIC, 0])
 _WANTS_ACK: Final = bytes([0, SEMI_SYNC_MAGIC, 1])
 _STORED_HEADER: Final = Struct("<IB")  # length with sequence 0, status byte
-_MYSQL_GTID_SIZE: Final = 25  # flags, uuid, number
 _MARIADB_GTID: Final = Struct("<QIB")
 
 # Plain integers: reading a member of an enum costs more than the comparison.
@@ -66,7 +64,7 @@ class Transactions(NamedTuple):
     consumed: int  # bytes that they take in the buffer; 0 if there is no whole transaction yet
     payload: bytes
     packets: list[int]  # the offset of each event's packet in `payload`
-    gtids: ExecutedSet
+    gtids: bytes  # as in `Meta`
     transactions: int
     end_pos: int  # where the last one ends in the source's file
     timestamp: int  # of the last event
@@ -79,9 +77,7 @@ class ScalarParser:
     def __init__(self, flavor: Flavor, forbidden: tuple[MariadbGtid, ...] | GtidSet, *, semi_sync: bool) -> None:
         """`forbidden`: GTIDs that the log holds and that must not come again; see `resume.Plan`."""
         self._forbidden = forbidden if isinstance(forbidden, GtidSet) and forbidden else None
-        self._forbidden_sequences: dict[tuple[int, int], int] = {}
-        for gtid in sorted(forbidden) if isinstance(forbidden, tuple) else ():
-            self._forbidden_sequences[gtid.domain, gtid.server] = gtid.sequence
+        self._forbidden_state = MariadbState(sorted(forbidden) if isinstance(forbidden, tuple) else ())
         self._flavor = flavor
         self._mariadb = flavor is Flavor.MARIADB
         self._header = _SEMI_SYNC if semi_sync else _PLAIN
@@ -102,12 +98,12 @@ class ScalarParser:
         unpack, event_at, stored_header = self._header.unpack_from, self._event_at, _STORED_HEADER.pack
         trailer = CHECKSUM_LENGTH if checksums else 0
         last_header = len(data) - self._header.size
-        gtids: ExecutedSet = MariadbState() if self._mariadb else GtidSet()
+        gtids: list[Any] = []  # of the flavour's type
         parts: list[bytes] = []
         packets: list[int] = []
         at = stored = transactions = 0
         ack: int | None = None
-        state, first, first_server = _BETWEEN, b"", 0
+        state = _BETWEEN
         whole: tuple[int, int, int, int, int | None] = (0, 0, position, 0, None)
         while at <= last_header:
             word, prefix, timestamp, kind, server, size, log_pos, flags = unpack(data, at)
@@ -127,9 +123,11 @@ class ScalarParser:
             if checksums and crc32(event) != VALID_CRC:
                 return None
             if state == _BETWEEN:
-                if not self._begins_transaction(kind, event, trailer):
+                gtid = self._mariadb_gtid(event, server, trailer) if self._mariadb else self._mysql_gtid(event, trailer)
+                if gtid is None:
                     return None
-                state, first, first_server = _IN_BODY if self._mariadb else _AFTER_GTID, event, server
+                gtids.append(gtid)
+                state = _IN_BODY if self._mariadb else _AFTER_GTID
             elif kind in BODY_EVENTS:
                 pass
             elif kind == _XID or (kind == _PAYLOAD and state == _AFTER_GTID):
@@ -149,30 +147,27 @@ class ScalarParser:
             if prefix == _WANTS_ACK:
                 ack = position
             if state == _BETWEEN:
-                if not self._add_gtid(gtids, first, first_server, trailer):
-                    return None
                 transactions += 1
                 whole = (at, len(packets), position, timestamp, ack)
         if at + PACKET_HEADER < len(data) and data[at + PACKET_HEADER]:
             return None  # an error or EOF packet, which may be shorter than an event header
         consumed, events, end_pos, timestamp, ack = whole
         payload = b"".join(parts[: 2 * events])
-        return Transactions(consumed, payload, packets[:events], gtids, transactions, end_pos, timestamp, ack)
+        del gtids[transactions:]
+        delta = MariadbState(gtids).encode() if self._mariadb else encode_gtids(gtids)
+        return Transactions(consumed, payload, packets[:events], delta, transactions, end_pos, timestamp, ack)
 
-    def _begins_transaction(self, kind: int, event: bytes, trailer: int) -> bool:
-        """Return whether `event` is a GTID event of a transaction that this parser can follow."""
-        body = len(event) - HEADER_LENGTH - trailer
-        if self._mariadb:
-            size = _MARIADB_GTID.size
-            return kind == _GTID_MARIADB and body >= size and not event[HEADER_LENGTH + size - 1] & _STANDALONE
-        return (kind == _GTID and body >= _MYSQL_GTID_SIZE) or kind == _GTID_TAGGED
+    def _mysql_gtid(self, event: bytes, trailer: int) -> tuple[bytes, int, str] | None:
+        """Return the GTID of a GTID event. Return None for another event, or a forbidden GTID. Raises BinlogError."""
+        if event[4] not in (_GTID, _GTID_TAGGED):
+            return None
+        gtid = mysql_gtid(event, trailer)
+        return None if self._forbidden is not None and self._forbidden.has(*gtid) else gtid
 
-    def _add_gtid(self, gtids: ExecutedSet, event: bytes, server: int, trailer: int) -> bool:
-        """Add a GTID event's GTID to `gtids`. Returns False if it is in `forbidden`; raises BinlogError if invalid."""
-        if isinstance(gtids, MariadbState):
-            sequence, domain, _ = _MARIADB_GTID.unpack_from(event, HEADER_LENGTH)
-            gtids.update(domain, server, sequence)
-            return bool(sequence > self._forbidden_sequences.get((domain, server), 0))
-        uuid, number, tag = mysql_gtid(event, trailer)
-        gtids.add(uuid, number, tag)
-        return self._forbidden is None or not self._forbidden.has(uuid, number, tag)
+    def _mariadb_gtid(self, event: bytes, server: int, trailer: int) -> MariadbGtid | None:
+        """Return the GTID of a GTID event. Return None for another event, a forbidden GTID or a standalone group."""
+        if event[4] != _GTID_MARIADB or len(event) < HEADER_LENGTH + _MARIADB_GTID.size + trailer:
+            return None
+        sequence, domain, flags = _MARIADB_GTID.unpack_from(event, HEADER_LENGTH)
+        is_new = sequence > (self._forbidden_state.last_sequence(domain, server) or 0)
+        return MariadbGtid(domain, server, sequence) if is_new and not flags & _STANDALONE else None

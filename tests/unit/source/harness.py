@@ -162,11 +162,11 @@ class FakeSocket:
         del timeout
         return True
 
-    def send(self, data: bytes) -> None:
-        self.sent.append(data)
-
     def send_nowait(self, data: bytes) -> None:
         self.sent.append(data)
+
+    def has_next_record(self) -> bool:
+        return True
 
     def drain(self) -> None:
         pass

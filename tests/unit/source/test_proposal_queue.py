@@ -24,6 +24,7 @@ class Consensus:
         self.commit_index = 0
         self.entries: list[Entry] = []
         self.threads: list[str] = []
+        self.recorded: list[int] = []
         self.open = threading.Event()
         self.open.set()
         self.refusal: Exception | None = None
@@ -40,6 +41,9 @@ class Consensus:
         self.threads.append(threading.current_thread().name)
         return len(self.entries)
 
+    def record(self, _batch: Batch, last: int) -> None:
+        self.recorded.append(last)
+
     def check_free_space(self) -> None:
         raise AssertionError("nobody asks")
 
@@ -55,23 +59,24 @@ def batch(size: int, position: int | None = None, *first: Entry) -> Batch:
 def test_small_batches_are_proposed_inline_and_large_in_thread() -> None:
     consensus = Consensus()
     me = threading.current_thread().name
-    with ProposalQueue(consensus, lambda: None) as queue:
+    with ProposalQueue(consensus, consensus.record, lambda: None) as queue:
         queue.put(batch(100))
         assert consensus.threads == [me]
         queue.put(batch(INLINE, None, Entry(Kind.STATE)))
         queue.drain()
         assert consensus.threads == [me, "proposal-queue"]
     assert [entry.kind for entry in consensus.entries] == [Kind.DATA, Kind.STATE, Kind.DATA]
+    assert consensus.recorded == [1, 3]
 
 
 def test_small_batch_waits_for_earlier_large_batch() -> None:
     consensus = Consensus()
     consensus.open.clear()
-    with ProposalQueue(consensus, lambda: None) as queue:
+    with ProposalQueue(consensus, consensus.record, lambda: None) as queue:
         queue.put(batch(INLINE, 1))
         for position in range(2, 9):
             queue.put(batch(10, position))
-        assert not queue.idle
+        assert not queue.empty
         consensus.open.set()
     assert [entry.timestamp for entry in consensus.entries] == [1, 2, 3, 4, 5, 6, 7, 8]
 
@@ -79,7 +84,7 @@ def test_small_batch_waits_for_earlier_large_batch() -> None:
 def test_exit_waits_until_all_batches_are_proposed() -> None:
     consensus = Consensus()
     consensus.open.clear()
-    with ProposalQueue(consensus, lambda: None) as queue:
+    with ProposalQueue(consensus, consensus.record, lambda: None) as queue:
         for _ in range(5):
             queue.put(batch(INLINE))
         threading.Timer(0.01, consensus.open.set).start()
@@ -90,7 +95,7 @@ def test_put_blocks_while_queue_is_full() -> None:
     consensus = Consensus()
     consensus.open.clear()
     done = threading.Event()
-    with ProposalQueue(consensus, lambda: None) as queue:
+    with ProposalQueue(consensus, consensus.record, lambda: None) as queue:
 
         def fill() -> None:
             for _ in range(4):
@@ -106,41 +111,22 @@ def test_put_blocks_while_queue_is_full() -> None:
     assert len(consensus.entries) == 4
 
 
-def test_ack_position_is_returned_once_its_entry_commits() -> None:
-    consensus = Consensus()
-    with ProposalQueue(consensus, lambda: None) as queue:
-        queue.put(
-            Batch(
-                [Entry(Kind.STATE), *batch(10, 100).entries, *batch(10, 200).entries, *batch(10).entries],
-                1,
-                ("file", 200),
-            )
-        )
-        queue.put(batch(INLINE, 300))
-        queue.drain()
-        assert queue.take_ack_position(2) is None
-        assert queue.take_ack_position(3) == ("file", 200)
-        assert queue.take_ack_position(4) is None
-        assert queue.take_ack_position(5) == ("file", 300)
-        assert queue.take_ack_position(9) is None
-
-
 def test_wakes_reader_when_commit_precedes_propose_return() -> None:
     consensus = Consensus()
     woken = threading.Event()
-    with ProposalQueue(consensus, woken.set) as queue:
+    with ProposalQueue(consensus, consensus.record, woken.set) as queue:
         consensus.commit_index = 1  # before the queue knows that entry 1 is its own
         queue.put(batch(INLINE, 100))
         assert woken.wait(TIMEOUT)
-        assert queue.idle
-        assert queue.take_ack_position(1) == ("file", 100)
+        assert queue.empty
+        assert consensus.recorded == [1]
 
 
 def test_background_error_is_raised_by_every_later_call() -> None:
     consensus = Consensus()
     consensus.refusal = NotLeaderError("another")
     woken = threading.Event()
-    with ProposalQueue(consensus, woken.set) as queue:
+    with ProposalQueue(consensus, consensus.record, woken.set) as queue:
         queue.put(batch(INLINE))
         assert woken.wait(TIMEOUT)
         for call in (queue.check, queue.drain, lambda: queue.put(batch(1))):
@@ -164,7 +150,7 @@ def test_queue_emptied_by_failure_rejects_next_batch() -> None:
                 consensus.refusal = None
             return len(self) > 0
 
-    with ProposalQueue(consensus, lambda: None) as queue:
+    with ProposalQueue(consensus, consensus.record, lambda: None) as queue:
         queue._waiting = Emptied()
         queue.put(batch(INLINE, 1))
         with pytest.raises(NoSpaceError):
@@ -177,7 +163,7 @@ def test_large_batch_is_proposed_inline_if_thread_cannot_start(monkeypatch: pyte
         raise RuntimeError("can't start new thread")
 
     consensus = Consensus()
-    with ProposalQueue(consensus, lambda: None) as queue:
+    with ProposalQueue(consensus, consensus.record, lambda: None) as queue:
         monkeypatch.setattr(threading.Thread, "start", refuse)
         queue.put(batch(INLINE, 1))
         assert consensus.threads == [threading.current_thread().name]

@@ -122,7 +122,7 @@ def compare_with_tracker(flavor: Flavor, events: list[bytes]) -> int:
         pytest.fail(f"the scalar parser accepts what the tracker refuses: {error}")
     assert found.transactions == len(expected)
     assert len(found.packets) == (int(expected.ends[-1]) + 1 if len(expected) else 0)
-    assert found.gtids.encode() == expected.delta(0, len(expected))
+    assert found.gtids == expected.delta(0, len(expected))
     return found.transactions
 
 
