@@ -36,7 +36,6 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.logevents import file_checksum
 from kingbus_node.source.imports import Import, imports_in
-from kingbus_node.source.metadata import first_file_id
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
@@ -82,7 +81,7 @@ class BinlogIndex:
     def list_files(self) -> list[Binlog]:
         """Return the served files, oldest first."""
         reader = self._reader
-        state, since, deadline = reader.state(), first_file_id(reader.metadata()), time.monotonic() + _LIST_TIMEOUT
+        state, since, deadline = reader.state(), reader.metadata().source.since_file, time.monotonic() + _LIST_TIMEOUT
         files = [file for file in reader.files() if file.id <= state.file_id]
         local, cache = reader.first_local_index, self._cache
         missing = {file.id for file in files if file.start_index not in cache}

@@ -25,7 +25,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Entry
 from kingbus_node.store.file_time import start_time
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.store.state import LogState
 
 _HEADER_BYTES: Final = 16 << 10  # bytes read per header; a GTID set with a thousand gaps does not fit
 
@@ -98,7 +98,7 @@ def time_before(reader: LogReader, file: FileInfo) -> int:
 
 def _is_one_series(first: LogState, last: LogState) -> bool:
     """Return whether one source wrote everything between two states, in consecutively numbered files."""
-    if first.file is None or last.file is None or first.metadata.get(KEY_SOURCE) != last.metadata.get(KEY_SOURCE):
+    if first.file is None or last.file is None or first.metadata.source != last.metadata.source:
         return False
     base, number = names.split(first.file.source_name)
     return number is not None and names.split(last.file.source_name) == (base, number + last.file.id - first.file.id)

@@ -17,12 +17,11 @@ from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import Config
 from kingbus_node.ingest.status import Source, source_view
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.source.metadata import first_file_id
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.standalone import NO_ADDRESS
 
@@ -176,9 +175,6 @@ def replica_status(config: Config, log: Log, status: SourceStatus) -> dict[str, 
     state = log.state
     connected = status.state is SourceState.CONNECTED
     running = {SourceState.CONNECTED: "Yes", SourceState.CONNECTING: "Connecting"}.get(status.state, "No")
-    source = state.metadata.get(KEY_SOURCE)
-    known = source if isinstance(source, dict) else {}
-    server_id, server_uuid = known.get("server_id"), known.get("server_uuid")
     waiting = {SourceState.CONNECTED: "Waiting for source to send event", SourceState.STOPPED: ""}
     return {
         "io_state": waiting.get(status.state, "Connecting to source"),
@@ -196,8 +192,8 @@ def replica_status(config: Config, log: Log, status: SourceStatus) -> dict[str, 
         "tls": "Yes" if status.tls else "No",
         "tls_verify": "Yes" if config.source.tls.mode.startswith("verify") else "No",
         "lag_seconds": None if not connected or status.lag_seconds is None else int(status.lag_seconds),
-        "server_id": server_id if isinstance(server_id, int) else 0,
-        "uuid": server_uuid if isinstance(server_uuid, str) else "",
+        "server_id": state.metadata.source.server_id,
+        "uuid": state.metadata.source.server_uuid,
         "executed": format_gtids(state.executed),
         "auto_position": 1,
         "using_gtid": "Slave_Pos",
@@ -234,7 +230,7 @@ def _error_code(status: SourceStatus) -> int:
 
 def binlogs(reader: LogReader, index: int = 0) -> list[Binlog]:
     """Return the views of `LogReader.files`, oldest first, without times and GTIDs (see `BinlogIndex.list_files`)."""
-    since, files = first_file_id(reader.metadata()), list(reader.files(index))
+    since, files = reader.metadata().source.since_file, list(reader.files(index))
     return [binlog(file, since, files[-1].id) for file in files]
 
 

@@ -59,7 +59,7 @@ class Backup:
     started: float  # Unix seconds; for a dump, when it had its snapshot
     finished: float
     archive: str  # the name of the archive at that time
-    history: int  # `verify.last_reset_file` at that time: GTIDs can recur after a reset of the log
+    history: int  # `Metadata.reset_file` at that time: GTIDs can recur after a reset of the log
     parts: int
     bytes: int  # of the tool's output
     stored_bytes: int

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError, NoObjectError
 from kingbus_node.archive.format import (
@@ -29,25 +29,12 @@ from kingbus_node.archive.format import (
 )
 from kingbus_node.archive.listing import ObjectListing
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Part as Part
 from kingbus_node.store.state import LogState
 
 _METADATA_READ: Final = 16 << 10  # bytes; a large GTID set needs a second request
 _CACHE_SIZE: Final = 128
 _NO_END: Final = 1 << 62
-
-
-class Part(NamedTuple):
-    """A part of the archive: its name, and the first entry for which it is valid."""
-
-    name: str
-    first: int
-
-    @classmethod
-    def parse_list(cls, value: Json) -> list[Part]:
-        """Parse the list of parts in `KEY_ARCHIVE`."""
-        rows = value if isinstance(value, list) else []
-        return [cls(str(row[0]), int(str(row[1]))) for row in rows if isinstance(row, list)]
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,23 +14,24 @@ import secrets
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
-from kingbus_node.archive.catalog import Part, unlisted_files
+from kingbus_node.archive.catalog import unlisted_files
 from kingbus_node.archive.client import ArchiveClient
 from kingbus_node.archive.uploader import CHECK_INTERVALS
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.metadata import Metadata
+from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
-from kingbus_node.store.entry import Flag, Json, Kind
+from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import RetryLaterError, StoreError
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import KEY_ARCHIVE, KEY_ARCHIVE_GAP
+from kingbus_node.store.metadata import Archive, ArchiveGap, Changes, Metadata, Part
 
 logger = logging.getLogger(__name__)
 
@@ -63,7 +64,7 @@ class ArchiveController:
         self,
         log: Log,
         cluster: Cluster,
-        metadata: Metadata,
+        metadata: MetadataWriter,
         archive: ArchiveClient,
         purge: Callable[[str], None],
         interval: float,
@@ -109,8 +110,8 @@ class ArchiveController:
     @property
     def last_error(self) -> str:
         """Why archiving has stopped, whichever node detected it; empty if it is working."""
-        value, url = self._log.state.metadata.get(KEY_ARCHIVE), self._archive.url
-        conflict = isinstance(value, dict) and value.get("foreign") == url
+        stored, url = self._log.state.metadata.archive, self._archive.url
+        conflict = stored is not None and stored.foreign == url
         stalled = (
             f"{url} is not responding: see the node's log"
             if time.monotonic() - self._progress_at > _STALL_TIMEOUT
@@ -121,16 +122,13 @@ class ArchiveController:
     @property
     def gap(self) -> str:
         """The description of a gap that appeared in the archive within the last day; empty if there is none."""
-        match self._log.state.metadata.get(KEY_ARCHIVE_GAP):
-            case [int(at), str(text)] if time.time() - at < _GAP_REPORT_PERIOD:
-                return text
-            case _:
-                return ""
+        gap = self._log.state.metadata.archive_gap
+        return gap.text if gap is not None and time.time() - gap.time < _GAP_REPORT_PERIOD else ""
 
     def record_gap(self, text: str) -> None:
         """Log a gap and record it in the cluster metadata, so that later leaders report it. Raises ConsensusError."""
         logger.error("%s", text)
-        value: dict[str, Json] = {KEY_ARCHIVE_GAP: [int(time.time()), text]}
+        value = Metadata.archive_gap.to(ArchiveGap(int(time.time()), text))
         self._metadata.update(self._cluster.leader_term(), lambda _: value, time.monotonic() + _TIMEOUT)
 
     def _run(self, work: Callable[[], None]) -> None:
@@ -152,16 +150,14 @@ class ArchiveController:
             self._update_recoverable()
         if is_leader and self._new_part(self._log.state.metadata):
             self._metadata.update(self._cluster.leader_term(), self._new_part, time.monotonic() + _TIMEOUT)
-        metadata, report, url = self._log.state.metadata, self._archive.state, self._archive.url
-        value = metadata.get(KEY_ARCHIVE)
-        if isinstance(value, dict):
-            parts = Part.parse_list(value.get("parts"))
-            writes = is_leader and value.get("cluster") == self._cluster.cluster_id and "foreign" not in value
-            if writes and report.conflict == parts[-1].name:
-                found: dict[str, Json] = {KEY_ARCHIVE: {**value, "foreign": url}}
+        stored, report, url = self._log.state.metadata.archive, self._archive.state, self._archive.url
+        if stored is not None:
+            writes = is_leader and stored.cluster == self._cluster.cluster_id and stored.foreign is None
+            if writes and report.conflict == stored.parts[-1].name:
+                found = Metadata.archive.to(replace(stored, foreign=url))
                 self._metadata.update(self._cluster.leader_term(), lambda _: found, time.monotonic() + _TIMEOUT)
                 logger.error("%s", _conflict_message(url))
-            self._archive.set_parts(parts, writes=writes)
+            self._archive.set_parts(stored.parts, writes=writes)
         if is_leader and report.skipped not in (None, self._skipped):
             self.record_gap(self.gap or "binlogs were purged before they were archived")
             self._skipped = report.skipped
@@ -188,7 +184,7 @@ class ArchiveController:
     def _check_store(self) -> None:
         """List the archive-only binlog files, and check the archive for gaps. This may block on the object store."""
         state = self._log.state
-        if KEY_ARCHIVE not in state.metadata:
+        if state.metadata.archive is None:
             return
         if state.file is not None and state.file.start_index < self._log.first_index:
             return  # a new data directory, which does not know yet where that file ends
@@ -281,15 +277,12 @@ class ArchiveController:
             self.record_gap(f"objects were deleted from the middle of the archive: purging binlogs before {file.name}")
         self._purge(file.name)
 
-    def _new_part(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
+    def _new_part(self, metadata: Metadata) -> Changes:
         """Return the metadata change that starts a new archive part, or an empty dict if none is needed."""
-        known, cluster = metadata.get(KEY_ARCHIVE), self._cluster.cluster_id
-        has_moved = isinstance(known, dict) and known.get("foreign") not in (None, self._archive.url)
-        if isinstance(known, dict) and known.get("cluster") == cluster and not has_moved:
+        known, cluster = metadata.archive or Archive(), self._cluster.cluster_id
+        if known.parts and known.cluster == cluster and known.foreign in (None, self._archive.url):
             return {}
         first = self._first_boundary()
-        earlier: list[Json] = []
-        # the log still includes entries from earlier parts
-        if isinstance(known, dict) and self._log.state.first_index < first:
-            earlier = [[*part] for part in Part.parse_list(known.get("parts")) if part.first < first]
-        return {KEY_ARCHIVE: {"cluster": cluster, "parts": [*earlier, [secrets.token_hex(8), first]]}}
+        # the log may still include entries from earlier parts
+        earlier = [part for part in known.parts if part.first < first] if self._log.state.first_index < first else []
+        return Metadata.archive.to(Archive(cluster, [*earlier, Part(secrets.token_hex(8), first)]))

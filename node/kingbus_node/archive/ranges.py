@@ -16,27 +16,26 @@ from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.timeline import oldest_file_object
 from kingbus_node.archive.verify import Range, Verification, replay
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import (
-    KEY_ACCEPTED_PURGED,
-    KEY_ARCHIVE_GAP,
-    KEY_IMPORTS,
-    KEY_RESET,
-    KEY_SOURCE,
-    KEY_UNLOGGED,
-    LogState,
-)
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.state import LogState
 
-_BREAK_KEYS: Final = (KEY_RESET, KEY_ACCEPTED_PURGED, KEY_SOURCE, KEY_UNLOGGED, KEY_IMPORTS)
+_BREAK_KEYS: Final = (
+    Metadata.reset_file,
+    Metadata.accepted_purged,
+    Metadata.source,
+    Metadata.unlogged,
+    Metadata.imports,
+)
 """The cluster metadata of which every break changes at least one."""
 
 
 def restorable_ranges(catalog: ArchiveCatalog) -> list[Range]:
     """Return the ranges, oldest first. Raises BucketError, ObjectError."""
-    last_gap = end_state(catalog).metadata.get(KEY_ARCHIVE_GAP)
+    last_gap = end_state(catalog).metadata.archive_gap
 
     def skip(obj: ObjectMetadata, is_open: bool) -> int:
         # Objects are numbered without a hole where binlogs were purged before their upload. That is recorded later.
-        careful = LogState.from_json(obj.snapshot).metadata.get(KEY_ARCHIVE_GAP) != last_gap
+        careful = LogState.from_json(obj.snapshot).metadata.archive_gap != last_gap
         last = obj
         while (following := _last_alike(catalog, last, is_open, 1 if careful else PAGE)) is not None:
             last = following
@@ -83,4 +82,4 @@ def _last_alike(catalog: ArchiveCatalog, obj: ObjectMetadata, is_open: bool, cou
 def _signature(obj: ObjectMetadata, is_open: bool) -> list[Json]:
     """Return the part of an object's initial state that changes where a range ends or, if none is open, begins."""
     state = LogState.from_json(obj.snapshot)
-    return [0 if is_open else state.file_id, *map(state.metadata.get, _BREAK_KEYS)]
+    return [0 if is_open else state.file_id, *(state.metadata.get(key.name) for key in _BREAK_KEYS)]

@@ -11,7 +11,7 @@ from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError
 from kingbus_node.archive.ranges import restorable_ranges
-from kingbus_node.archive.verify import Range, last_reset_file
+from kingbus_node.archive.verify import Range
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
@@ -80,7 +80,7 @@ def covers(listed: ListedBackup, target: LogState) -> bool:
         return False
     since, until = listed.range
     return (
-        last_reset_file(target) == last_reset_file(since.state)
+        target.metadata.reset_file == since.state.metadata.reset_file
         and _includes(until.state, target.executed)
         and _includes(target, listed.backup.at_most)
         and _has_imports(listed.backup.at_least, target)
@@ -97,7 +97,7 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
 
     least, most = backup.at_least, backup.at_most
     if is_own := backup.archive in archives:
-        candidates = [item for item in ranges if last_reset_file(item.since.state) == backup.history]
+        candidates = [item for item in ranges if item.since.state.metadata.reset_file == backup.history]
     else:  # MySQL's GTIDs are unique in the world, MariaDB's are not
         candidates = list(ranges) if isinstance(least, GtidSet) and least else []
     for item in reversed(candidates):

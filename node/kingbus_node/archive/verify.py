@@ -20,7 +20,8 @@ from kingbus_node.source.imports import import_recorded_by
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
 from kingbus_node.store.errors import InvalidEntryError
-from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SETTINGS, KEY_SOURCE, KEY_UNLOGGED, LogState
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.state import LogState
 from kingbus_node.util.crc import crc32
 
 
@@ -101,32 +102,23 @@ def format_time(milliseconds: int) -> str:
 
 def last_reset_file(state: LogState) -> int:
     """Return the id of the binlog file at which the log was last reset; 0 if it never was."""
-    reset = state.metadata.get(KEY_RESET)
-    return reset if isinstance(reset, int) else 0
+    return state.metadata.reset_file
 
 
-def break_key(meta: Meta) -> str | None:
-    """Return `KEY_RESET` if an entry resets the log, `KEY_ACCEPTED_PURGED` if it skips purged GTIDs, else None."""
-    metadata = meta.json if isinstance(meta.json, dict) else {}
-    return next((key for key in (KEY_RESET, KEY_ACCEPTED_PURGED) if metadata.get(key)), None)
-
-
-def abandoned_in(meta: Meta) -> str:
+def abandoned_in(changes: Metadata) -> str:
     """Return the GTIDs that an entry abandons by forcing a switch to a source that lacks them; '' for other entries."""
-    metadata = meta.json if isinstance(meta.json, dict) else {}
-    settings = metadata.get(KEY_SETTINGS)
-    return str(settings.get("accept_missing") or "") if KEY_SOURCE in metadata and isinstance(settings, dict) else ""
+    return changes.settings.accept_missing if Metadata.source.name in changes else ""
 
 
 def describe_break(meta: Meta) -> str:
     """Return what happened if an entry ends a restorable range; else an empty string."""
-    key, abandoned = break_key(meta), abandoned_in(meta)
-    if key == KEY_RESET:
+    changes = Metadata(meta.json)
+    if changes.reset_file:
         return "a source switch reset the log"
-    causes = ["a source switch skipped transactions that the new source had purged"] if key else []
-    if abandoned:
+    causes = ["a source switch skipped transactions that the new source had purged"] if changes.accepted_purged else []
+    if abandoned := abandoned_in(changes):
         causes.append(f"a forced source switch gave up {abandoned}, which the new source does not have")
-    if (imported := import_recorded_by(meta.json or {})) is not None:
+    if (imported := import_recorded_by(changes)) is not None:
         causes.append(str(imported))
     return ", and ".join(causes)
 
@@ -253,14 +245,14 @@ def _around_break(since: Point | None, before: Point, meta: Meta) -> tuple[Point
     """Return the end of the range that a break ends, and the start of the next one unless that needs a new file.
     `before` is the point before the entry that records the break. An import happened a little earlier than that.
     """
-    imported = import_recorded_by(meta.json or {})
+    imported = import_recorded_by(Metadata(meta.json))
     if imported is None or since is None or not isinstance(first := since.state.executed, GtidSet):
         return before, None
     assert isinstance(before.state.executed, GtidSet)
     executed, at = imported.since if imported.since.at else (before.state.executed, before.at)
 
     def point(unlogged: GtidSet, at: int) -> Point:
-        metadata = before.state.metadata | {KEY_UNLOGGED: str(unlogged)}
+        metadata = before.state.metadata | Metadata.unlogged.to(str(unlogged))
         return Point(replace(before.state, executed=executed | first, metadata=metadata), at)
 
     end = point(imported.before | unlogged_gtids(before.state), max(at, since.at))

@@ -13,7 +13,6 @@ from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupS
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.ranges import end_state
 from kingbus_node.archive.usable_backups import gtids_beyond, has_diverged
-from kingbus_node.archive.verify import last_reset_file
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
@@ -23,7 +22,7 @@ from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.tool_output import ToolOutput
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 
@@ -75,7 +74,7 @@ def create_backup(
             started=started,
             finished=time.time(),
             archive=catalog.parts[-1].name,
-            history=last_reset_file(end),
+            history=end.metadata.reset_file,
             **parts._asdict(),
         )
         store.commit(backup)
@@ -94,9 +93,8 @@ def check_history(
     """
     if server.flavor is not end.flavor:
         raise ProvisionError(f"{address} runs {server.flavor}, but the archive has {end.flavor or 'no'} binlogs")
-    source = end.metadata.get(KEY_SOURCE)
-    key = "server_uuid" if isinstance(gtids, GtidSet) else "server_id"
-    source_identity = str(source.get(key) or "") if isinstance(source, dict) else ""
+    source = end.metadata.source
+    source_identity = source.server_uuid if isinstance(gtids, GtidSet) else str(source.server_id)
     beyond = gtids_beyond(end, gtids)
     errant = _written_by(gtids_beyond(end, written), server.identity) if server.identity != source_identity else None
     if errant and server.is_replica:

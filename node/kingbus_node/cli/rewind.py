@@ -29,7 +29,6 @@ from kingbus_node.provision.session import Session
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.rejoin import Rejoin, Result
 from kingbus_node.source.errors import Disconnected
-from kingbus_node.store.state import KEY_ARCHIVE
 from kingbus_node.util.adapters import adapter
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.signals import interruptible
@@ -117,7 +116,7 @@ def _attempt(client: AdminClient, request: Request, observer: Observer) -> tuple
 
 def _with_advice(refusal: CannotRewindError, server: Address, cluster: ClusterView) -> CannotRewindError:
     """Add the command that rebuilds the server. Without an archive, it has no backup to load."""
-    donor = "" if cluster.state.metadata.get(KEY_ARCHIVE) else f" --from {cluster.source}"
+    donor = "" if cluster.state.metadata.archive else f" --from {cluster.source}"
     verb = "Or run" if refusal.obstacle is Obstacle.SETTINGS else "Run"  # that refusal has its own remedy
     advice = f"{verb} `kingbus source rejoin {server} --rebuild{donor}`, which replaces its data"
     return CannotRewindError(f"cannot rewind {server}: {refusal}. {advice}", refusal.obstacle)

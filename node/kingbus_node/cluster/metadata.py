@@ -12,15 +12,18 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import DeadlineError
-from kingbus_node.store.entry import Entry, Json, Kind, Meta
+from kingbus_node.store import metadata as model
+from kingbus_node.store.entry import Entry, Kind, Meta
 from kingbus_node.store.readable import ReadableLog
 
+_COMMIT_TIMEOUT = 10.0
 
-class Metadata:
+
+class MetadataWriter:
     """The writer of the cluster metadata. One per node; thread-safe."""
 
     def __init__(self, log: ReadableLog) -> None:
@@ -28,7 +31,7 @@ class Metadata:
         self._lock = threading.Lock()
 
     def update(
-        self, leader_term: LeaderTerm, make: Callable[[Mapping[str, Json]], dict[str, Json]], deadline: float
+        self, leader_term: LeaderTerm, make: Callable[[model.Metadata], model.Changes], deadline: float
     ) -> int | None:
         """Propose the new values that `make` derives from the latest metadata.
 
@@ -39,9 +42,22 @@ class Metadata:
             raise DeadlineError("timed out waiting for another metadata change: check that the cluster has a quorum")
         try:
             leader_term.barrier(deadline)
-            changes = make(self._log.state.metadata)
+            metadata = self._log.state.metadata
+            changes = metadata.difference(make(metadata))
             if not changes:
                 return None
             return leader_term.propose([Entry(Kind.STATE, meta=Meta(json=changes))])
         finally:
             self._lock.release()
+
+    def commit(self, leader_term: LeaderTerm, make: Callable[[model.Metadata], model.Changes], what: str) -> None:
+        """Propose like `update`, and wait for the commit. `what` names the change in the error after a timeout."""
+        deadline = time.monotonic() + _COMMIT_TIMEOUT
+        index = self.update(leader_term, make, deadline)
+        if index is not None and not leader_term.wait_committed(index, deadline):
+            raise DeadlineError(
+                f"{what} was not committed in time, but may still be: check that the cluster has a quorum"
+            )
+
+
+Metadata = MetadataWriter

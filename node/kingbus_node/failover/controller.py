@@ -10,8 +10,8 @@ The rules:
 3. The goal is stored in the metadata key ``promotion``, and the remaining work is derived from the servers' state.
    Every step is idempotent, so any leader can resume or restart a promotion.
 4. Servers start fenced. A server with transactions that are not in the log stays fenced; no client saw them commit.
-5. `KEY_PROTECTED` names the source while no client can have seen a commit succeed that is not in the log. A new source
-   is added before it becomes writable, and is removed as soon as the condition stops holding.
+5. `Metadata.protected` names the source while no client can have seen a commit succeed that is not in the log. A new
+   source is added before it becomes writable, and is removed as soon as the condition stops holding.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -35,35 +35,28 @@ from kingbus_node.failover.outlook import NextFailover, ServerHealth, next_failo
 from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message
 from kingbus_node.failover.protection import (
     COMMITS_WAIT,
-    KEY_SKIPPED,
     NOT_POLLED_YET,
     WAS_PROTECTED,
     Protection,
     Reason,
-    stored_list,
     unprotected_reasons,
 )
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import RejoinCheck, check_rejoin, refuse_source, rejoin_server
 from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import (
-    KEY_LAST_PROMOTION,
-    KEY_PROMOTION_COUNT,
     Primary,
-    Promotion,
     PromotionResult,
     is_primary,
 )
-from kingbus_node.failover.topology import METADATA_TIMEOUT, Topology
+from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
-from kingbus_node.raft.errors import ConsensusError, DeadlineError, NotLeaderError, OutcomeUnknownError
+from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutcomeUnknownError
 from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.source.errors import DeadlineMissedError, SourceError
-from kingbus_node.source.settings import is_stopped
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Changes, Metadata, Promotion
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_PROMOTION, KEY_PROTECTED, KEY_WRITABLE
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -99,7 +92,7 @@ class FailoverController:
 
     def view(self) -> Primary:
         state, source = self._topology.state, self._topology.source()
-        promotion = Promotion.current(state.metadata)
+        promotion = state.metadata.promotion
         step = None if promotion is None else self._progress(promotion.number).activity or "starting"
         status = self._topology.status(source)
         is_named = is_primary(self._topology.config, state.metadata, str(source))
@@ -144,7 +137,7 @@ class FailoverController:
         status, source = self._ingest.status(), self._topology.source()
         if (status.commit_wait_seconds or 0.0) >= STALLED_AFTER:
             yield COMMITS_WAIT
-        stopped = is_stopped(self._topology.state.metadata)
+        stopped = self._topology.metadata.settings.stopped
         if (stopped or status.error is not None) and self._topology.status(source) is not None:
             advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
             yield f"the cluster does not read from {source}, so it cannot acknowledge commits: {advice}"
@@ -182,7 +175,7 @@ class FailoverController:
 
     def _find_running(self, to: str | None, *, accept_loss: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its target still answers."""
-        promotion = Promotion.current(self._topology.state.metadata)
+        promotion = self._topology.metadata.promotion
         if promotion is None or not self._topology.is_managed or (accept_loss and not promotion.accept_loss):
             return None
         target = Address.parse(promotion.to)
@@ -192,24 +185,15 @@ class FailoverController:
 
     def _find_finished(self, to: str | None) -> PromotionResult | None:
         """Return the last promotion's result if this command repeats it, and its target is still a working source."""
-        source = self._topology.source()
-        match self._topology.state.metadata.get(KEY_LAST_PROMOTION):
-            case [int(number), str(target), str(former), int(at)] if (
-                target == str(source) and self._topology.is_managed
-            ):
-                pass
-            case _:
-                return None
-        is_retry = abs(time.time() - at) < _RETRY_WINDOW if to is None else self._topology.resolve(to) == source
-        if (
-            not is_retry
-            or Promotion.current(self._topology.state.metadata) is not None
-            or not self._is_writable(source)
-        ):
+        source, last = self._topology.source(), self._topology.metadata.last_promotion
+        if last is None or last.to != str(source) or not self._topology.is_managed:
+            return None
+        is_retry = abs(time.time() - last.time) < _RETRY_WINDOW if to is None else self._topology.resolve(to) == source
+        if not is_retry or self._topology.metadata.promotion is not None or not self._is_writable(source):
             return None
         with self._changed:
-            progress = self._progress_by_id.get(number, Progress())
-        return replace(_result(target, former, progress), already_done=True)
+            progress = self._progress_by_id.get(last.number, Progress())
+        return replace(_result(last.to, last.former, progress), already_done=True)
 
     def _is_writable(self, source: Address) -> bool:
         """Return whether the source is writable and being read. Polls again: it may have failed since the last poll."""
@@ -242,7 +226,7 @@ class FailoverController:
         return check_rejoin(self._topology, endpoint, identity, server_id)
 
     def _refuse_rejoin(self, endpoint: Address) -> None:
-        if Promotion.current(self._topology.state.metadata) is not None:  # first: it may be changing the source
+        if self._topology.metadata.promotion is not None:  # first: it may be changing the source
             raise CommandRejected("a promotion is in progress: try again when it has finished")
         if endpoint == self._topology.source():
             raise CommandRejected(f"{endpoint} is the source, so it cannot become a replica")
@@ -258,10 +242,8 @@ class FailoverController:
                     rejoin_server(self._topology, leader_term, endpoint, server, provisioning=provisioning)
             except DeadlineMissedError as error:
                 raise CommandRejected(f"{error}: try again", Rejection.UNAVAILABLE) from error
-            skipped: list[Json] = [
-                other for other in stored_list(self._topology.state, KEY_SKIPPED) if other != str(endpoint)
-            ]
-            self._topology.record(leader_term, {KEY_SKIPPED: skipped or None})
+            others = [name for name in self._topology.metadata.skipped if name != str(endpoint)]
+            self._topology.record(leader_term, Metadata.skipped.to(others))
 
     def _choose_candidate(self, to: str | None, *, dry_run: bool = False) -> Address:
         if not (self._topology.is_managed or (dry_run and self._topology.is_polled)):
@@ -294,21 +276,14 @@ class FailoverController:
         """Commit a promotion request, which supersedes any earlier one, and return its number."""
         number = 0
 
-        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
+        def change(metadata: Metadata) -> Changes:
             nonlocal number
-            last = metadata.get(KEY_PROMOTION_COUNT)
-            number = last + 1 if isinstance(last, int) else 1
+            number = metadata.promotion_count + 1
             self._progress(number)  # register now: a later request fails only the earlier ones that it finds
-            return {KEY_PROMOTION: replace(promotion, number=number).stored, KEY_PROMOTION_COUNT: number}
+            return Metadata.promotion.to(replace(promotion, number=number)) | Metadata.promotion_count.to(number)
 
-        deadline = time.monotonic() + METADATA_TIMEOUT
         with as_rejection():
-            index = self._ingest.metadata.update(leader_term, change, deadline)
-            if index is not None and not leader_term.wait_committed(index, deadline):
-                raise DeadlineError(
-                    "the promotion request was not committed in time, but may still be: check that the cluster has "
-                    "a quorum"
-                )
+            self._ingest.metadata.commit(leader_term, change, "the promotion request")
         with self._changed:
             self._woken = True
             self._changed.notify_all()
@@ -318,13 +293,12 @@ class FailoverController:
 
     def _lead(self, leader_term: LeaderTerm) -> None:
         if not self._topology.is_polled:  # without polling, the stored state of the servers would go stale
-            keys = (KEY_PROTECTED, KEY_WRITABLE, KEY_PROMOTION)
-            while not self.thread.is_over(leader_term) and any(key in self._topology.state.metadata for key in keys):
+            while not self.thread.is_over(leader_term) and self._topology.metadata.difference(self._unmanaged()):
                 self._run_task(self._clear_metadata, leader_term)
                 self._sleep(leader_term, _ROUND_INTERVAL)
             self.thread.wait(leader_term)
             return
-        if self._topology.uuid():
+        if self._topology.metadata.cluster_uuid:
             with contextlib.suppress(ConfigError), self._topology.polling() as settings:
                 self._reconcile(leader_term, settings)
         self._sleep(leader_term, _ROUND_INTERVAL)
@@ -354,7 +328,7 @@ class FailoverController:
             yield from (self._clear_metadata, self._reconciler.record_polls, self._reconciler.record_protection)
             return
         yield self._reconciler.record_polls
-        if Promotion.current(self._topology.state.metadata) is not None:
+        if self._topology.metadata.promotion is not None:
             yield self._run_promotion
         else:
             yield from (
@@ -362,7 +336,7 @@ class FailoverController:
                 self._reconciler.reconcile_replicas,
                 self._reconciler.record_protection,
             )
-        promotion = Promotion.current(self._topology.state.metadata)
+        promotion = self._topology.metadata.promotion
         # the new source may fail before it is writable
         is_named = promotion is None or promotion.to == str(self._topology.source())
         if is_named and self._topology.config.source.failover.mode == "automatic":
@@ -377,15 +351,18 @@ class FailoverController:
         self._failover_refusal = None
 
     def _settle_failover(self, leader_term: LeaderTerm) -> None:
-        self._topology.record(leader_term, settle_failover(self._topology.state.metadata, str(self._topology.source())))
+        self._topology.record(leader_term, settle_failover(self._topology.metadata, str(self._topology.source())))
 
     def _clear_metadata(self, leader_term: LeaderTerm) -> None:
-        """Delete the metadata about access modes and promotions, because Kingbus no longer manages the servers."""
-        changes: dict[str, Json] = {KEY_WRITABLE: None, KEY_PROMOTION: None}
-        self._topology.record(leader_term, changes if self._topology.is_polled else {**changes, KEY_PROTECTED: None})
+        self._topology.record(leader_term, self._unmanaged())
+
+    def _unmanaged(self) -> Changes:
+        """Return the change that deletes the metadata about servers that Kingbus does not manage, or does not poll."""
+        unprotected = {} if self._topology.is_polled else Metadata.protected.to(())
+        return Metadata.writable.to(None) | Metadata.promotion.to(None) | unprotected
 
     def _run_promotion(self, leader_term: LeaderTerm) -> None:
-        promotion = Promotion.current(self._topology.state.metadata)
+        promotion = self._topology.metadata.promotion
         if promotion is None:
             return
         with self._changed:

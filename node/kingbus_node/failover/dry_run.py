@@ -11,7 +11,7 @@ from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.statements import Script
 from kingbus_node.failover.server.status import ServerStatus, Upstream
-from kingbus_node.failover.state import KEY_EVENT_SCHEDULER, Step
+from kingbus_node.failover.state import Step
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import borrowed
@@ -34,7 +34,7 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
     poll = topology.polls.get(former, LastPoll())
     source = poll.status or candidate
     upstream = topology.upstream_for(former, source) or borrowed(Upstream("THIS CLUSTER", 3306, "REPLICATION USER"))
-    events = topology.state.metadata.get(KEY_EVENT_SCHEDULER) is True
+    events = topology.metadata.event_scheduler
 
     def prepare(server: ManagedServer) -> None:
         server.stop_replication()

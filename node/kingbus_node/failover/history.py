@@ -7,16 +7,10 @@ metadata names its target as the source, whichever leader finishes it. Nodes of 
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
 
-from kingbus_node.failover.state import KEY_LAST_PROMOTION, Promotion
 from kingbus_node.failover.topology import Topology
-from kingbus_node.store.entry import Json
-
-KEY_LAST_FAILOVER: Final = "last_failover"
-KEY_NEXT_FAILOVER: Final = "next_failover"
+from kingbus_node.store.metadata import Changes, Failover, Metadata, Promotion
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,14 +34,12 @@ class LastPromotion:
     to: str
 
 
-def announce_failover(
-    topology: Topology, request: Promotion, *, is_switchover: bool, was_reached: bool
-) -> dict[str, Json]:
+def announce_failover(topology: Topology, request: Promotion, *, is_switchover: bool, was_reached: bool) -> Changes:
     """Return the metadata change to commit just before the source is switched to the target of `request`.
     `was_reached`: the promotion could begin to stop writes on the old source.
     """
     if is_switchover and not request.automatic:
-        return {KEY_NEXT_FAILOVER: None}
+        return Metadata.next_failover.to(None)
     former = topology.source()
     poll = topology.polls.get(former)
     if is_switchover:
@@ -58,44 +50,31 @@ def announce_failover(
         reason = "the source did not hand over its last transactions"
     else:  # it failed less than a poll ago
         reason = "the source was unreachable"
-    failover: dict[str, Json] = {
-        "number": request.number,
-        "time": int(time.time()),
-        "former": str(former),
-        "to": request.to,
-        "reason": reason,
-        "automatic": request.automatic,
-        "protected": is_switchover or topology.is_protected(),
-    }
-    return {KEY_NEXT_FAILOVER: failover}
+    protected = is_switchover or topology.is_protected()
+    failover = Failover(request.number, int(time.time()), str(former), request.to, reason, request.automatic, protected)
+    return Metadata.next_failover.to(failover)
 
 
-def settle_failover(metadata: Mapping[str, Json], source: str) -> dict[str, Json]:
+def settle_failover(metadata: Metadata, source: str) -> Changes:
     """Return the metadata change that keeps an announced failover if it has happened, and drops one that cannot."""
-    dropped: dict[str, Json] = {KEY_NEXT_FAILOVER: None} if Promotion.current(metadata) is None else {}
-    return {KEY_LAST_FAILOVER: _stored_failover(metadata, source), **dropped}
+    dropped = Metadata.next_failover.to(None) if metadata.promotion is None else {}
+    return Metadata.last_failover.to(_stored_failover(metadata, source)) | dropped
 
 
-def last_failover(metadata: Mapping[str, Json], source: str) -> LastFailover | None:
-    match _stored_failover(metadata, source):
-        case {"time": int(at), "former": str(former), "to": str(to), "reason": str(reason), **rest}:
-            return LastFailover(at, former, to, reason, rest.get("automatic") is True, rest.get("protected") is True)
-        case _:
-            return None
+def last_failover(metadata: Metadata, source: str) -> LastFailover | None:
+    if (last := _stored_failover(metadata, source)) is None:
+        return None
+    return LastFailover(last.time, last.former, last.to, last.reason, last.automatic, last.protected)
 
 
-def later_promotion(metadata: Mapping[str, Json], source: str) -> LastPromotion | None:
+def later_promotion(metadata: Metadata, source: str) -> LastPromotion | None:
     """Return the last promotion if it followed the last failover: a switchover, or any by an earlier release."""
-    match metadata.get(KEY_LAST_PROMOTION), _stored_failover(metadata, source):
-        case [int(number), *_], {"number": int(failover)} if number <= failover:
-            return None
-        case [int(), str(to), str(former), int(at)], _:
-            return LastPromotion(at, former, to)
-        case _:
-            return None
+    last, failover = metadata.last_promotion, _stored_failover(metadata, source)
+    if last is None or (failover is not None and last.number <= failover.number):
+        return None
+    return LastPromotion(last.time, last.former, last.to)
 
 
-def _stored_failover(metadata: Mapping[str, Json], source: str) -> Json:
-    announced = metadata.get(KEY_NEXT_FAILOVER)
-    has_happened = isinstance(announced, dict) and announced.get("to") == source
-    return announced if has_happened else metadata.get(KEY_LAST_FAILOVER)
+def _stored_failover(metadata: Metadata, source: str) -> Failover | None:
+    announced = metadata.next_failover
+    return announced if announced is not None and announced.to == source else metadata.last_failover

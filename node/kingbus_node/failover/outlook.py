@@ -8,8 +8,7 @@ from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.protection import KEY_SERVER_IDS, why_not_replica
-from kingbus_node.failover.state import Promotion
+from kingbus_node.failover.protection import why_not_replica
 from kingbus_node.failover.topology import Topology
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceState, SourceStatus
@@ -55,8 +54,7 @@ def _server_health(
     topology: Topology, endpoint: Address, poll: LastPoll, source: Address, obstacle: str
 ) -> ServerHealth:
     name, status, state = str(endpoint), poll.current, topology.state
-    known = state.metadata.get(KEY_SERVER_IDS)
-    is_former = isinstance(known, dict) and any(isinstance(item, list) and name in item for item in known.values())
+    is_former = any(known.address == name for known in state.metadata.known_sources.values())
     role: Literal["source", "former source", "candidate"] = (
         "source" if endpoint == source else "former source" if is_former else "candidate"
     )
@@ -87,7 +85,7 @@ def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal
     is_silent = source in topology.polls and (poll.failed or poll.age > _OVERDUE)
     if not topology.is_managed or not (is_silent or reader.error is not None):
         return None
-    promotion = Promotion.current(topology.state.metadata)
+    promotion = topology.metadata.promotion
     if promotion is not None and not (is_silent and promotion.to == str(source)):  # a new source may fail, too
         how = " automatically" if promotion.automatic else ""
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")

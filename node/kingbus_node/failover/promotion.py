@@ -11,20 +11,12 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.history import announce_failover
-from kingbus_node.failover.protection import describe_errant, is_repointing, stored_list, why_not_replica
+from kingbus_node.failover.protection import describe_errant, is_repointing, why_not_replica
 from kingbus_node.failover.rejoin import rejoin_server
 from kingbus_node.failover.repoint import Repointer, mark_repointing
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TIMEOUT, ManagedServer
 from kingbus_node.failover.server.status import AccessMode
-from kingbus_node.failover.state import (
-    KEY_DISABLED_EVENTS,
-    KEY_EVENT_SCHEDULER,
-    KEY_LAST_PROMOTION,
-    KEY_NEXT_SOURCES,
-    Promotion,
-    Step,
-    event_metadata,
-)
+from kingbus_node.failover.state import Step, event_metadata
 from kingbus_node.failover.steps import Stage
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
@@ -32,8 +24,7 @@ from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError, StillStopping
 from kingbus_node.source.reader import SourceState
-from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_PROTECTED, KEY_WRITABLE
+from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -187,7 +178,7 @@ class PromotionRunner:
 
     def _check_current(self, leader_term: LeaderTerm, request: Promotion) -> None:
         leader_term.check()
-        if Promotion.current(self._topology.state.metadata) != request:
+        if self._topology.metadata.promotion != request:
             raise CommandRejected("a later promotion request has superseded this one")
 
     def _has_recovered(self, failed: Address | None) -> bool:
@@ -226,9 +217,8 @@ class PromotionRunner:
         if (status := old.poll()).access_mode is AccessMode.READ_WRITE:  # otherwise it is already fenced or read-only
             if self._topology.is_acknowledging(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, old)
-            self._topology.record(
-                leader_term, {KEY_WRITABLE: {"server": str(source), "closing": True}, **event_metadata(status)}
-            )
+            closing = Metadata.writable.to(Writable(str(source), closing=True))
+            self._topology.record(leader_term, closing | event_metadata(status))
         progress.read_only_at = time.monotonic()
         try:
             with progress.step(Stage.READ_ONLY, request.to):
@@ -240,9 +230,8 @@ class PromotionRunner:
                 raise CommandRejected(blocked_message(source, why)) from error
             old.fence(self._topology.deadline())
             final = old.poll()
-        writable = self._topology.state.metadata.get(KEY_WRITABLE)
-        if isinstance(writable, dict) and writable.get("closing"):
-            self._topology.record(leader_term, {KEY_WRITABLE: False})
+        if (writable := self._topology.metadata.writable) and writable.closing:
+            self._topology.record(leader_term, Metadata.writable.to(False))
         with progress.step(Stage.DRAIN, request.to):
             deadline = time.monotonic() + _CATCH_UP_TIMEOUT
             while (
@@ -280,8 +269,8 @@ class PromotionRunner:
         if status.upstream is not None and self._topology.is_this_cluster(status.upstream) and is_own_address:
             self._topology.record_upstreams(leader_term, {target: status.upstream})
         protected = self._topology.protected_with(target)  # safe, because it has taken no writes yet
-        next_sources: list[Json] = [*dict.fromkeys([*stored_list(self._topology.state, KEY_NEXT_SOURCES), str(target)])]
-        self._topology.record(leader_term, {KEY_PROTECTED: protected, KEY_NEXT_SOURCES: next_sources})
+        next_sources = [*dict.fromkeys([*self._topology.metadata.next_sources, str(target)])]
+        self._topology.record(leader_term, protected | Metadata.next_sources.to(next_sources))
         with progress.step(Stage.PREPARE, target):
             self._stop_replication(leader_term, request, server, progress, failed)
             server.enable_semi_sync(self._topology.deadline())
@@ -305,18 +294,15 @@ class PromotionRunner:
             server.enable_semi_sync(self._topology.deadline())
             with progress.step(Stage.CONNECT, target):
                 self._await_acknowledged(leader_term, target, server)
-            safe = {} if status.other_readers else {KEY_PROTECTED: self._topology.protected_with(target)}
-            self._topology.record(
-                leader_term, {**safe, **self._topology.server_ids_with(status), KEY_NEXT_SOURCES: None}
-            )
+            safe = {} if status.other_readers else self._topology.protected_with(target)
+            known = self._topology.server_ids_with(status)
+            self._topology.record(leader_term, safe | known | Metadata.next_sources.to(()))
             with progress.step(Stage.WRITABLE, target):
-                server.make_writable(
-                    self._topology.deadline(), events=self._topology.state.metadata.get(KEY_EVENT_SCHEDULER) is True
-                )
+                server.make_writable(self._topology.deadline(), events=self._topology.metadata.event_scheduler)
             progress.writable_at = time.monotonic()
-            self._topology.record(leader_term, {KEY_WRITABLE: {"server": str(target)}})
+            self._topology.record(leader_term, Metadata.writable.to(Writable(str(target))))
             try:
-                events, errors = server.enable_events(stored_list(self._topology.state, KEY_DISABLED_EVENTS))
+                events, errors = server.enable_events(self._topology.metadata.disabled_events)
             except SourceError as error:
                 events, errors = [], [str(error)]
             if events:
@@ -325,10 +311,9 @@ class PromotionRunner:
                 text = f"could not enable scheduled events on {target}: {'; '.join(errors)}"
                 logger.warning("promotion: %s", text)
                 progress.warnings.append(text)
-            finished: dict[str, Json] = {}
-            if request is not None:
-                finished[KEY_LAST_PROMOTION] = [request.number, request.to, request.former, int(time.time())]
-            self._topology.record(leader_term, finished, finished=request)  # last: a new leader must enable events
+            if request is not None:  # last: a new leader must enable events
+                finished = FinishedPromotion(request.number, request.to, request.former, int(time.time()))
+                self._topology.record(leader_term, Metadata.last_promotion.to(finished), finished=request)
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
         deadline, reconnected = time.monotonic() + _SEMI_SYNC_TIMEOUT, False

@@ -18,7 +18,7 @@ from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.failover.server.status import START_FENCED_ADVICE, AccessMode, ServerStatus, Upstream
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
-from kingbus_node.store.state import KEY_CLUSTER_UUID, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 State = Literal["off", "protected", "unprotected"]
@@ -38,15 +38,6 @@ WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON
 UNFINISHED: Final = (
     "is being changed by `kingbus source rejoin` or `kingbus replicas add`. If that was interrupted, run it again"
 )
-
-KEY_SERVER_IDS: Final = "server_ids"
-"""For the server_id of each past or present source: its `ServerStatus.identity` and address."""
-KEY_STARTS_FENCED: Final = "begin_closed"
-"""Servers that were seen to start fenced, before their access mode was changed."""
-KEY_SKIPPED: Final = "lack"
-"""MariaDB servers that have run with the source's server_id, and so have permanently skipped its transactions."""
-KEY_REPOINTING: Final = "repointing"
-"""Replicas that Kingbus is repointing. If one is found stopped, that was not the administrator."""
 
 
 class Reason(StrEnum):
@@ -98,7 +89,7 @@ def candidate_problems(
     yield from filter(None, (*status.blockers, *status.other_readers, status.backup))
     if unfenced := why_starts_unfenced(endpoint, status, state):
         yield unfenced
-    if str(endpoint) in stored_list(state, KEY_SKIPPED):
+    if str(endpoint) in state.metadata.skipped:
         yield (
             "has run with the source's server_id, and so has skipped the source's transactions: give it another "
             f"server_id, and run `kingbus source rejoin {endpoint} --rebuild`"
@@ -167,26 +158,17 @@ def _lacks_writes_of(identity: str, status: ServerStatus, state: LogState) -> bo
 
 def source_identities(state: LogState) -> dict[str, str]:
     """Return the identity of each past or present source, by its server_id."""
-    sources = state.metadata.get(KEY_SERVER_IDS)
-    found = sources.items() if isinstance(sources, dict) else ()
-    return {server_id: str(known[0]) for server_id, known in found if isinstance(known, list)}
+    return {server_id: known.identity for server_id, known in state.metadata.known_sources.items()}
 
 
 def why_starts_unfenced(endpoint: Address, status: ServerStatus, state: LogState) -> str | None:
     """Return why a server might restart unfenced after a crash, and show clients unacknowledged commits."""
     if ignores_persisted_settings(endpoint, status, state.metadata):
         return "restarted writable, because it ignores mysqld-auto.cnf: restart it without --no-defaults"
-    if status.starts_fenced or (
-        status.starts_fenced is None and str(endpoint) in stored_list(state, KEY_STARTS_FENCED)
-    ):
+    if status.starts_fenced or (status.starts_fenced is None and str(endpoint) in state.metadata.starts_fenced):
         return None
     verb = "may" if status.starts_fenced is None else "would"
     return f"{verb} start unfenced after a crash: {START_FENCED_ADVICE[status.flavor]}"
-
-
-def stored_list(state: LogState, name: str) -> list[str]:
-    value = state.metadata.get(name)
-    return [str(item) for item in value] if isinstance(value, list) else []
 
 
 def _replication_problems(endpoint: Address, status: ServerStatus, state: LogState, server_id: int) -> Iterator[str]:
@@ -206,14 +188,14 @@ def _replication_problems(endpoint: Address, status: ServerStatus, state: LogSta
 
 
 def is_repointing(endpoint: Address, state: LogState) -> bool:
-    return str(endpoint) in stored_list(state, KEY_REPOINTING)
+    return str(endpoint) in state.metadata.repointing
 
 
 def is_this_cluster(upstream: Upstream, state: LogState, server_id: int) -> bool:
     """Return whether a replica's source is this cluster, or is not known yet. `server_id` is the cluster's."""
     if state.flavor is Flavor.MARIADB:
         return upstream.server_id in (0, server_id)
-    return upstream.uuid in ("", state.metadata.get(KEY_CLUSTER_UUID))
+    return upstream.uuid in ("", state.metadata.cluster_uuid)
 
 
 def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterator[str]:

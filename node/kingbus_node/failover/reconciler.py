@@ -18,18 +18,16 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.promotion import Progress, PromotionRunner
-from kingbus_node.failover.protection import KEY_SKIPPED, is_repointing, stored_list, why_starts_unfenced
+from kingbus_node.failover.protection import is_repointing, why_starts_unfenced
 from kingbus_node.failover.repoint import Repointer
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
-from kingbus_node.failover.state import KEY_NEXT_SOURCES, Promotion, event_metadata
+from kingbus_node.failover.state import event_metadata
 from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceState
-from kingbus_node.source.settings import accepted_missing, is_stopped
-from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_PROTECTED, KEY_WRITABLE
+from kingbus_node.store.metadata import Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -70,31 +68,32 @@ class TopologyReconciler:
         if status is None:
             return
         self._topology.record_startup(leader_term, source, status)
-        writable = self._topology.state.metadata.get(KEY_WRITABLE)
-        if writable is False and is_stopped(self._topology.state.metadata):
+        writable = self._topology.metadata.writable
+        if writable is False and self._topology.metadata.settings.stopped:
             text = f"applications are not routed to {source} while replication from it is stopped"
             raise CommandRejected(f"{text}. If it is still the source, run `kingbus source start`")
-        was_writable = writable == {"server": str(source)}  # and not marked as closing by a switchover
+        was_writable = writable == Writable(str(source))  # and not marked as closing by a switchover
         if lost := self._lost_gtids(source, status):
             if status.access_mode is not AccessMode.FENCED:
-                self._topology.record(leader_term, {KEY_WRITABLE: False})
+                self._topology.record(leader_term, Metadata.writable.to(False))
                 with self._topology.connect_for_changes(source) as connection:
                     connection.fence(self._topology.deadline())
                     connection.stop_writes(self._topology.deadline())
             text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
             raise CommandRejected(f"{text}. It is fenced: run `kingbus source promote`")
         if status.access_mode is AccessMode.READ_WRITE:
-            changes: dict[str, Json] = {KEY_WRITABLE: {"server": str(source)}, **self._topology.server_ids_with(status)}
+            changes = Metadata.writable.to(Writable(str(source))) | self._topology.server_ids_with(status)
             self._topology.record(leader_term, changes | event_metadata(status))
             if not status.semi_sync_enforced and self._ingest.status().state is SourceState.CONNECTED:
                 logger.info("enabling semi-sync on %s: its commits will wait for this cluster", source)
-                others: list[Json] = [name for name in self._topology.protected_servers() if name != str(source)]
-                unprotected: dict[str, Json] = {KEY_PROTECTED: others or None}
+                unprotected = Metadata.protected.to(
+                    [at for at in self._topology.metadata.protected if at != str(source)]
+                )
                 self._topology.record(leader_term, unprotected)  # until the log has the earlier, unacknowledged commits
                 with self._topology.connect_for_changes(source) as connection:
                     connection.enable_semi_sync(self._topology.deadline())
                 self._ingest.resume()  # reconnect as a semi-sync replica
-        elif status.upstream is not None and str(source) not in stored_list(self._topology.state, KEY_NEXT_SOURCES):
+        elif status.upstream is not None and str(source) not in self._topology.metadata.next_sources:
             raise CommandRejected(f"not making the source {source} writable, because it is configured as a replica")
         elif was_writable and status.mode_changed:
             raise CommandRejected(f"{source} was fenced or made read-only outside Kingbus: undo that, or restart it")
@@ -106,7 +105,7 @@ class TopologyReconciler:
         """Return the GTIDs that the source has lost, as text: those it lacks that the log had before its last poll."""
         poll = self._topology.polls.get(source)
         log_gtids = None if poll is None else self._topology.gtids_before(poll.at)
-        accepted = accepted_missing(self._topology.state.metadata)
+        accepted = self._topology.metadata.settings.accept_missing
         if log_gtids is None or accepted:  # an administrator has accepted the missing transactions
             return ""
         return status.lost_gtids(log_gtids)
@@ -184,12 +183,11 @@ class TopologyReconciler:
 
     def _needs_restart(self, endpoint: Address) -> bool:
         """Return whether a promotion may have stopped this replica, and has not left it to the `Repointer`."""
-        return str(endpoint) in self._topology.protected_servers() and not is_repointing(endpoint, self._topology.state)
+        return str(endpoint) in self._topology.metadata.protected and not is_repointing(endpoint, self._topology.state)
 
     def record_polls(self, leader_term: LeaderTerm) -> None:
         """Save in the cluster metadata what later polls may not show, such as a server's startup settings."""
-        source, state = self._topology.source(), self._topology.state
-        skipped = stored_list(state, KEY_SKIPPED)
+        source, skipped = self._topology.source(), [*self._topology.metadata.skipped]
         source_status = self._topology.status(source)
         for endpoint, poll in self._topology.polls.items():
             status = poll.current
@@ -205,13 +203,13 @@ class TopologyReconciler:
                 and str(endpoint) not in skipped
             ):
                 skipped.append(str(endpoint))
-        self._topology.record(leader_term, {KEY_SKIPPED: [*skipped] or None})
+        self._topology.record(leader_term, Metadata.skipped.to(skipped))
         self._topology.record_upstreams(leader_term, self._topology.working_upstreams())
 
     def record_protection(self, leader_term: LeaderTerm) -> None:
         source = self._topology.source()
         status = self._topology.status(source)
-        protected = self._topology.protected_servers()
+        protected = self._topology.metadata.protected
         if status is None:
             return  # keep the state from when it was last reachable
         last_source, last_count = self._unacknowledged
@@ -225,7 +223,7 @@ class TopologyReconciler:
             and (was_protected or (self._topology.is_acknowledging(source) and not self._topology.errant_gtids(status)))
         )
         kept = [name for name in protected if name != str(source) and self._is_stopped(Address.parse(name))]
-        self._topology.record(leader_term, {KEY_PROTECTED: [*([str(source)] if safe else []), *kept] or None})
+        self._topology.record(leader_term, Metadata.protected.to([str(source), *kept] if safe else kept))
 
     def _is_stopped(self, endpoint: Address) -> bool:
         """Return whether a candidate's replication may still be stopped by an unfinished promotion."""

@@ -12,13 +12,13 @@ import time
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
-from kingbus_node.failover.protection import KEY_REPOINTING, is_repointing, stored_list
+from kingbus_node.failover.protection import is_repointing
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.status import Receiver, ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import own_upstream
 from kingbus_node.source.errors import SourceError, StillStopping
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -93,7 +93,7 @@ def repoint(
     if not is_repointing(endpoint, topology.state):  # otherwise it may be at a trial address
         topology.record_upstreams(leader_term, {endpoint: upstream})
         mark_repointing(topology, leader_term, endpoint, repointing=True)
-    home = (own_upstream(topology.state.metadata, endpoint) or upstream).address
+    home = (own_upstream(topology.metadata, endpoint) or upstream).address
     failures = []
     addresses = _addresses(topology, endpoint, home, urgent=urgent)
     # An address that hangs interrupts this loop, so it goes last: otherwise the others would never get their turn.
@@ -152,5 +152,5 @@ def _addresses(topology: Topology, endpoint: Address, home: Address, *, urgent: 
 
 def mark_repointing(topology: Topology, leader_term: LeaderTerm, endpoint: Address, *, repointing: bool) -> None:
     """Record whether a replica's stop is Kingbus's own, so that any leader restarts it at a working node."""
-    marked: list[Json] = [name for name in stored_list(topology.state, KEY_REPOINTING) if name != str(endpoint)]
-    topology.record(leader_term, {KEY_REPOINTING: [*marked, str(endpoint)] if repointing else marked or None})
+    others = [name for name in topology.metadata.repointing if name != str(endpoint)]
+    topology.record(leader_term, Metadata.repointing.to([*others, str(endpoint)] if repointing else others))

@@ -1,33 +1,22 @@
 """Pure functions that notice a MySQL server that restarts unfenced, because it runs with ``--no-defaults``.
 
 The cluster metadata holds each server's `ServerStatus.unproven_boot`, and whether it ignored its persisted settings at
-that start. It does so twice, because leaders of earlier releases maintain only `KEY_BOOTS`. Their start times are late
-by the duration of a poll, so they also mark a server that merely stalled.
+that start. It does so twice, because leaders of earlier releases maintain only `Metadata.boots`. Their start times are
+late by the duration of a poll, so they also mark a server that merely stalled.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Final, NamedTuple
-
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Boot, Changes, Metadata
 from kingbus_node.util.addresses import Address
 
-KEY_BOOTS: Final = "unproven_boots"
-KEY_EXACT_BOOTS: Final = "exact_boots"
 
-
-class _Boot(NamedTuple):
-    time: int
-    ignored: bool
-
-
-def ignores_persisted_settings(endpoint: Address, status: ServerStatus, metadata: Mapping[str, Json]) -> bool:
+def ignores_persisted_settings(endpoint: Address, status: ServerStatus, metadata: Metadata) -> bool:
     """Return whether a MySQL has come up unfenced from a restart, although its persisted settings fence it."""
     if status.unproven_boot is None or not status.starts_fenced:
         return False
-    exact, last = _stored(metadata, KEY_EXACT_BOOTS, endpoint), _stored(metadata, KEY_BOOTS, endpoint)
+    exact, last = metadata.exact_boots.get(str(endpoint)), metadata.boots.get(str(endpoint))
     if exact is not None and exact.time == status.unproven_boot:
         return exact.ignored
     if last is None:
@@ -40,30 +29,16 @@ def ignores_persisted_settings(endpoint: Address, status: ServerStatus, metadata
     return last.ignored and (exact is not None or status.access_mode is AccessMode.READ_WRITE)
 
 
-def boot_changes(endpoint: Address, status: ServerStatus, metadata: Mapping[str, Json]) -> dict[str, Json]:
+def boot_changes(endpoint: Address, status: ServerStatus, metadata: Metadata) -> Changes:
     """Return the changes to the metadata that record a server's current start."""
     boot = None
     if status.unproven_boot is not None and status.starts_fenced:
-        boot = _Boot(status.unproven_boot, ignores_persisted_settings(endpoint, status, metadata))
-        exact, last = _stored(metadata, KEY_EXACT_BOOTS, endpoint), _stored(metadata, KEY_BOOTS, endpoint)
+        boot = Boot(status.unproven_boot, ignores_persisted_settings(endpoint, status, metadata))
+        exact, last = metadata.exact_boots.get(str(endpoint)), metadata.boots.get(str(endpoint))
         if boot.ignored and exact is None and last is not None and boot.time <= last.time:
             return {}  # a record would confirm a mark that may be false
-    changes: dict[str, Json] = {}
-    for key in (KEY_BOOTS, KEY_EXACT_BOOTS):
-        if _stored(metadata, key, endpoint) != boot:
-            stored = metadata.get(key)
-            boots = dict(stored) if isinstance(stored, dict) else {}
-            boots.pop(str(endpoint), None)
-            if boot is not None:
-                boots[str(endpoint)] = [boot.time, boot.ignored]
-            changes[key] = boots or None
+    changes: Changes = {}
+    for key, boots in ((Metadata.boots, metadata.boots), (Metadata.exact_boots, metadata.exact_boots)):
+        if boots.get(str(endpoint)) != boot:
+            changes |= key.to({name: item for name, item in {**boots, str(endpoint): boot}.items() if item})
     return changes
-
-
-def _stored(metadata: Mapping[str, Json], key: str, endpoint: Address) -> _Boot | None:
-    boots = metadata.get(key)
-    match boots.get(str(endpoint)) if isinstance(boots, dict) else None:
-        case [int(time), bool(ignored)]:
-            return _Boot(time, ignored)
-        case _:
-            return None

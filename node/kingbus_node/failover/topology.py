@@ -16,28 +16,23 @@ from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.monitor import LastPoll, ServerMonitor
 from kingbus_node.failover.nodes import serving_nodes
 from kingbus_node.failover.protection import (
-    KEY_SERVER_IDS,
-    KEY_STARTS_FENCED,
     Candidate,
     candidate_problems,
     is_repointing,
     is_this_cluster,
-    stored_list,
 )
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import FILTERED, Receiver, ServerStatus, Upstream
-from kingbus_node.failover.state import Promotion
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, upstream_changes, usable
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.source.reader import SourceState
 from kingbus_node.source.settings import first_endpoint, managed_settings
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -47,7 +42,6 @@ _SAMPLE_INTERVAL: Final = 2.0
 _MAX_LAG: Final = 10.0
 _REPOINT_WAIT: Final = 20.0
 _REPOINT_POLL_INTERVAL: Final = 0.1
-METADATA_TIMEOUT: Final = 10.0
 
 
 class Topology:
@@ -71,6 +65,10 @@ class Topology:
         return self._log.state
 
     @property
+    def metadata(self) -> Metadata:
+        return self._log.state.metadata
+
+    @property
     def is_managed(self) -> bool:
         """Whether Kingbus may fence and promote servers."""
         return self.config.source.failover.mode != "off"
@@ -89,7 +87,7 @@ class Topology:
     def polling(self) -> Iterator[SourceSettings]:
         """Poll the servers for the duration of the block, and yield the settings in use. Raises ConfigError."""
         settings = self.settings()
-        monitor = ServerMonitor(settings, self.uuid(), self.may_change)
+        monitor = ServerMonitor(settings, self.metadata.cluster_uuid, self.may_change)
         try:
             self._monitor = monitor
             yield settings
@@ -98,18 +96,14 @@ class Topology:
             monitor.close()
 
     def source(self) -> Address:
-        return first_endpoint(self.config, self.state.metadata)
+        return first_endpoint(self.config, self.metadata)
 
     def settings(self) -> SourceSettings:
-        return managed_settings(self.config, self.state.metadata)
-
-    def uuid(self) -> str:
-        """Return the UUID under which the servers know this cluster; empty until it is in the log."""
-        return str(self.state.metadata.get(KEY_CLUSTER_UUID) or "")
+        return managed_settings(self.config, self.metadata)
 
     def connect(self, endpoint: Address) -> ManagedServer:
         """Open an admin connection that is used only for queries."""
-        return connect_admin(endpoint, self.settings(), self.uuid())
+        return connect_admin(endpoint, self.settings(), self.metadata.cluster_uuid)
 
     @contextlib.contextmanager
     def connect_for_changes(self, endpoint: Address) -> Iterator[ManagedServer]:
@@ -166,16 +160,15 @@ class Topology:
 
     def was_source(self, endpoint: Address, status: ServerStatus) -> bool:
         """Return whether this server was once the source. Another server at the same address does not count."""
-        known = self.state.metadata.get(KEY_SERVER_IDS)
-        return isinstance(known, dict) and [status.identity, str(endpoint)] in known.values()
+        return (status.identity, str(endpoint)) in self.metadata.known_sources.values()
 
     def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
         """Record whether a server starts fenced. Call it before changing the access mode, which hides it on MariaDB."""
         with self._record_lock:
-            known = set(stored_list(self.state, KEY_STARTS_FENCED))
+            known = set(self.metadata.starts_fenced)
             if status.starts_fenced not in (None, str(endpoint) in known):
-                self.record(leader_term, {KEY_STARTS_FENCED: [*sorted(known ^ {str(endpoint)})] or None})
-            if changes := boot_changes(endpoint, status, self.state.metadata):
+                self.record(leader_term, Metadata.starts_fenced.to(sorted(known ^ {str(endpoint)})))
+            if changes := boot_changes(endpoint, status, self.metadata):
                 self.record(leader_term, changes)
 
     def warnings(self) -> list[str]:
@@ -206,7 +199,7 @@ class Topology:
         """
         if upstream.uuid or upstream.server_id:
             return self.is_this_cluster(upstream)
-        own = own_upstream(self.state.metadata, endpoint)
+        own = own_upstream(self.metadata, endpoint)
         return upstream.address in self.nodes() or (own is not None and own.address == upstream.address)
 
     def is_stranded(self, endpoint: Address, status: ServerStatus) -> bool:
@@ -234,13 +227,12 @@ class Topology:
     def record_upstreams(self, leader_term: LeaderTerm, found: Mapping[Address, Upstream]) -> None:
         """Record how these servers reach this cluster, so that they can rejoin after losing their settings."""
         with self._record_lock:
-            self.record(leader_term, upstream_changes(self.state.metadata, found, self.settings().servers))
+            self.record(leader_term, upstream_changes(self.metadata, found, self.settings().servers))
 
-    def server_ids_with(self, status: ServerStatus) -> dict[str, Json]:
-        """Return the metadata change that adds the source to `KEY_SERVER_IDS`. `status` is a poll of the source."""
-        known = self.state.metadata.get(KEY_SERVER_IDS)
-        found: Json = [status.identity, str(self.source())]
-        return {KEY_SERVER_IDS: (known if isinstance(known, dict) else {}) | {status.server_id: found}}
+    def server_ids_with(self, status: ServerStatus) -> Changes:
+        """Return the metadata change that adds the source to the known sources. `status` is a poll of the source."""
+        found = KnownSource(status.identity, str(self.source()))
+        return Metadata.known_sources.to({**self.metadata.known_sources, status.server_id: found})
 
     def upstream_for(self, endpoint: Address, status: ServerStatus) -> Upstream | None:
         """Return the settings that make a server a replica of this cluster: those that it has, else those that it had,
@@ -248,10 +240,10 @@ class Topology:
         """
         if status.upstream is not None and self.points_here(endpoint, status.upstream):
             return replace(status.upstream, options={})
-        upstream = own_upstream(self.state.metadata, endpoint)
+        upstream = own_upstream(self.metadata, endpoint)
         if upstream is None:
             polled = (poll.current.upstream for poll in self.polls.values() if poll.current is not None)
-            other = shared_upstream(self.state.metadata) or next(filter(self.is_this_cluster, polled), None)
+            other = shared_upstream(self.metadata) or next(filter(self.is_this_cluster, polled), None)
             upstream = None if other is None else borrowed(other)
         return None if upstream is None else usable(upstream, has_list=status.has_list)
 
@@ -299,14 +291,11 @@ class Topology:
                 return
             time.sleep(_POLL_INTERVAL)
 
-    def protected_servers(self) -> list[str]:
-        return stored_list(self.state, KEY_PROTECTED)
-
-    def protected_with(self, server: Address) -> list[Json]:
-        return [*dict.fromkeys([*self.protected_servers(), str(server)])]
+    def protected_with(self, server: Address) -> Changes:
+        return Metadata.protected.to([*dict.fromkeys([*self.metadata.protected, str(server)])])
 
     def is_protected(self) -> bool:
-        return str(self.source()) in self.protected_servers()
+        return str(self.source()) in self.metadata.protected
 
     def possible_loss(self, source: Address) -> str | None:
         """Describe what replacing this source now could lose; None if all commits that clients saw are safe."""
@@ -341,16 +330,10 @@ class Topology:
         """Return the deadline for changes of access mode: the earliest time at which a new leader could make any."""
         return self._cluster.contact + self.config.raft.election_timeout
 
-    def record(self, leader_term: LeaderTerm, values: dict[str, Json], finished: Promotion | None = None) -> None:
+    def record(self, leader_term: LeaderTerm, values: Changes, finished: Promotion | None = None) -> None:
         """Update the cluster metadata and wait for the commit. If `finished` is the current promotion, also end it."""
-        deadline = time.monotonic() + METADATA_TIMEOUT
 
-        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
-            ended: dict[str, Json] = (
-                {KEY_PROMOTION: None} if finished is not None and Promotion.current(metadata) == finished else {}
-            )
-            return {name: value for name, value in (values | ended).items() if metadata.get(name) != value}
+        def change(metadata: Metadata) -> Changes:
+            return values | (Metadata.promotion.to(None) if finished and metadata.promotion == finished else {})
 
-        index = self._ingest.metadata.update(leader_term, change, deadline)
-        if index is not None and not leader_term.wait_committed(index, deadline):
-            raise DeadlineError("timed out recording the state of the source: check that the cluster has a quorum")
+        self._ingest.metadata.commit(leader_term, change, "the state of the source")

@@ -7,12 +7,8 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.failover.server.status import Options, Upstream
-from kingbus_node.failover.state import KEY_UPSTREAM
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Account, Changes, Channel, Metadata
 from kingbus_node.util.addresses import Address
-
-KEY_UPSTREAMS: Final = "upstreams"
-"""For each server that has been a replica: ``[host, port, user, tls, options]``. It holds no password."""
 
 _DEFAULTS: Final[Options] = {"CONNECT_RETRY": 1, "RETRY_COUNT": 0, "SSL_VERIFY_SERVER_CERT": 0}
 """Retry every second, without a limit. Certificates cannot be verified without a file on that server."""
@@ -22,32 +18,28 @@ _LIST: Final = ("CONNECTION_AUTO_FAILOVER", "CONNECT_RETRY", "RETRY_COUNT")
 """The options that make a MySQL replica move along its list of sources."""
 
 
-def upstream_changes(
-    metadata: Mapping[str, Json], found: Mapping[Address, Upstream], servers: Collection[Address]
-) -> dict[str, Json]:
+def upstream_changes(metadata: Metadata, found: Mapping[Address, Upstream], servers: Collection[Address]) -> Changes:
     """Return the metadata that records the `found` settings, and forgets those of servers other than `servers`."""
-    stored = _stored(metadata) | {str(server): [*_account(up), dict(up.options)] for server, up in found.items()}
-    changes: dict[str, Json] = {
-        KEY_UPSTREAMS: {str(at): stored[str(at)] for at in servers if str(at) in stored} or None
-    }
-    accounts: list[Json] = [_account(upstream) for upstream in found.values()]
-    if accounts and metadata.get(KEY_UPSTREAM) not in accounts:
-        changes[KEY_UPSTREAM] = accounts[0]
+    channels = {**metadata.channels, **{str(at): Channel(*_account(up), up.options) for at, up in found.items()}}
+    changes = Metadata.channels.to({name: channels[name] for name in map(str, servers) if name in channels})
+    accounts = [_account(upstream) for upstream in found.values()]
+    if accounts and metadata.last_account not in accounts:
+        changes |= Metadata.last_account.to(accounts[0])
     return changes
 
 
-def own_upstream(metadata: Mapping[str, Json], server: Address) -> Upstream | None:
+def own_upstream(metadata: Metadata, server: Address) -> Upstream | None:
     """Return the settings with which this server last replicated from the cluster, if any."""
-    return _parse(_stored(metadata).get(str(server)))
+    channel = metadata.channels.get(str(server))
+    return None if channel is None else Upstream(**channel._asdict())
 
 
-def shared_upstream(metadata: Mapping[str, Json]) -> Upstream | None:
+def shared_upstream(metadata: Metadata) -> Upstream | None:
     """Return the settings with which some server last replicated from the cluster, if any."""
-    account = metadata.get(KEY_UPSTREAM)
-    if not isinstance(account, list):
+    if (account := metadata.last_account) is None:
         return None
-    same = (entry for entry in _stored(metadata).values() if isinstance(entry, list) and entry[:4] == account)
-    return _parse(next(same, [*account, {}]))  # older releases stored no options
+    same = (channel for channel in metadata.channels.values() if channel[:4] == account)
+    return Upstream(**next(same, Channel(*account, {}))._asdict())  # older releases stored no options
 
 
 def borrowed(upstream: Upstream) -> Upstream:
@@ -64,19 +56,5 @@ def usable(upstream: Upstream, *, has_list: bool | None) -> Upstream:
     return upstream
 
 
-def _account(upstream: Upstream) -> list[Json]:
-    return [upstream.host, upstream.port, upstream.user, upstream.tls]
-
-
-def _stored(metadata: Mapping[str, Json]) -> dict[str, Json]:
-    stored = metadata.get(KEY_UPSTREAMS)
-    return stored if isinstance(stored, dict) else {}
-
-
-def _parse(entry: Json) -> Upstream | None:
-    match entry:
-        case [str(host), int(port), str(user), bool(tls), dict(stored)]:
-            options = {name: value for name, value in stored.items() if isinstance(value, str | int | float)}
-            return Upstream(host, port, user, tls=tls, options=options)
-        case _:
-            return None
+def _account(upstream: Upstream) -> Account:
+    return Account(upstream.host, upstream.port, upstream.user, upstream.tls)

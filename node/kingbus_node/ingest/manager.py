@@ -22,7 +22,7 @@ import contextlib
 import logging
 import time
 import uuid
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import partial
@@ -31,7 +31,7 @@ from typing import Final
 from kingbus_node.cluster.feed import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
-from kingbus_node.cluster.metadata import Metadata
+from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.source_poll import SourcePoll
@@ -47,7 +47,7 @@ from kingbus_node.raft.errors import (
 from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor
-from kingbus_node.source.metadata import KEY_SEMI_SYNC, source_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.settings import (
     Switch,
@@ -59,10 +59,11 @@ from kingbus_node.source.settings import (
     seed,
 )
 from kingbus_node.source.variables import row_logging_warnings
-from kingbus_node.store.entry import Entry, Json, Kind
+from kingbus_node.store.entry import Entry, Kind
+from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_PROMOTION, KEY_PROTECTED, KEY_SETTINGS
+from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
@@ -118,7 +119,7 @@ class IngestManager:
         self._lend = lend
         self._has_quorum = has_quorum
         self._monitor = CommitMonitor(self._source_to_monitor)
-        self.metadata = Metadata(log)
+        self.metadata = MetadataWriter(log)
         self._config = config
         self._log = log
         self._cluster_id = cluster_id
@@ -310,7 +311,7 @@ class IngestManager:
         metadata, status = self._log.state.metadata, self.status()
         if status.semi_sync:
             self._saw_semi_sync = True
-        if not self._saw_semi_sync and metadata.get(KEY_SEMI_SYNC) is not True:
+        if not self._saw_semi_sync and not metadata.semi_sync:
             return None
         return effective_settings(self._config, metadata).model_copy(update={"endpoints": (status.endpoint,)})
 
@@ -357,7 +358,7 @@ class IngestManager:
         settings = effective_settings(self._config, metadata)
         identity = ReplicaIdentity(settings.server_id, uuid, port=self._config.serve.listen.port)
         propose = partial(self.metadata.update, leader_term)
-        poll = SourcePoll(settings, lambda: self._log.state.metadata, propose)
+        poll = SourcePoll(settings, self._log, propose)
         reader = SourceReader(
             settings,
             self._log,
@@ -426,21 +427,21 @@ class IngestManager:
                 self.metadata.update(leader_term, self._missing_metadata, time.monotonic() + 0.5)
             self._check(leader_term)
             metadata = self._log.state.metadata
-        return str(metadata[KEY_CLUSTER_UUID])
+        return metadata.cluster_uuid
 
-    def _missing_metadata(self, metadata: Mapping[str, Json]) -> dict[str, Json]:
+    def _missing_metadata(self, metadata: Metadata) -> Changes:
         """Return the initial cluster metadata that the log lacks.
 
         A cluster created from another cluster's log gets its own server_uuid. Both may be running, as after restoring a
         copy, and the source would disconnect one of two replicas with the same UUID. The new cluster may also lack
         transactions that the old one acknowledged, so the source is not protected until that is verified again.
         """
-        missing: dict[str, Json] = {}
-        known, cluster = metadata.get(KEY_CLUSTER_UUID), self._cluster_id()
+        missing: Changes = {}
+        known, cluster = metadata.cluster_uuid, self._cluster_id()
         derived = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if is_successor(cluster) else None
-        if not isinstance(known, str) or known != (derived or known):
-            missing[KEY_CLUSTER_UUID] = derived or str(uuid.uuid4())
-            missing |= {key: None for key in (KEY_PROTECTED, KEY_PROMOTION) if key in metadata}
+        if not known or known != (derived or known):
+            missing = Metadata.cluster_uuid.to(derived or str(uuid.uuid4()))
+            missing |= Metadata.protected.to(()) | Metadata.promotion.to(None)
         if not is_seeded(metadata):
             missing[KEY_SETTINGS] = seed(self._config)
         return missing

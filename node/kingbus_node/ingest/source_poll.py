@@ -17,9 +17,10 @@ from kingbus_node.source.errors import Refused
 from kingbus_node.source.history import binlog_end, check_identity, reaches
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Changes, Metadata
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
-from kingbus_node.store.state import KEY_SOURCE, KEY_VARIABLES
+from kingbus_node.store.state import KEY_VARIABLES
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.errors import ErrorCode
 
@@ -30,7 +31,7 @@ _AFTER_DENIED_LOGIN: Final = 300.0  # failed logins can lock an account
 _TIMEOUT: Final = 5.0
 _VOLATILE_AFTER: Final = 3
 
-Change = Callable[[Mapping[str, Json]], dict[str, Json]]
+Change = Callable[[Metadata], Changes]
 
 
 class ChangeDetector:
@@ -52,15 +53,10 @@ class ChangeDetector:
 class SourcePoll:
     """A thread that polls the source while a reader is connected to it. Call `start` and `stop` once."""
 
-    def __init__(
-        self,
-        settings: SourceSettings,
-        metadata: Callable[[], Mapping[str, Json]],
-        propose: Callable[[Change, float], object],
-    ) -> None:
+    def __init__(self, settings: SourceSettings, log: ReadableLog, propose: Callable[[Change, float], object]) -> None:
         """`metadata` returns the committed metadata. `propose` is `Metadata.update` for the current term."""
         self._settings = settings
-        self._metadata = metadata
+        self._log = log
         self._propose = propose
         self._due = threading.Event()
         self._stopping = False
@@ -139,14 +135,12 @@ class SourcePoll:
         return replace(self._latest, utc_offset=utc_offset(connection))
 
     def _store(self, identity: str, variables: SourceVariables) -> None:
-        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
-            source = metadata.get(KEY_SOURCE)
-            is_current = isinstance(source, dict) and source.get("identity") == identity
-            if self._stopping or not is_current or stored_variables(metadata) == variables:
+        def change(metadata: Metadata) -> Changes:
+            if self._stopping or metadata.source.identity != identity or stored_variables(metadata) == variables:
                 return {}
             return {KEY_VARIABLES: variables.to_metadata(identity)}
 
-        if change(self._metadata()):
+        if change(self._log.state.metadata):
             self._propose(change, time.monotonic() + _TIMEOUT)
 
 

@@ -33,10 +33,9 @@ from kingbus_node.source.errors import SourceError
 from kingbus_node.source.history import BinlogPosition, binlog_end, check_identity, reaches
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
-from kingbus_node.source.settings import accepted_missing
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import ForgottenDomain
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_SOURCE, KEY_UNLOGGED, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
@@ -44,6 +43,7 @@ T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
+_Unlogged = str | dict[str, ForgottenDomain] | None
 _POLL_INTERVAL: Final = 0.01
 
 
@@ -62,7 +62,7 @@ class SourceProbe:
         self._connection: SourceConnection | None = None
         self._server: tuple[Address, str | None] | None = None  # the connected server's address and identity
         self._unlogged_lock = threading.Lock()
-        self._unlogged: tuple[float, Json] = -math.inf, None  # when the last query started, and its result
+        self._unlogged: tuple[float, _Unlogged] = -math.inf, None  # when the last query started, and its result
 
     def close(self) -> None:
         """Stop answering queries. Does not block, even if the source hangs."""
@@ -99,13 +99,9 @@ class SourceProbe:
             time.sleep(_POLL_INTERVAL)
         return None
 
-    def unlogged_changes(self, seconds: float) -> Json:
-        """Return the source's GTID changes that are in no binlog, as the value for `KEY_UNLOGGED`; None if unknown.
-
-        MySQL: the executed GTIDs that are in no binlog, as text. MariaDB: a list for each domain that the log has and
-        the source lacks. It holds the domain's last GTID; the position from which a replica that omits the domain is
-        known to have it; the id of the source's first file, for an empty position; and whether a forced switch
-        abandoned the domain, in which case this source lacks its data but another may have them.
+    def unlogged_changes(self, seconds: float) -> _Unlogged:
+        """Return the source's GTID changes that are in no binlog, as `Metadata.unlogged` for MySQL and as
+        `Metadata.forgotten_domains` for MariaDB; None if unknown.
         """
         asked_at = time.monotonic()
         deadline = asked_at + seconds
@@ -128,7 +124,7 @@ class SourceProbe:
         self._reader.clock_offset = offset
         return time.monotonic() + offset
 
-    def _query_unlogged(self, deadline: float) -> Json:
+    def _query_unlogged(self, deadline: float) -> _Unlogged:
         state, status = self._log.state, self._reader.status()
         if source_identity(state) != status.identity:
             return None  # the log has nothing from this source yet
@@ -196,28 +192,23 @@ def gtid_purged(connection: SourceConnection) -> GtidSet:
     return GtidSet.parse(connection.query("SELECT @@GLOBAL.gtid_purged")[0][0] or "")
 
 
-def _missing_domains(state: LogState, connection: SourceConnection) -> Json:
-    """Return the value of `KEY_UNLOGGED`, plus the MariaDB domains that the log has and the source now lacks. None is
+def _missing_domains(state: LogState, connection: SourceConnection) -> dict[str, ForgottenDomain]:
+    """Return the forgotten domains, plus the MariaDB domains that the log has and the source now lacks. None is
     removed, except by `unlogged_after_switch`: a replica that may omit a domain may also do so after a switch.
     """
-    known, source = state.metadata.get(KEY_UNLOGGED), state.metadata.get(KEY_SOURCE)
-    missing = dict(known) if isinstance(known, dict) else {}
+    missing = dict(state.metadata.forgotten_domains)
+    known = {domain.last_gtid for domain in missing.values()}
     source_gtids = MariadbState.parse(connection.query("SELECT @@GLOBAL.gtid_binlog_state")[0][0] or "")
     log_gtids = state.executed.position() if isinstance(state.executed, MariadbState) else {}
     lost = {domain: gtid for domain, gtid in log_gtids.items() if source_gtids.newest(domain) is None}
-    new = [gtid for domain, gtid in lost.items() if _last_gtid(missing.get(str(domain))) != str(gtid)]
+    new = [gtid for gtid in lost.values() if str(gtid) not in known]
     if new:
         # The source has written nothing in these domains since its oldest file. If that file starts with an empty
         # position, it is the log's first file from this source.
         files = connection.query("SHOW BINARY LOGS")
         oldest = gtid_position(connection, str(files[0][0]), FIRST_POSITION) if files else None
         since = () if oldest is None else (gtid for gtid in oldest.position().values() if gtid.domain not in lost)
-        file = source.get("since_file") if isinstance(source, dict) else None
-        position = ",".join(map(str, since))
-        abandoned = MariadbState.parse(accepted_missing(state.metadata))
-        missing |= {str(gtid.domain): [str(gtid), position, file, abandoned.has(gtid)] for gtid in new}
+        position, file = ",".join(map(str, since)), state.metadata.source.since_file
+        abandoned = MariadbState.parse(state.metadata.settings.accept_missing)
+        missing |= {str(gtid.domain): ForgottenDomain(str(gtid), position, file, abandoned.has(gtid)) for gtid in new}
     return missing
-
-
-def _last_gtid(entry: Json) -> Json:
-    return entry[0] if isinstance(entry, list) else None

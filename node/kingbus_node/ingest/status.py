@@ -7,9 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from kingbus_node.source.metadata import KEY_SEMI_SYNC
 from kingbus_node.source.reader import SourceState, SourceStatus
-from kingbus_node.source.settings import is_stopped, wants_semi_sync
+from kingbus_node.source.settings import wants_semi_sync
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.source_variables import stored_variables
@@ -69,7 +68,7 @@ class SourceDetails:
 
 def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> Source:
     """Return the state of replication and the committed position. A non-leader omits values from its past terms."""
-    wanted = state.metadata.get(KEY_SEMI_SYNC) is True and wants_semi_sync(state.metadata)
+    wanted = state.metadata.semi_sync and wants_semi_sync(state.metadata)
     connected = status.state is SourceState.CONNECTED
     return Source(
         endpoint=str(status.endpoint),
@@ -93,7 +92,7 @@ def _source_state(status: SourceStatus, state: LogState, *, is_leader: bool) -> 
     name: StateName = status.state.value
     if is_leader and name != "stopped":
         return name
-    return "stopped" if is_stopped(state.metadata) else "connecting"
+    return "stopped" if state.metadata.settings.stopped else "connecting"
 
 
 def settings_view(stored: Mapping[str, Json]) -> SourceSettings:

@@ -37,7 +37,7 @@ from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS, KEY_WRITABLE, LogState
+from kingbus_node.store.state import KEY_SETTINGS, LogState
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
@@ -126,7 +126,7 @@ class SourceSwitcher:
         the archive, no server is read or routed to until an administrator has said which one is the source.
         """
         configured, metadata = self._config.source, self._log.state.metadata
-        if configured.failover.mode == "off" or (metadata.get(KEY_WRITABLE) is False and settings.is_stopped(metadata)):
+        if configured.failover.mode == "off" or (metadata.writable is False and metadata.settings.stopped):
             return
         current = settings.first_endpoint(self._config, metadata)
         switched = settings.after_switch(self._config, metadata, changes)
@@ -182,8 +182,7 @@ class SourceSwitcher:
         state = self._log.state
         stored = settings.after_switch(self._config, state.metadata, changes)
         wanted = settings.effective_settings(self._config, {KEY_SETTINGS: stored})
-        uuid = state.metadata.get(KEY_CLUSTER_UUID)
-        replica = ReplicaIdentity(wanted.server_id, str(uuid or ""), port=self._config.serve.listen.port)
+        replica = ReplicaIdentity(wanted.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
         deleted, unlogged = deleted_domains(self._log), unlogged_gtids(state)
         started = progressed = time.monotonic()
         before = ""

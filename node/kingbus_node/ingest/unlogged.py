@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.ingest.source_poll import INTERVAL, Change
@@ -12,9 +12,9 @@ from kingbus_node.ingest.source_probe import SourceProbe, gtid_purged
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.imports import Checkpoint, unlogged_changes
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_UNLOGGED, LogState
+from kingbus_node.store.state import LogState
 
 logger = logging.getLogger(__name__)
 
@@ -23,7 +23,7 @@ class UnloggedRecorder:
     """Keeps the log's record of one source's unlogged GTIDs up to date. Thread-safe."""
 
     def __init__(self, log: ReadableLog, probe: SourceProbe, propose: Callable[[Change, float], int | None]) -> None:
-        """`propose` is `Metadata.update` for the current term."""
+        """`propose` is `MetadataWriter.update` for the current term."""
         self._log = log
         self._probe = probe
         self._propose = propose
@@ -49,10 +49,10 @@ class UnloggedRecorder:
         if unlogged is None:
             return None
 
-        def change(metadata: Mapping[str, Json]) -> dict[str, Json]:
+        def change(metadata: Metadata) -> Changes:
             if isinstance(unlogged, str):
                 return unlogged_changes(self._log.state, GtidSet.parse(unlogged), since)
-            return {} if metadata.get(KEY_UNLOGGED) == (unlogged or None) else {KEY_UNLOGGED: unlogged or None}
+            return {} if metadata.forgotten_domains == unlogged else Metadata.forgotten_domains.to(unlogged)
 
         index = None
         if change(self._log.state.metadata):

@@ -22,7 +22,6 @@ from kingbus_node.provision.login import Login
 from kingbus_node.provision.session import Session, variable_name
 from kingbus_node.provision.settings import change
 from kingbus_node.source.errors import Disconnected, Refused
-from kingbus_node.store.state import KEY_CLUSTER_UUID
 
 _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
 _NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
@@ -75,7 +74,7 @@ def replicates_from(session: Session, cluster: ClusterView) -> bool:
     status = Channel(session, default=True).status()
     if status is None or not (status.receiving and status.applying):
         return False
-    own = str(cluster.server_id) if session.is_mariadb else cluster.state.metadata.get(KEY_CLUSTER_UUID)
+    own = str(cluster.server_id) if session.is_mariadb else cluster.state.metadata.cluster_uuid
     return status.source == own
 
 

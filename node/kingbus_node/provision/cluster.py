@@ -15,7 +15,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.session import Session
 from kingbus_node.source.metadata import unlogged_gtids
-from kingbus_node.store.state import KEY_SOURCE, KEY_UNLOGGED, LogState, accepted_purged
+from kingbus_node.store.state import LogState, accepted_purged
 from kingbus_node.util.addresses import Address
 
 _ARRIVAL_WAIT: Final = 5.0  # seconds in which a source's commit should reach the cluster
@@ -46,8 +46,8 @@ class ClusterView:
 
     def source_fact(self, name: str) -> str:
         """Return the source's ``server_id`` or ``server_uuid``."""
-        source = self.state.metadata.get(KEY_SOURCE)
-        return str(source.get(name) or "") if isinstance(source, dict) else ""
+        source = self.state.metadata.source
+        return source.server_uuid if name == "server_uuid" else str(source.server_id or "")
 
     def refresh(self) -> None:
         self.state = self.read_state()
@@ -76,7 +76,7 @@ class ClusterView:
 
     def required(self, gtids: ExecutedSet, position: ExecutedSet) -> ExecutedSet:
         """Return `gtids` without the MariaDB domains that neither the source nor a server at `position` names."""
-        forgotten = self.state.metadata.get(KEY_UNLOGGED)
-        if isinstance(gtids, MariadbState) and isinstance(position, MariadbState) and isinstance(forgotten, dict):
+        forgotten = self.state.metadata.forgotten_domains
+        if isinstance(gtids, MariadbState) and isinstance(position, MariadbState) and forgotten:
             return MariadbState(g for g in gtids if str(g.domain) not in forgotten or position.newest(g.domain))
         return gtids

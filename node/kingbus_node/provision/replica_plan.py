@@ -9,9 +9,8 @@ from enum import StrEnum, auto
 from typing import Final
 
 from kingbus_node.archive.backups import Backup
-from kingbus_node.archive.catalog import ArchiveCatalog, Part
+from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, gtids_beyond
-from kingbus_node.archive.verify import last_reset_file
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.channel import configured_filters
@@ -28,7 +27,6 @@ from kingbus_node.provision.server_ids import choose_server_id, refuse_source, r
 from kingbus_node.provision.session import Session, first_login
 from kingbus_node.provision.settings import check_fixed_settings
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.store.state import KEY_ARCHIVE
 from kingbus_node.util.addresses import Address
 
 _FROM_THIS_LOG: Final = (BackupState.USABLE, BackupState.AHEAD, BackupState.NO_BINLOGS)
@@ -156,14 +154,13 @@ def _can_continue(session: Session, cluster: ClusterView, origin: Origin, record
 
 def _choose_backup(session: Session, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, ExecutedSet]:
     state = cluster.state
-    archive = state.metadata.get(KEY_ARCHIVE)
-    archives = [part.name for part in Part.parse_list(archive.get("parts"))] if isinstance(archive, dict) else []
+    archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
 
     def find_start(item: ListedBackup, backup: Backup) -> ExecutedSet:
         if item.state not in _FROM_THIS_LOG:
             raise unusable(item)
         problem = ""
-        if backup.archive not in archives or backup.history != last_reset_file(state):
+        if backup.archive not in archives or backup.history != state.metadata.reset_file:
             problem = "is from another cluster, or from before this one's log was reset"
         elif beyond := gtids_beyond(state, backup.at_most):
             problem = f"has {beyond}, which the cluster lacks"

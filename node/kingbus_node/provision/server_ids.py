@@ -10,12 +10,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.failover.protection import KEY_SERVER_IDS
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.session import Session
 from kingbus_node.serve.dump.mysql_start import writer_uuids
-from kingbus_node.store.state import KEY_CLUSTER_UUID
 
 _FIRST_ID: Final = 1_000_000_000  # far from the ids that people choose
 
@@ -42,7 +40,7 @@ def refuse_source(session: Session, variables: Mapping[str, str], cluster: Clust
 def refuse_taken_uuid(session: Session, variables: Mapping[str, str], cluster: ClusterView) -> None:
     """Raise ProvisionError for a new MySQL server whose server_uuid is not its own."""
     uuid = variables.get("server_uuid", "").lower()
-    if uuid in {*writer_uuids(cluster.state), *cluster.replicas, cluster.state.metadata.get(KEY_CLUSTER_UUID)}:
+    if uuid in {*writer_uuids(cluster.state), *cluster.replicas, cluster.state.metadata.cluster_uuid}:
         raise ProvisionError(
             f"{session.address} has the server_uuid {uuid} of a replica or of an earlier source. Delete its auto.cnf, "
             "and restart it",
@@ -69,8 +67,7 @@ def choose_server_id(session: Session, variables: Mapping[str, str], cluster: Cl
 
 def _taken_ids(cluster: ClusterView) -> dict[str, str]:
     """Return the owner of each server_id that the cluster knows of."""
-    known = cluster.state.metadata.get(KEY_SERVER_IDS)
-    sources = [*known] if isinstance(known, dict) else []
+    sources = [*cluster.state.metadata.known_sources]
     if isinstance(cluster.executed, MariadbState):
         sources += [str(gtid.server) for gtid in cluster.executed]
     return {

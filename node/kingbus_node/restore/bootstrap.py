@@ -36,16 +36,12 @@ from kingbus_node.ingest.switch import COMMIT_TIMEOUT, as_rejection
 from kingbus_node.raft.configuration import Configuration, Member
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.source import settings
-from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta, parse, prepare
+from kingbus_node.store.entry import Entry, Flag, Kind, Meta, parse, prepare
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
+from kingbus_node.store.metadata import Archive, Changes, Metadata, Part
 from kingbus_node.store.state import (
-    KEY_ARCHIVE,
-    KEY_CLUSTER_UUID,
-    KEY_PROMOTION,
-    KEY_PROTECTED,
     KEY_SETTINGS,
-    KEY_WRITABLE,
     LogState,
 )
 from kingbus_node.store.transfer import stage
@@ -213,23 +209,19 @@ def _download_into(log: Log, catalog: ArchiveCatalog, last: int, report: Callabl
     return log.tail_state
 
 
-def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveCatalog) -> dict[str, Json]:
+def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveCatalog) -> Changes:
     """Return the metadata that replaces the old cluster's.
 
     The old cluster acknowledged commits that this log lacks, so no server is protected. It may also have changed its
     source in its last seconds. Replicating from the old source would then acknowledge the commits that wait there, and
     make it writable. If that is possible, replication stays stopped until an administrator names the source.
     """
-    parts: list[Json] = [[*part] for part in catalog.parts if part.first <= end.index]
-    metadata: dict[str, Json] = {
-        KEY_ARCHIVE: {"cluster": cluster, "parts": [*parts, [secrets.token_hex(8), end.index + 1]]},
-        KEY_CLUSTER_UUID: str(uuid.uuid4()),
-        KEY_PROTECTED: None,
-        KEY_PROMOTION: None,
-    }
-    promotes = config.source.failover.mode != "off" or KEY_WRITABLE in end.metadata
+    parts = [*(part for part in catalog.parts if part.first <= end.index), Part(secrets.token_hex(8), end.index + 1)]
+    metadata = Metadata.archive.to(Archive(cluster, parts)) | Metadata.cluster_uuid.to(str(uuid.uuid4()))
+    metadata |= Metadata.protected.to(()) | Metadata.promotion.to(None)
+    promotes = config.source.failover.mode != "off" or end.metadata.writable is not None
     if promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:
-        metadata |= {KEY_SETTINGS: settings.with_stopped(config, end.metadata, True), KEY_WRITABLE: False}
+        metadata |= {KEY_SETTINGS: settings.with_stopped(config, end.metadata, True)} | Metadata.writable.to(False)
     return metadata
 
 
@@ -250,7 +242,7 @@ def _warnings(config: Config, state: LogState, timestamp: float) -> list[str]:
         "they were acknowledged"
     )
     warnings = [extent]
-    if settings.is_stopped(state.metadata):
+    if state.metadata.settings.stopped:
         warnings.append(
             f"replication is stopped. The last known source is {settings.first_endpoint(config, state.metadata)}: if "
             "it still is the source, run `kingbus source start`. If another was promoted, run `kingbus source switch`"

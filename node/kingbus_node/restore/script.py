@@ -27,7 +27,7 @@ from kingbus_node.serve.users import replication_user
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 _UNCHANGED: Final = ("gtid_mode", "enforce_gtid_consistency", "read_only")
@@ -237,8 +237,7 @@ def _wanted_settings(state: LogState) -> str:
 
 def _mysql_dialect(state: LogState) -> dict[str, str]:
     """Return the parts of the script that depend on the version, which is taken to be the source's."""
-    source = state.metadata.get(KEY_SOURCE)
-    version = version_number(str(source.get("version"))) if isinstance(source, dict) else ()
+    version = version_number(state.metadata.source.version)
     parts = {"replica": "REPLICA", "source": "SOURCE", "change": "CHANGE REPLICATION SOURCE"}
     if () < version < (8, 0, 23):
         parts = {"replica": "SLAVE", "source": "MASTER", "change": "CHANGE MASTER"}

@@ -17,7 +17,6 @@ from kingbus_node.restore.server import Restore
 from kingbus_node.restore.writers import reserved_server_ids
 from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.source.metadata import unlogged_gtids
-from kingbus_node.source.settings import abandoned_gtids, accepted_missing
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
 
@@ -134,7 +133,7 @@ def _mysql_gtid_checks(restore: Restore) -> Iterator[Check]:
             "backup"
         )
     imported = unlogged_gtids(state)
-    abandoned = GtidSet.parse(accepted_missing(state.metadata))  # the log has them, and the source never had
+    abandoned = GtidSet.parse(state.metadata.settings.accept_missing)  # in the log, but never on the source
     for needed, message in (
         (state.purged, too_old),
         (
@@ -172,9 +171,8 @@ def mariadb_domain_checks(restore: Restore) -> Iterator[Check]:
             f"'The backup position lacks the older domain {domain}: add its GTID to gtid_slave_pos'",
         )
     # A backup from after the switch has a GTID in that domain that the log did not have at the time of the switch.
-    for switch in abandoned_gtids(restore.state.metadata):
-        assert isinstance(switch, list)
-        missing, then = (MariadbState.parse(str(text)) for text in switch)
+    for switch in restore.state.metadata.settings.forced:
+        missing, then = map(MariadbState.parse, switch)
         for last in missing.position().values():
             had = _count_included(gtid for gtid in then if gtid.domain == last.domain)
             yield Check(

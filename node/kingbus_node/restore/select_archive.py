@@ -6,14 +6,15 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
-from kingbus_node.archive.catalog import ArchiveCatalog, Part
+from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
 from kingbus_node.archive.verify import format_time, replay
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.target import RestoreError
-from kingbus_node.store.state import KEY_ARCHIVE, LogState
+from kingbus_node.store.metadata import Part
+from kingbus_node.store.state import LogState
 
 
 class _Archive(NamedTuple):
@@ -83,8 +84,7 @@ def _inspect(catalog: ArchiveCatalog) -> _Archive | None:
         if (last := catalog.entries(newest.first)) is not None:
             end, _ = replay(*last)
     end = end or LogState.from_json(newest.snapshot)
-    value = end.metadata.get(KEY_ARCHIVE)
-    parts = Part.parse_list(value.get("parts")) if isinstance(value, dict) else []
+    parts = [*end.metadata.archive.parts] if end.metadata.archive else []
     if not parts or parts[-1].name != name:
         parts = [Part(name, catalog.first_from(1) or 1)]
     return _Archive(parts, newest, end)

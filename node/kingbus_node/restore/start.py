@@ -20,7 +20,6 @@ from kingbus_node.restore.server import Restore
 from kingbus_node.serve.dump.mariadb_filter import Position
 from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
 from kingbus_node.serve.dump.mysql_start import check_discarded, find_start
-from kingbus_node.source.settings import abandoned_gtids, accepted_missing
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import MySQLError
@@ -99,7 +98,7 @@ def locate(restore: Restore, gtid: str) -> Located | None:
 
 
 def _mysql_start(restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]) -> Start:
-    abandoned = GtidSet.parse(accepted_missing(restore.state.metadata)) - gtids - GtidSet.parse(",".join(skipped))
+    abandoned = GtidSet.parse(restore.state.metadata.settings.accept_missing) - gtids - GtidSet.parse(",".join(skipped))
     if abandoned:
         raise _refusal(
             f"a forced source switch gave up {abandoned}, which {name} lacks and which could overwrite newer rows. "
@@ -138,9 +137,8 @@ def _mariadb_start(restore: Restore, reader: LogReader, gtids: MariadbState, nam
                 f"the position of {name} lacks the older domain {domain}, whose rows would be applied twice. Add its "
                 "last GTID to the server's gtid_slave_pos"
             )
-    for switch in abandoned_gtids(restore.state.metadata):
-        assert isinstance(switch, list)
-        missing, then = (MariadbState.parse(str(text)) for text in switch)
+    for switch in restore.state.metadata.settings.forced:
+        missing, then = map(MariadbState.parse, switch)
         for domain, last in missing.position().items():
             if own.get(domain) != last and (domain not in own or then.has(own[domain])):
                 raise _refusal(

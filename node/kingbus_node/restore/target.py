@@ -12,7 +12,7 @@ refused unless one position separates the commits up to it from the later ones.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -24,7 +24,7 @@ import numpy as np
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
-from kingbus_node.archive.verify import abandoned_in, break_key, format_time, last_reset_file, replay, walk
+from kingbus_node.archive.verify import abandoned_in, format_time, replay, walk
 from kingbus_node.binlog.commit_time import SECOND, application_commit_time
 from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.errors import BinlogError
@@ -35,10 +35,11 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.imports import Import, imports_in
-from kingbus_node.source.metadata import first_file_id, unlogged_gtids
+from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.entry import OFFSET_MASK, Entry, Flag, Json, Kind, Meta, decode
 from kingbus_node.store.errors import StoreError
-from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_RESET, KEY_SOURCE, KEY_UNLOGGED, LogState
+from kingbus_node.store.metadata import Metadata, Source
+from kingbus_node.store.state import LogState
 from kingbus_node.util.crc import crc32
 
 _MAX_SKEW: Final = 60_000_000
@@ -93,7 +94,7 @@ class _Transaction(NamedTuple):
     uncertainty: str  # why that time is uncertain
     logged: int = 0  # the later of `time` and the source's own commit time
     relayed_since: int | None = None  # if the source got it from another server: its earliest possible commit time
-    source: Mapping[str, Json] | None = None  # the metadata of the source from which it came
+    source: Source | None = None  # from which it came
 
     def may_be_relayed_commit_by(self, timestamp: int) -> bool:
         """Return whether another server may have committed it by `timestamp`, whenever it arrived."""
@@ -236,7 +237,7 @@ class TargetResolver:
     def _earliest_relayed(self, stop: _Transaction, timestamp: int) -> Iterator[_Transaction]:
         """Yield transactions from `stop` on, among them the earliest of each server that the source replicates from."""
         obj = self._object_at(stop.last)
-        if obj is None or stop.source is None:
+        if obj is None or stop.source is None or not stop.source.server_id:
             return
         start = LogState.from_json(obj.snapshot)
         end = self._end_of_history(obj)
@@ -260,13 +261,11 @@ class TargetResolver:
 
     def _end_of_history(self, obj: ObjectMetadata) -> ExecutedSet | None:
         """Return the GTIDs at the end of the search range, or in the last snapshot before the next log reset."""
-        history = last_reset_file(LogState.from_json(obj.snapshot))
-        last = self._last_where(
-            lambda other: last_reset_file(LogState.from_json(other.snapshot)) == history, obj.first, self._last
-        )
+        history = _metadata_of(obj).reset_file
+        last = self._last_where(lambda other: _metadata_of(other).reset_file == history, obj.first, self._last)
         found = self._catalog.entries((last or obj).first)
         state = None if found is None else replay(*found)[0]
-        if state is None or last_reset_file(state) != history:
+        if state is None or state.metadata.reset_file != history:
             state = LogState.from_json((last or obj).snapshot)
         return state.executed
 
@@ -352,12 +351,12 @@ class TargetResolver:
         history, high = self._history, self._last
 
         def is_older(obj: ObjectMetadata) -> bool:
-            return last_reset_file(LogState.from_json(obj.snapshot)) < history
+            return _metadata_of(obj).reset_file < history
 
         while history and (begins := self._last_where(is_older, self._first, high)) is not None:
             yield begins
             yield self._last_where(lacks, begins.last + 1, high)
-            history, high = last_reset_file(LogState.from_json(begins.snapshot)), begins.last
+            history, high = _metadata_of(begins).reset_file, begins.last
         yield self._last_where(lacks, self._first, high)
 
     def _last_where(self, fits: Callable[[ObjectMetadata], bool], low: int, high: int) -> ObjectMetadata | None:
@@ -398,27 +397,26 @@ class TargetResolver:
                 yield found
                 continue
             obj, data = found
-            at, source = 0, LogState.from_json(obj.snapshot).metadata.get(KEY_SOURCE)
+            at, metadata = 0, _metadata_of(obj)
             for _ in range(obj.first, obj.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
-                source = (entry.meta.json or {}).get(KEY_SOURCE, source)
-                broken = break_key(entry.meta) if entry.index >= index else None
-                if broken == KEY_ACCEPTED_PURGED:
-                    yield "a source switch skipped transactions that the new source had purged"
-                elif broken == KEY_RESET or (entry.index >= index and abandoned_in(entry.meta)):
-                    yield _Transaction(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
+                if entry.kind is Kind.STATE:
+                    metadata |= entry.meta.json or {}
+                    changes = Metadata(entry.meta.json if entry.index >= index else None)
+                    if changes.accepted_purged and not changes.reset_file:
+                        yield "a source switch skipped transactions that the new source had purged"
+                    elif changes.reset_file or abandoned_in(changes):
+                        yield _Transaction(entry, 0, 0, entry.index, False, "", *self._commit_time(obj, entry, 0))
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
                     if entry.flags & Flag.LAST and opened is not None:
-                        yield from self._transactions_in(
-                            opened, obj, entry, source if isinstance(source, dict) else None
-                        )
+                        yield from self._transactions_in(opened, obj, entry, metadata.source)
             if obj.last >= min(end, self._last):
                 return
 
     def _transactions_in(
-        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: Mapping[str, Json] | None
+        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: Source
     ) -> Iterator[_Transaction]:
         """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
@@ -427,7 +425,7 @@ class TargetResolver:
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
             commit = application_commit_time(event, checksum)
             time, uncertainty = self._commit_time(obj, last, commit.time if commit.is_exact else commit.logged)
-            is_relayed = source is not None and int(events.server_id[row]) != source.get("server_id")
+            is_relayed = bool(source.server_id) and int(events.server_id[row]) != source.server_id
             yield _Transaction(
                 entry, row, following, last.index, checksum, gtid_text(event, checksum) or "", time, uncertainty,
                 max(time, commit.logged), commit.time if is_relayed else None, source,
@@ -497,18 +495,22 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
 
     unlogged, known, latest = unlogged_gtids(state), imports_in(state.metadata), GtidSet()
     for change in [*known, *(change for change in imports_in(end.metadata) if change not in known)]:
-        if change.history != state.metadata.get(KEY_RESET):
+        if change.history != state.metadata.reset_file:
             continue
         if not is_after_target(change):
             unlogged, latest = unlogged - (change.before - change.after), change.after
         elif change in known:
             unlogged -= change.after - change.before
-    return {KEY_UNLOGGED: str((unlogged | latest) - executed) or None}
+    return Metadata.unlogged.to(str((unlogged | latest) - executed))
 
 
 def _source_of(obj: ObjectMetadata) -> int:
     """Identify the source at the start of an object, by the first binlog file that was read from it."""
-    return first_file_id(LogState.from_json(obj.snapshot).metadata) or 1
+    return _metadata_of(obj).source.since_file or 1
+
+
+def _metadata_of(obj: ObjectMetadata) -> Metadata:
+    return LogState.from_json(obj.snapshot).metadata
 
 
 def _lacks(holds: Callable[[ExecutedSet], bool], obj: ObjectMetadata) -> bool:
@@ -517,16 +519,16 @@ def _lacks(holds: Callable[[ExecutedSet], bool], obj: ObjectMetadata) -> bool:
     return executed is None or not holds(executed)
 
 
-def _next_gtids(before: ExecutedSet | None, after: ExecutedSet | None, source: Mapping[str, Json]) -> Iterator[str]:
+def _next_gtids(before: ExecutedSet | None, after: ExecutedSet | None, source: Source) -> Iterator[str]:
     """Yield, for each server but `source` that wrote between two states, the lowest GTID that it can have used."""
     if isinstance(after, GtidSet):
         for (uuid, tag), numbers in (after - before if isinstance(before, GtidSet) else after).sources():
-            if format_uuid(uuid) != source.get("server_uuid"):
+            if format_uuid(uuid) != source.server_uuid:
                 yield ":".join(filter(None, (format_uuid(uuid), tag, str(next(iter(numbers))[0]))))
     elif isinstance(after, MariadbState):
         for domain, server, last in after:
             had = before.last_sequence(domain, server) or 0 if isinstance(before, MariadbState) else 0
-            if server != source.get("server_id") and last > had:
+            if server != source.server_id and last > had:
                 yield f"{domain}-{server}-{had + 1}"
 
 

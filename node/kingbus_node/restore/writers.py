@@ -14,9 +14,8 @@ from kingbus_node.archive.format import ObjectError, headers_in
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import Events
-from kingbus_node.source.metadata import first_file_id
 from kingbus_node.store.entry import Flag, Kind, decode
-from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.store.state import LogState
 
 
 def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -> set[int]:
@@ -27,10 +26,9 @@ def reserved_server_ids(catalog: ArchiveCatalog, state: LogState, own_id: int) -
     """
     ids, uuids = {own_id}, set()
     for earlier in _one_state_per_source(catalog, state):
-        source = earlier.metadata.get(KEY_SOURCE)
-        if isinstance(source, dict) and isinstance(number := source.get("server_id"), int):
-            ids.add(number)
-            uuids.add(source.get("server_uuid"))
+        if (source := earlier.metadata.source).server_id:
+            ids.add(source.server_id)
+            uuids.add(source.server_uuid)
     if isinstance(state.executed, MariadbState):
         return ids | {gtid.server for gtid in state.executed}
     if not isinstance(state.executed, GtidSet):
@@ -50,7 +48,7 @@ def _has(gtids: GtidSet) -> Callable[[LogState], bool]:
 
 
 def _is_from(file: int) -> Callable[[LogState], bool]:
-    return lambda state: first_file_id(state.metadata) >= file
+    return lambda state: state.metadata.source.since_file >= file
 
 
 def _one_state_per_source(catalog: ArchiveCatalog, state: LogState) -> Iterator[LogState]:
@@ -58,7 +56,7 @@ def _one_state_per_source(catalog: ArchiveCatalog, state: LogState) -> Iterator[
     found: LogState | None = state
     while found is not None:
         yield found
-        since = first_file_id(found.metadata)
+        since = found.metadata.source.since_file
         index = _last_start_without(catalog, found.index, _is_from(since)) if since > 1 else None
         found = None if index is None else _initial_state(catalog, index)
 

@@ -21,7 +21,7 @@ from typing import Any, Final, Literal
 
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.failover.protection import KEY_SKIPPED, source_identities, stored_list
+from kingbus_node.failover.protection import source_identities
 from kingbus_node.failover.server.base import old_variable
 from kingbus_node.failover.server.mariadb import MariadbServer
 from kingbus_node.failover.server.status import JOURNAL_SCHEMA, ServerStatus
@@ -230,7 +230,7 @@ class Rejoin:
             )
         if not self._cluster.can_continue(kept.applied if self._session.is_mariadb else kept.executed):
             raise CannotRewindError(f"{self._address} lacks transactions that the cluster has purged", Obstacle.PURGED)
-        if str(self._address) in stored_list(self._cluster.state, KEY_SKIPPED):
+        if str(self._address) in self._cluster.state.metadata.skipped:
             raise CannotRewindError(
                 f"{self._address} has run with the source's server_id, and has skipped transactions", Obstacle.SKIPPED
             )

@@ -22,7 +22,6 @@ from kingbus_node.provision.session import Session
 from kingbus_node.rewind.gtids import ClusterGtids, has_only_own_gtids
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.store.state import KEY_CLUSTER_UUID
 
 _POLL_INTERVAL: Final = 0.05
 _READER_WAIT: Final = 5.0  # the dump of a killed command takes a moment to end
@@ -64,7 +63,7 @@ class Server:
     @property
     def managed(self) -> ManagedServer:
         version = ".".join(map(str, self.session.version))
-        uuid = str(self._cluster.state.metadata.get(KEY_CLUSTER_UUID))
+        uuid = self._cluster.state.metadata.cluster_uuid
         identity = ClusterIdentity(self.session.id, self._accounts, uuid, self._cluster.reader_id)
         return SERVER_CLASSES[self.session.flavor](self.session.statements, version, identity)
 

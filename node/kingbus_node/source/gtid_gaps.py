@@ -15,7 +15,7 @@ from kingbus_node.source.errors import Diverged, Refused
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.store.state import LogState
 
 
 def deleted_domains(log: ReadableLog) -> frozenset[int]:
@@ -23,9 +23,9 @@ def deleted_domains(log: ReadableLog) -> frozenset[int]:
     all their transactions, and the source no longer expects them from a replica. A domain that the source never knew,
     as on a server built from a backup, is not deleted: see `inherited_state`.
     """
-    state, stored = log.state, log.state.metadata.get(KEY_SOURCE)
-    log_gtids, inherited = state.executed, stored.get("inherited") if isinstance(stored, dict) else None
-    if source_identity(state) is None or not isinstance(log_gtids, MariadbState) or not isinstance(inherited, str):
+    state = log.state
+    log_gtids, inherited = state.executed, state.metadata.source.inherited
+    if source_identity(state) is None or not isinstance(log_gtids, MariadbState) or inherited is None:
         return frozenset()
     assert state.file is not None
     listed = gtid_list(map(log.read, range(state.file.start_index, state.index + 1)))

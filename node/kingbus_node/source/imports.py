@@ -1,18 +1,17 @@
 """The record of changes to a MySQL source's unlogged GTIDs, as when a dump is imported. Each ends a restorable range.
 
 A change is noticed only by a poll, so it happened between the last poll that saw none and the entry that records it.
-Nodes need only the current set (`KEY_UNLOGGED`), which is all that earlier releases read and write.
+Nodes need only the current set (`Metadata.unlogged`), which is all that earlier releases read and write.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.source.metadata import unlogged_gtids
-from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_IMPORTS, KEY_RESET, KEY_UNLOGGED, LogState
+from kingbus_node.store.metadata import Changes, ImportRecord, Metadata
+from kingbus_node.store.state import LogState
 
 _KEPT: Final = 8  # every segment and archive object repeats the metadata
 
@@ -30,7 +29,7 @@ class Import(NamedTuple):
     before: GtidSet
     after: GtidSet
     since: Checkpoint
-    history: Json  # the value of `KEY_RESET`: GTIDs are comparable only between two resets of the log
+    history: int  # `Metadata.reset_file`: GTIDs are comparable only between two resets of the log
 
     def __str__(self) -> str:
         if gained := self.after - self.before:
@@ -38,31 +37,26 @@ class Import(NamedTuple):
         return f"the new source lacks {self.before - self.after}, which the previous one had gained without a binlog"
 
 
-def imports_in(metadata: Mapping[str, Json]) -> list[Import]:
+def imports_in(metadata: Metadata) -> list[Import]:
     """Return the latest changes, oldest first."""
-    stored = metadata.get(KEY_IMPORTS)
-    found = []
-    for item in stored if isinstance(stored, list) else ():
-        assert isinstance(item, dict)
-        before, after, executed = (GtidSet.parse(str(item[key])) for key in ("before", "after", "executed"))
-        found.append(Import(before, after, Checkpoint(executed, int(str(item["at"]))), item["history"]))
-    return found
+    parse = GtidSet.parse
+    return [
+        Import(parse(item.before), parse(item.after), Checkpoint(parse(item.executed), item.at), item.history or 0)
+        for item in metadata.imports
+    ]
 
 
-def import_recorded_by(changes: Mapping[str, Json]) -> Import | None:
+def import_recorded_by(changes: Metadata) -> Import | None:
     """Return the change that a STATE entry records, if any. That of an earlier release has a checkpoint at time 0."""
-    if KEY_IMPORTS in changes:
+    if changes.imports:
         last = imports_in(changes)[-1]
         return None if last.before == last.after else last
-    unlogged = changes.get(KEY_UNLOGGED)
-    if not isinstance(unlogged, str):
-        return None
-    return Import(GtidSet(), GtidSet.parse(unlogged), Checkpoint(GtidSet(), 0), None)
+    return Import(GtidSet(), GtidSet.parse(changes.unlogged), Checkpoint(GtidSet(), 0), 0) if changes.unlogged else None
 
 
-def unlogged_changes(state: LogState, unlogged: GtidSet, since: Checkpoint) -> dict[str, Json]:
+def unlogged_changes(state: LogState, unlogged: GtidSet, since: Checkpoint) -> Changes:
     """Return the metadata that records `unlogged` as the source's unlogged GTIDs; nothing if the log has it already."""
-    metadata, history = state.metadata, state.metadata.get(KEY_RESET)
+    metadata, history = state.metadata, state.metadata.reset_file
     before = unlogged_gtids(state)
     is_current = before == unlogged
     for last in imports_in(metadata)[-1:]:  # a source switch clears the current set, but not the record
@@ -70,7 +64,5 @@ def unlogged_changes(state: LogState, unlogged: GtidSet, since: Checkpoint) -> d
             before |= last.after - state.executed
     if is_current and before == unlogged:
         return {}
-    stored = metadata.get(KEY_IMPORTS)
-    sets = {"before": str(before), "after": str(unlogged), "executed": str(since.executed)}
-    records: list[Json] = [*(stored if isinstance(stored, list) else ()), {**sets, "at": since.at, "history": history}]
-    return {KEY_UNLOGGED: str(unlogged) or None, KEY_IMPORTS: records[-_KEPT:]}
+    record = ImportRecord(str(before), str(unlogged), str(since.executed), since.at, history or None)
+    return Metadata.unlogged.to(str(unlogged)) | Metadata.imports.to([*metadata.imports, record][-_KEPT:])

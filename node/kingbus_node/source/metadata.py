@@ -10,7 +10,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_SOURCE, KEY_UNLOGGED, LogState
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.state import KEY_SOURCE, LogState
 
 KEY_SEMI_SYNC: Final = "semi_sync"
 """A metadata key: true once a source has used semi-sync with this cluster."""
@@ -45,20 +46,13 @@ def source_metadata(
 
 def source_identity(state: LogState) -> str | None:
     """Return the identity of the source that wrote the log's last file, if it is recorded."""
-    stored = state.metadata.get(KEY_SOURCE)
-    if not isinstance(stored, dict):
-        return None
-    identity, since = stored.get("identity"), stored.get("since_file")
-    if not isinstance(since, int) or state.file_id < since:
-        return None
-    return identity if isinstance(identity, str) else None
+    source = state.metadata.source
+    return source.identity or None if 0 < source.since_file <= state.file_id else None
 
 
 def first_file_id(metadata: Mapping[str, Json]) -> int:
     """Return the id of the log's first file from the current source, or 0 if there is no source yet."""
-    stored = metadata.get(KEY_SOURCE)
-    since = stored.get("since_file") if isinstance(stored, dict) else None
-    return since if isinstance(since, int) else 0
+    return Metadata(metadata).source.since_file
 
 
 def unlogged_after_switch(unlogged: Mapping[str, Json], info: SourceInfo) -> dict[str, Json]:
@@ -75,14 +69,11 @@ def unlogged_after_switch(unlogged: Mapping[str, Json], info: SourceInfo) -> dic
 
 
 def inherited_state(state: LogState) -> MariadbState:
-    stored = state.metadata.get(KEY_SOURCE)
-    inherited = stored.get("inherited") if isinstance(stored, dict) else None
-    return MariadbState.parse(inherited) if isinstance(inherited, str) else MariadbState()
+    return MariadbState.parse(state.metadata.source.inherited or "")
 
 
 def unlogged_gtids(state: LogState) -> GtidSet:
     """Return the GTIDs that a MySQL source marked as executed without logging them, as when a dump is loaded.
     No binlog contains them, so it does not matter if another source lists them as purged.
     """
-    unlogged = state.metadata.get(KEY_UNLOGGED)
-    return GtidSet.parse(unlogged) if isinstance(unlogged, str) else GtidSet()
+    return GtidSet.parse(state.metadata.unlogged)

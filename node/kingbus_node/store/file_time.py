@@ -9,7 +9,7 @@ import numpy as np
 from kingbus_node.binlog.constants import GTID_EVENTS
 from kingbus_node.binlog.scan import Events
 from kingbus_node.store.entry import Entry, Flag, Kind
-from kingbus_node.store.state import KEY_SOURCE, LogState
+from kingbus_node.store.state import LogState
 
 
 def start_time(created: int, before: LogState, entries: Iterable[Entry]) -> int:
@@ -19,8 +19,7 @@ def start_time(created: int, before: LogState, entries: Iterable[Entry]) -> int:
     A new source may have created its file long before the switch, and sent only the end of it. Such a file starts with
     its first transaction or, without one, no earlier than the end of the previous file.
     """
-    source = before.metadata.get(KEY_SOURCE)
-    switched = before.file is not None and isinstance(source, dict) and source.get("since_file") == before.file_id + 1
+    switched = before.file is not None and before.metadata.source.since_file == before.file_id + 1
     if created >= before.timestamp and not switched:
         return created
     for entry in entries:

@@ -14,7 +14,7 @@ from functools import lru_cache
 from typing import Final
 
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_SOURCE, KEY_VARIABLES
+from kingbus_node.store.metadata import Metadata
 
 VariableValue = str | int | float | bool | None  # a bool is 1 or 0 in SELECT, and ON or OFF in SHOW
 
@@ -58,16 +58,13 @@ class SourceVariables:
         return {"identity": identity, "zlib": base64.b64encode(zlib.compress(text.encode(), 9)).decode()}
 
 
-def stored_variables(metadata: Mapping[str, Json]) -> SourceVariables | None:
+def stored_variables(metadata: Metadata) -> SourceVariables | None:
     """Return the current source's variables, or None if the log does not have them.
 
     A leader of an older release switches to another source without replacing them, so their identity is checked.
     """
-    match metadata.get(KEY_VARIABLES), metadata.get(KEY_SOURCE):
-        case {"identity": identity, "zlib": str(packed)}, {"identity": current} if identity == current:
-            return _decode(packed)
-        case _:
-            return None
+    stored = metadata.variables
+    return _decode(stored.zlib) if stored is not None and stored.identity == metadata.source.identity else None
 
 
 @lru_cache(maxsize=2)

@@ -14,7 +14,7 @@ from support.single_node import start_single_member
 from unit.cluster.fake_leader_term import FakeLeaderTerm
 from unit.source.harness import MemoryLog
 
-from kingbus_node.cluster.metadata import Metadata
+from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.raft.errors import (
     ConsensusClosedError,
     DeadlineError,
@@ -51,7 +51,7 @@ def adds(name: str, metadata: Mapping[str, Json]) -> dict[str, Json]:
 
 def test_concurrent_updates_are_serialized() -> None:
     log = Lazy()
-    metadata, leader_term = Metadata(log), FakeLeaderTerm(log)
+    metadata, leader_term = MetadataWriter(log), FakeLeaderTerm(log)
 
     def slow(latest: Mapping[str, Json]) -> dict[str, Json]:
         with ThreadPoolExecutor(1) as other, pytest.raises(DeadlineError):
@@ -66,7 +66,7 @@ def test_concurrent_updates_are_serialized() -> None:
 
 def test_update_sees_earlier_updates_that_were_not_awaited() -> None:
     log = Lazy()
-    metadata, leader_term = Metadata(log), FakeLeaderTerm(log)
+    metadata, leader_term = MetadataWriter(log), FakeLeaderTerm(log)
     for name in "abc":
         metadata.update(leader_term, lambda now, name=name: adds(name, now), new_deadline())  # type: ignore[misc]
     leader_term.barrier(0)
@@ -82,13 +82,13 @@ def test_update_is_not_proposed_after_the_leader_term_ends() -> None:
         return adds("a", latest)
 
     with pytest.raises(NotLeaderError):
-        Metadata(log).update(leader_term, overtaken, new_deadline())
+        MetadataWriter(log).update(leader_term, overtaken, new_deadline())
     assert log.waiting == []
 
 
 def test_nothing_is_proposed_when_nothing_changes() -> None:
     log = Lazy()
-    assert Metadata(log).update(FakeLeaderTerm(log), lambda _: {}, new_deadline()) is None
+    assert MetadataWriter(log).update(FakeLeaderTerm(log), lambda _: {}, new_deadline()) is None
     assert log.waiting == []
 
 
@@ -102,7 +102,7 @@ def test_update_waits_for_pending_entries_to_commit(tmp_path: Path, monkeypatch:
 
     log = Log.open(tmp_path)
     cluster = start_single_member(log)
-    metadata, leader_term = Metadata(log), cluster.leader_term()
+    metadata, leader_term = MetadataWriter(log), cluster.leader_term()
     monkeypatch.setattr(durable, "fdatasync", slow)
     metadata.update(leader_term, lambda now: adds("a", now), new_deadline())
     with pytest.raises(DeadlineError, match="not committed in time: check that the cluster has a quorum"):

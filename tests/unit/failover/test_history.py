@@ -14,8 +14,7 @@ from kingbus_node.failover.history import (
     settle_failover,
 )
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.state import KEY_LAST_PROMOTION, Promotion
-from kingbus_node.store.state import KEY_PROMOTION
+from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address
 
 A, B, C = "a:3306", "b:3306", "c:3306"
@@ -25,13 +24,13 @@ DEAD = LastPoll(error="connection refused")
 def announced(request, poll=DEAD, *, is_switchover=False, was_reached=False, protected=True):
     former = Address.parse(request.former)
     topology = Mock(polls={former: poll}, source=lambda: former, is_protected=lambda: protected)
-    return {KEY_PROMOTION: request.stored} | announce_failover(
+    return Metadata(Metadata.promotion.to(request)) | announce_failover(
         topology, request, is_switchover=is_switchover, was_reached=was_reached
     )
 
 
 def finished(metadata, source):
-    metadata = metadata | {KEY_PROMOTION: None}
+    metadata = metadata | Metadata.promotion.to(None)
     return metadata | settle_failover(metadata, source)
 
 
@@ -51,9 +50,9 @@ def test_abandoned_failover_leaves_the_earlier_one():
 
 
 def test_switchover_or_promotion_by_earlier_release_is_named_beside_the_failover():
-    metadata = finished(announced(Promotion(1, B, A)), B) | {KEY_LAST_PROMOTION: [1, B, A, 100]}
+    metadata = finished(announced(Promotion(1, B, A)), B) | {"finished_promotion": [1, B, A, 100]}
     assert later_promotion(metadata, B) is None
-    metadata |= announced(Promotion(2, A, B), is_switchover=True) | {KEY_LAST_PROMOTION: [2, A, B, 200]}
+    metadata |= announced(Promotion(2, A, B), is_switchover=True) | {"finished_promotion": [2, A, B, 200]}
     assert (last_failover(metadata, A).to, later_promotion(metadata, A)) == (B, LastPromotion(200, B, A))
 
 

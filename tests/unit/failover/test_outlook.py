@@ -15,11 +15,10 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import Failover
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health
-from kingbus_node.failover.protection import KEY_SERVER_IDS, Candidate, Protection, candidate_problems
+from kingbus_node.failover.protection import Candidate, Protection, candidate_problems
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
-from kingbus_node.failover.state import Promotion
 from kingbus_node.source.reader import SourceState
-from kingbus_node.store.state import KEY_PROMOTION
+from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address
 
 SOURCE, OTHER = Address("db1", 3306), Address("db2", 3306)
@@ -32,7 +31,8 @@ def topology(
 ):
     made = Mock(polls=polls, is_managed=mode != "off", source=lambda: SOURCE, is_protected=lambda: protected)
     made.config.source.failover = Failover(mode=mode, after="100s")
-    made.state = Mock(flavor=flavor, metadata={KEY_PROMOTION: promotion and promotion.stored})
+    made.metadata = Metadata(Metadata.promotion.to(promotion))
+    made.state = Mock(flavor=flavor, metadata=made.metadata)
     made.candidates = lambda: [Candidate(str(OTHER), able, [])]
     made.awaits_repointing = lambda: repointing
     return made
@@ -126,7 +126,7 @@ def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protect
 def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
     made = topology({OTHER: LastPoll(MARIADB, None, time.monotonic())}, flavor=Flavor.MARIADB)
     made.errant_gtids = lambda _: ""
-    made.state.metadata[KEY_SERVER_IDS] = {"2": ["id:other", "db0:3306"]}
+    made.state.metadata |= {"server_ids": {"2": ["id:other", "db0:3306"]}}
     (finding,) = assess(replace(STATUS, servers=server_health(made))).findings
     assert finding.summary == "the candidate db2:3306 cannot become a replica"
     assert str(finding).endswith("Run `kingbus source rejoin db2:3306 --rebuild`")
@@ -134,7 +134,9 @@ def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
 
 def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_source():
     def problems(status: ServerStatus, log: str = "", sources=None) -> list[str]:
-        state = Mock(flavor=Flavor.MARIADB, executed=MariadbState.parse(log), metadata={KEY_SERVER_IDS: sources})
+        state = Mock(
+            flavor=Flavor.MARIADB, executed=MariadbState.parse(log), metadata=Metadata({"server_ids": sources})
+        )
         poll = LastPoll(replace(status, starts_fenced=True), None, time.monotonic())
         return list(candidate_problems(OTHER, poll, state, None, 1))
 

@@ -11,15 +11,13 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
-from kingbus_node.failover.protection import KEY_REPOINTING
 from kingbus_node.failover.repoint import _addresses, repoint
 from kingbus_node.failover.server.channel import parse_upstream
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
-from kingbus_node.failover.state import KEY_UPSTREAM
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.source.errors import StillStopping
-from kingbus_node.store.state import KEY_CLUSTER_UUID
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 
 DB1, DB2 = Address("db1", 3306), Address("db2", 3306)
@@ -34,7 +32,7 @@ def topology(**metadata):
         SimpleNamespace(address=name, leader=name == "leader", reachable=name != "dead", contact=0.1) for name in NODES
     ]
     cluster.info_of = lambda name: {INFO_SERVE: NODES[name]} if NODES[name] else {}
-    state = SimpleNamespace(flavor=Flavor.MYSQL, metadata={KEY_CLUSTER_UUID: "ours", **metadata})
+    state = SimpleNamespace(flavor=Flavor.MYSQL, metadata=Metadata({"cluster_uuid": "ours", **metadata}))
     return Topology(Config.model_validate({"source": SOURCE}), SimpleNamespace(state=state), cluster, Mock())
 
 
@@ -73,7 +71,7 @@ def test_only_a_running_replica_of_this_cluster_without_a_node_is_repointed(stat
 
 
 def test_replica_that_an_interrupted_repointing_stopped_is_taken_up_again():
-    assert topology(**{KEY_REPOINTING: [str(DB2)]}).is_stranded(DB2, replica(io="No", sql="No"))
+    assert topology(repointing=[str(DB2)]).is_stranded(DB2, replica(io="No", sql="No"))
 
 
 @pytest.mark.parametrize(
@@ -105,7 +103,7 @@ def test_replica_address_of_a_node(serve, peer, expected):
 
 def test_server_gets_its_own_settings_back_and_another_server_none_of_its_files():
     own = Upstream("n1", 3306, "repl", tls=True, options={**LIST, "SSL_CA": "/ca.pem", "SSL_VERIFY_SERVER_CERT": 1})
-    servers = topology(**upstream_changes({}, {DB2: own}, [DB1, DB2]))
+    servers = topology(**upstream_changes(Metadata(), {DB2: own}, [DB1, DB2]))
     assert servers.upstream_for(DB2, server(has_list=True)) == own
     assert servers.upstream_for(DB1, server(has_list=True)).options == {**LIST, "SSL_VERIFY_SERVER_CERT": 0}
     without_list = servers.upstream_for(DB1, server(has_list=False)).options
@@ -113,13 +111,13 @@ def test_server_gets_its_own_settings_back_and_another_server_none_of_its_files(
 
 
 def test_upstream_that_an_older_release_stored_is_used_with_unlimited_retries():
-    upstream = topology(**{KEY_UPSTREAM: ["n1", 3306, "repl", True]}).upstream_for(DB1, server())
+    upstream = topology(upstream=["n1", 3306, "repl", True]).upstream_for(DB1, server())
     assert (upstream.address, upstream.user, upstream.tls) == (Address("n1", 3306), "repl", True)
     assert (upstream.options["CONNECT_RETRY"], upstream.options["RETRY_COUNT"]) == (1, 0)
 
 
 def test_repointing_tries_an_address_that_hung_last():
-    marked, candidate = topology(**{KEY_REPOINTING: [str(DB2)]}), Mock()
+    marked, candidate = topology(repointing=[str(DB2)]), Mock()
     candidate.upstream.return_value = replica("balancer").upstream
     candidate.repoint.side_effect = StillStopping("it waits for a greeting")
     for _ in range(2):

@@ -10,6 +10,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.failover.restarts import boot_changes, ignores_persisted_settings
 from kingbus_node.failover.server.status import AccessMode, ServerStatus
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 
 DB = Address("db2", 3306)
@@ -18,7 +19,7 @@ SOURCE = replace(CANDIDATE, access_mode=AccessMode.READ_WRITE)
 
 
 def stored(last=None, exact=None):
-    return {key: {str(DB): boot} for key, boot in (("unproven_boots", last), ("exact_boots", exact)) if boot}
+    return Metadata({"unproven_boots": last and {str(DB): last}, "exact_boots": exact and {str(DB): exact}})
 
 
 @pytest.mark.parametrize(

@@ -17,7 +17,6 @@ from unit.store.samples import NOOP, executed, new_log, write
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
-from kingbus_node.archive.catalog import Part
 from kingbus_node.archive.existing import ExistingArchives
 from kingbus_node.archive.format import Keys
 from kingbus_node.cluster.cluster import Cluster
@@ -103,9 +102,7 @@ def test_bootstrap_works_again_after_the_new_clusters_first_upload(
     monkeypatch.setattr(uploader, "MAX_OBJECT_BYTES", 1 << 20)
     with lost.node() as (node, log, _):
         node.start(REQUEST)
-        archive = log.state.metadata["archive"]
-        assert isinstance(archive, dict)
-        parts = Part.parse_list(archive["parts"])
+        parts = list(log.state.metadata.archive.parts)
         upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     assert open_archive(lost.config.archive).parts == parts
     first = open_archive(lost.config.archive).lookup(parts[-1].first)
@@ -219,9 +216,9 @@ def test_kill_during_bootstrap_leaves_an_empty_or_complete_log(
 def test_archive_is_superseded_only_by_one_that_contains_it(lost: LostCluster) -> None:
     with lost.node() as (node, log, _):
         node.start(REQUEST)
-        archive = log.state.metadata["archive"]
-        assert isinstance(archive, dict)
-        upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(archive["parts"]), keys=Keys()))
+        archive = log.state.metadata.archive
+        assert archive is not None
+        upload_all(log.directory, catalog_in(lost.bucket, *archive.parts, keys=Keys()))
     with lost.node("third") as (node, log, _):
         with pytest.raises(CommandRejected, match="that is not superseded"):
             node.start(BootstrapRequest(from_archive=True, archive="a"))
@@ -235,7 +232,7 @@ def test_archive_is_superseded_only_by_one_that_contains_it(lost: LostCluster) -
 def test_superseded_cold_archive_is_not_needed(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with lost.node() as (node, log, _):
         node.start(REQUEST)
-        parts = Part.parse_list(log.state.metadata["archive"]["parts"])
+        parts = log.state.metadata.archive.parts
         upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
 
@@ -274,9 +271,9 @@ def test_bootstrap_is_refused_if_another_finished_meanwhile(lost: LostCluster, m
         monkeypatch.setattr(bootstrap, "stage", stage)
         with lost.node("other") as (node, log, _):
             node.start(BootstrapRequest(from_archive=True))
-            archive = log.state.metadata["archive"]
-            assert isinstance(archive, dict)
-            upload_all(log.directory, catalog_in(lost.bucket, *Part.parse_list(archive["parts"]), keys=Keys()))
+            archive = log.state.metadata.archive
+            assert archive is not None
+            upload_all(log.directory, catalog_in(lost.bucket, *archive.parts, keys=Keys()))
         return stage(staged)
 
     monkeypatch.setattr(bootstrap, "stage", overtaken)

@@ -6,6 +6,7 @@ import pytest
 
 from kingbus_node.ingest.source_poll import ChangeDetector
 from kingbus_node.source.variables import is_withheld, row_logging_warnings
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 
 
@@ -75,10 +76,10 @@ def test_row_logging_warning_names_the_setting(name, value, warns):
 
 def test_variables_of_a_former_source_are_not_used():
     variables = SourceVariables({"a": True, "b": 1, "c": 0.5, "d": None, "e": ""}, {"f": "x"}, utc_offset=3600)
-    metadata = {"source_variables": variables.to_metadata("uuid:a")}
+    metadata = Metadata({"source_variables": variables.to_metadata("uuid:a")})
     assert stored_variables(metadata | {"source": {"identity": "uuid:a"}}) == variables
     assert stored_variables(metadata | {"source": {"identity": "uuid:b"}}) is None
-    assert stored_variables({"source": {"identity": "uuid:a"}}) is None
+    assert stored_variables(Metadata({"source": {"identity": "uuid:a"}})) is None
 
 
 def test_gtid_state_is_not_a_change():

@@ -34,7 +34,7 @@ from kingbus_node.serve.dump.start import MaybeLateError, Start
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import KEY_UNLOGGED, accepted_purged
+from kingbus_node.store.state import accepted_purged
 
 
 def start_by_gtid_position(
@@ -99,13 +99,8 @@ def assume_forgotten_domains(reader: LogReader, start: Position) -> set[MariadbG
 
     Return the last GTID of every forgotten domain.
     """
-    unlogged = reader.metadata().get(KEY_UNLOGGED)
-    forgotten = {}
-    for entry in unlogged.values() if isinstance(unlogged, dict) else ():
-        match entry:
-            case [str(last), str(position), int(file), *_]:
-                gtid = MariadbGtid.parse(last)
-                forgotten[gtid.domain] = gtid, position, file
+    known = reader.metadata().forgotten_domains.items()
+    forgotten = {int(domain): (MariadbGtid.parse(last), position, file) for domain, (last, position, file, _) in known}
     for domain, (gtid, position, file) in forgotten.items():
         if domain not in start.gtids:
             point = MariadbState.parse(position) if position else _as_state(_executed_before(reader, file))

@@ -49,7 +49,7 @@ from kingbus_node.serve.dump.refusals import (
 from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_DISCARDED, KEY_SOURCE, KEY_UNLOGGED, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
 _BLOCK = 65536
@@ -84,8 +84,8 @@ def decode_set(data: bytes) -> GtidSet:
 def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
     """Refuse a replica that has transactions which a log reset discarded (rule 7)."""
     state = reader.state()
-    discarded = state.metadata.get(KEY_DISCARDED)
-    if isinstance(discarded, str) and isinstance(state.executed, GtidSet):
+    discarded = state.metadata.discarded
+    if discarded and isinstance(state.executed, GtidSet):
         overlap = replica_gtids & (GtidSet.parse(discarded) - state.executed)
         if overlap:
             raise discarded_transactions(overlap)
@@ -93,11 +93,9 @@ def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
 
 def writer_uuids(state: LogState) -> set[str]:
     """Return the server_uuids of the source and all earlier writers; in a restore, of later writers too."""
-    source, executed = state.metadata.get(KEY_SOURCE), state.executed
+    metadata, executed = state.metadata, state.executed
     found = {str(UUID(bytes=uuid)) for (uuid, _), _ in executed.sources()} if isinstance(executed, GtidSet) else set()
-    if isinstance(known := state.metadata.get(KEY_WRITERS), list):
-        found.update(map(str, known))
-    return found | {str(source["server_uuid"])} if isinstance(source, dict) and source.get("server_uuid") else found
+    return found.union(metadata.writers, filter(None, [metadata.source.server_uuid]))
 
 
 def check_restore_target(request: DumpRequest, info: ConnectionInfo, state: LogState) -> None:
@@ -117,13 +115,10 @@ def check_restore_target(request: DumpRequest, info: ConnectionInfo, state: LogS
 def check_ahead(reader: LogReader, replica_gtids: GtidSet) -> None:
     """Raise `MaybeLateError` if the replica has GTIDs with the source's or cluster's UUID that the log lacks."""
     state = reader.state()
-    source = state.metadata.get(KEY_SOURCE)
-    uuids = state.metadata.get(KEY_CLUSTER_UUID), source.get("server_uuid") if isinstance(source, dict) else None
-    for uuid in uuids:
-        if isinstance(uuid, str) and uuid:
-            own = replica_gtids.only(parse_uuid(uuid))
-            if own and not (isinstance(state.executed, GtidSet) and state.executed >= own):
-                raise MaybeLateError(replica_ahead())
+    for uuid in filter(None, (state.metadata.cluster_uuid, state.metadata.source.server_uuid)):
+        own = replica_gtids.only(parse_uuid(uuid))
+        if own and not (isinstance(state.executed, GtidSet) and state.executed >= own):
+            raise MaybeLateError(replica_ahead())
 
 
 def find_start(reader: LogReader, replica_gtids: GtidSet) -> FileInfo:
@@ -142,8 +137,8 @@ def unavailable_gtids(reader: LogReader) -> GtidSet:
     """Return the executed GTIDs that this node cannot send, which a replica must therefore already have."""
     state = reader.state()
     required = state.purged if isinstance(state.purged, GtidSet) else GtidSet()
-    unlogged = state.metadata.get(KEY_UNLOGGED)
-    if isinstance(unlogged, str) and isinstance(state.executed, GtidSet):
+    unlogged = state.metadata.unlogged
+    if unlogged and isinstance(state.executed, GtidSet):
         return required | (GtidSet.parse(unlogged) - state.executed)
     return required
 

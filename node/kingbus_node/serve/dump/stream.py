@@ -84,7 +84,7 @@ from kingbus_node.store.errors import (
     RetryLaterError,
 )
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import KEY_RESET, accepted_purged
+from kingbus_node.store.state import accepted_purged
 from kingbus_node.wire.commands import DumpFlag, DumpKind, DumpRequest
 from kingbus_node.wire.errors import MySQLError, shutting_down, unknown_command
 
@@ -528,8 +528,7 @@ class _Stream:
 
     def _check_log_reset(self) -> None:
         """Disconnect the client if the log was reset during the dump: its transactions may have been discarded."""
-        reset_at = self._reader.metadata().get(KEY_RESET)
-        if isinstance(reset_at, int) and self._start_file_id < reset_at:
+        if self._start_file_id < self._reader.metadata().reset_file:
             self._flush()
             raise shutting_down()
 

@@ -24,7 +24,7 @@ from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.passthrough.upstream import Upstream
 from kingbus_node.source.errors import Diverged, SourceError
 from kingbus_node.source.history import BinlogPosition, Fingerprint, check_fingerprint, reaches
-from kingbus_node.source.metadata import first_file_id, source_identity
+from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.errors import NoEventError, PositionInsideEventError, PositionPastEndError, PurgedError
 from kingbus_node.store.reader import LogReader
@@ -81,7 +81,7 @@ class Positions:
         route, deadline = self._upstream.route, time.monotonic() + _CATCH_UP_SECONDS
         while True:
             state, late = self._reader.state(), time.monotonic() >= deadline
-            is_same = (source_identity(state), first_file_id(state.metadata)) == (route.identity, route.since_file)
+            is_same = (source_identity(state), state.metadata.source.since_file) == (route.identity, route.since_file)
             if is_same and state.file is not None and (late or is_far_enough(state.file)):
                 return state, state.file
             if late:

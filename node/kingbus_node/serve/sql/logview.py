@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
@@ -12,11 +12,10 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.serve.sql.logevents import position_at, read_events
 from kingbus_node.serve.sql.view import LogEvent, LogFile
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreError
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
-from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SOURCE
 from kingbus_node.wire.compression import ALL_ALGORITHMS
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
@@ -25,11 +24,9 @@ CLUSTERS = "kingbus_clusters"
 _UNKNOWN_VERSION = {False: "8.0.0-kingbus", True: "10.11.0-MariaDB-kingbus"}
 
 
-def cluster_chain(metadata: Mapping[str, Json]) -> str:
+def cluster_chain(metadata: Metadata) -> str:
     """Return the comma-separated ids of the Kingbus clusters that the data has passed through, this one first."""
-    source = metadata.get(KEY_SOURCE)
-    others = source.get("clusters") if isinstance(source, dict) else None
-    return ",".join(str(part) for part in (metadata.get(KEY_CLUSTER_UUID), others) if part)
+    return ",".join(filter(None, (metadata.cluster_uuid, metadata.source.clusters)))
 
 
 class LogView:
@@ -62,16 +59,11 @@ class LogView:
     def unready_reason(self) -> str | None:
         """Return why replicas cannot be served yet, or None if they can."""
         state = self._reader.state()
-        if state.flavor is None or not self._source("version"):
+        if state.flavor is None or not state.metadata.source.version:
             return "no source has been reached yet"
         if state.flavor is Flavor.MYSQL and not self.server_uuid:
             return "the cluster has no server_uuid yet"
         return None
-
-    def _source(self, key: str) -> str:
-        source = self._reader.metadata().get(KEY_SOURCE)
-        value = source.get(key) if isinstance(source, dict) else None
-        return value if isinstance(value, str) else ""
 
     @property
     def mariadb(self) -> bool:
@@ -81,20 +73,19 @@ class LogView:
     def version(self) -> str:
         if self._version != "auto":
             return self._version
-        return self._source("version") or _UNKNOWN_VERSION[self.mariadb]
+        return self._reader.metadata().source.version or _UNKNOWN_VERSION[self.mariadb]
 
     @property
     def server_uuid(self) -> str:
-        value = self._reader.metadata().get(KEY_CLUSTER_UUID)
-        return value if isinstance(value, str) else ""
+        return self._reader.metadata().cluster_uuid
 
     @property
     def checksum(self) -> str:
-        return self._source("checksum").upper() or "CRC32"
+        return self._reader.metadata().source.checksum.upper() or "CRC32"
 
     @property
     def row_metadata(self) -> str:
-        return self._source("row_metadata") or ("NO_LOG" if self.mariadb else "MINIMAL")
+        return self._reader.metadata().source.row_metadata or ("NO_LOG" if self.mariadb else "MINIMAL")
 
     @property
     def source_variables(self) -> SourceVariables | None:
