@@ -232,7 +232,7 @@ def test_archive_is_superseded_only_by_one_that_contains_it(lost: LostCluster) -
 def test_superseded_cold_archive_is_not_needed(lost: LostCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     with lost.node() as (node, log, _):
         node.start(REQUEST)
-        parts = log.state.metadata.archive.parts
+        parts = list(log.state.metadata.archive.parts)
         upload_all(log.directory, catalog_in(lost.bucket, *parts, keys=Keys()))
     read = Bucket.read
 
