@@ -91,7 +91,7 @@ class AdminCommands:
             "free_disk": self._free_disk,
         }
         self._forward_query = LeaderForwarder(cluster, _QUERY_RPC, _QUERY_TIMEOUT, queries, self._token_proof)
-        self._forward_purge = LeaderForwarder(cluster, _SQL_PURGE_RPC, _COMMAND_TIMEOUT, {"purge": self._purge})
+        self._forward_purge = LeaderForwarder(cluster, _SQL_PURGE_RPC, _COMMAND_TIMEOUT, {"purge": self._purge}, None)
         self._forward = LeaderForwarder(cluster, _COMMAND_RPC, _COMMAND_TIMEOUT, commands, self._token_proof)
 
     def _token_proof(self) -> str:

@@ -1,10 +1,12 @@
-"""The problems behind a health state, merged and summarized. Import only the standard library: the CLI uses this."""
+"""The problems behind a health state, merged and summarized. Import no library: the CLI uses this."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
+
+from kingbus_node.util import older_nodes
 
 SUMMARY_LENGTH: Final = 95
 """With its label and the health state, the first line of `kingbus status` then has at most 120 characters."""
@@ -73,5 +75,4 @@ def findings_of(health: object) -> list[Finding]:
         return []
     if listed := health.get("findings"):
         return [Finding(item["summary"], item["reason"], item["advice"], item["nodes"]) for item in listed]
-    parts = (part.partition(": ") for part in str(health.get("text")).split("; "))
-    return [Finding(summary, reason) for summary, _, reason in parts]
+    return [Finding(*problem) for problem in older_nodes.split_health(str(health.get("text")))]

@@ -12,7 +12,7 @@ from typing import Final
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, HealthState, Member, Status
 from kingbus_node.failover.outlook import ServerHealth
-from kingbus_node.failover.protection import COMMITS_WAIT, NOT_POLLED_YET, WAS_PROTECTED
+from kingbus_node.failover.protection import Reason
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.store.entry import Json
@@ -33,7 +33,7 @@ _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-w
 
 def assess(status: Status) -> Health:
     """Return the health of the cluster as one node sees it."""
-    waiting = [_from_text(COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED_AFTER else []
+    waiting = [Finding(Reason.COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED_AFTER else []
     if not status.quorum:
         reasons = [status.waiting_for] if status.waiting_for else _unready_reasons(status)
         summary = "no quorum, not serving replicas"
@@ -142,11 +142,11 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     elif source.lag_seconds is not None and source.lag_seconds > _MAX_SOURCE_LAG:
         yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source")
     protected = status.protected
-    if protected is not None and NOT_POLLED_YET in protected.reasons:
-        yield Finding("it is not known yet whether the source is protected", NOT_POLLED_YET)
+    if protected is not None and Reason.NOT_POLLED_YET in protected.reasons:
+        yield Finding("it is not known yet whether the source is protected", Reason.NOT_POLLED_YET)
     elif protected is not None and protected.state == "unprotected":
         # `assess` reports the first; the second is no problem; `_with_next_failover` reports the third.
-        reported = (COMMITS_WAIT, WAS_PROTECTED, status.next_failover and status.next_failover.reason)
+        reported = (Reason.COMMITS_WAIT, Reason.WAS_PROTECTED, status.next_failover and status.next_failover.reason)
         if reasons := [reason for reason in protected.reasons if reason not in reported]:
             yield Finding("the source is not protected", "; ".join(reasons))
     if (skew := abs(source.clock_ahead or 0.0)) > _MAX_CLOCK_SKEW:

@@ -55,16 +55,17 @@ class LeaderForwarder:
         stream: str,
         timeout: float,
         commands: Mapping[str, Callable[..., object]],
-        proof: Callable[[], str] = lambda: "",
+        proof: Callable[[], str] | None,
     ) -> None:
         """Register `commands`, keyed by RPC name, for streams of the kind `stream`. `timeout` is seconds per command.
 
-        `proof` returns proof of this node's admin token; a leader that has a token rejects any other proof.
+        `proof` returns proof of this node's admin token; a leader that has a token rejects any other proof. It is
+        None for commands that the admin token does not guard.
         """
         self._cluster = cluster
         self._stream = stream
         self._timeout = timeout
-        self._proof = proof
+        self._proof = proof or str
         self._commands = commands
         self._names = {command: name for name, command in commands.items()}
         self._return_types: dict[str, type[object]] = {

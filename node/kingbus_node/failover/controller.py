@@ -34,9 +34,6 @@ from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import NextFailover, ServerHealth, next_failover, server_health
 from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message
 from kingbus_node.failover.protection import (
-    COMMITS_WAIT,
-    NOT_POLLED_YET,
-    WAS_PROTECTED,
     Protection,
     Reason,
     unprotected_reasons,
@@ -111,7 +108,7 @@ class FailoverController:
         if not self._topology.is_polled:
             return Protection("off")
         if not polls:
-            return Protection("unprotected", [NOT_POLLED_YET])
+            return Protection("unprotected", [Reason.NOT_POLLED_YET])
         source = self._topology.source()
         reasons = [
             *self._ingest_problems(),
@@ -119,7 +116,7 @@ class FailoverController:
         ]
         if self._topology.is_protected():
             if polls.get(source, LastPoll()).failed:
-                reasons.append(WAS_PROTECTED)
+                reasons.append(Reason.WAS_PROTECTED)
         elif not reasons:
             reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
         reasons += self._errors
@@ -136,7 +133,7 @@ class FailoverController:
         """Yield why a source that answers gets no acknowledgements."""
         status, source = self._ingest.status(), self._topology.source()
         if (status.commit_wait_seconds or 0.0) >= STALLED_AFTER:
-            yield COMMITS_WAIT
+            yield Reason.COMMITS_WAIT
         stopped = self._topology.metadata.settings.stopped
         if (stopped or status.error is not None) and self._topology.status(source) is not None:
             advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"

@@ -25,13 +25,12 @@ _INTERVAL: Final = 1.0
 _PRIVILEGE_CHECK_INTERVAL: Final = 20.0
 _STALE_AFTER: Final = 10.0
 """Seconds after which a poll is stale. This allows for a slow poll in progress."""
-_NOT_POLLED: Final = "has not been polled yet"
 
 
 @dataclass(frozen=True, slots=True)
 class LastPoll:
-    status: ServerStatus | None = None
-    error: str | None = _NOT_POLLED  # why polling has failed since then
+    status: ServerStatus | None = None  # None until a poll has succeeded
+    error: str | None = None  # why polling has failed since then
     at: float = 0.0  # when the poll began, as `time.monotonic`
     refused: bool = False  # `error` is a refusal, such as of the login, so the server is running
 
@@ -46,7 +45,7 @@ class LastPoll:
 
     @property
     def failed(self) -> bool:
-        return self.error is not None and self.error != _NOT_POLLED
+        return self.error is not None
 
     @property
     def age(self) -> float:
@@ -97,7 +96,8 @@ class _Poller:
                 if filters is None:
                     filters = self._filters(status)
                 if filters:
-                    status = replace(status, risks=(*status.risks, *filters), blockers=(*status.blockers, *filters))
+                    risks, blockers = (*status.risks, *filters), (*status.blockers, *filters)
+                    status = replace(status, is_filtered=True, risks=risks, blockers=blockers)
                 if problem:
                     status = replace(status, blockers=(*status.blockers, problem))
                 if status.starts_fenced is False and self._may_change(self._endpoint, status):

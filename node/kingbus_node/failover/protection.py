@@ -23,15 +23,6 @@ from kingbus_node.util.addresses import Address
 
 State = Literal["off", "protected", "unprotected"]
 
-NOT_POLLED_YET: Final = "this leader has not looked at the servers yet"
-"""A transient reason. Other nodes compare this text, so it must not change."""
-
-WAS_PROTECTED: Final = "the source was protected when it was last seen, so a failover loses no acknowledged commit"
-
-COMMITS_WAIT: Final = (
-    "commits are waiting on the source for an acknowledgement (docs/operations.md#kingbussourcecommitswaiting)"
-)
-
 WRITABLE: Final = "is writable, but is not the source: SET GLOBAL read_only = ON"
 """Writes to a candidate would be errant transactions, which block its promotion."""
 
@@ -41,10 +32,15 @@ UNFINISHED: Final = (
 
 
 class Reason(StrEnum):
-    """The members of `Candidate.reasons` that code tells apart from the others."""
+    """The members of `Candidate.reasons` and `Protection.reasons` that code tells apart from the others."""
 
     BEHIND = "is behind the cluster by more than 10 s"
     REPOINTING = "is being repointed to a working node"
+    NOT_POLLED_YET = "this leader has not looked at the servers yet"
+    WAS_PROTECTED = "the source was protected when it was last seen, so a failover loses no acknowledged commit"
+    COMMITS_WAIT = (
+        "commits are waiting on the source for an acknowledgement (docs/operations.md#kingbussourcecommitswaiting)"
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +77,7 @@ def candidate_problems(
     """
     status = poll.current
     if status is None:
-        yield f"cannot be polled: {poll.error}" if poll.failed else poll.error or "is not responding"
+        yield f"cannot be polled: {poll.error}" if poll.failed else _why_silent(poll, "is not responding")
         return
     if state.flavor not in (None, status.flavor):  # their GTIDs cannot be compared
         yield "is not of the source's flavor: MySQL and MariaDB cannot replace each other"
@@ -108,6 +104,10 @@ def candidate_problems(
         yield describe_errant(endpoint, errant)
     elif log_gtids is not None and earlier and status.unapplied_gtids(earlier):
         yield Reason.BEHIND
+
+
+def _why_silent(poll: LastPoll, stale: str) -> str:
+    return "has not been polled yet" if poll.status is None else stale
 
 
 def describe_errant(endpoint: Address, errant: str) -> str:
@@ -202,7 +202,8 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
     """Yield why clients may see commits that exist only on the source, and the source's other problems."""
     status = poll.current
     if status is None:
-        yield f"cannot poll {source} with the admin account: {poll.error or 'it responds too slowly'}"
+        why = poll.error or _why_silent(poll, "it responds too slowly")
+        yield f"cannot poll {source} with the admin account: {why}"
         return
     for problem in filter(
         None, dict.fromkeys((*status.risks, *status.blockers, why_starts_unfenced(source, status, state)))

@@ -286,7 +286,7 @@ class Topology:
         while time.monotonic() < deadline:
             polls = self.polls.items()  # briefly empty while polling starts with new settings
             if polls and all(
-                poll.failed or (poll.error is None and not self._is_stale(at, poll)) for at, poll in polls
+                poll.failed or (poll.status is not None and not self._is_stale(at, poll)) for at, poll in polls
             ):
                 return
             time.sleep(_POLL_INTERVAL)
@@ -300,7 +300,7 @@ class Topology:
     def possible_loss(self, source: Address) -> str | None:
         """Describe what replacing this source now could lose; None if all commits that clients saw are safe."""
         status = self.polls.get(source, LastPoll()).current
-        if status is not None and any(risk.startswith(FILTERED) for risk in status.risks):
+        if status is not None and status.is_filtered:
             return f"{source} {FILTERED}: the filtered writes are on no other server"
         if status is not None or self.is_protected():
             return None  # it is up and will be made read-only first, or all its visible commits are in the log

@@ -30,6 +30,7 @@ from kingbus_operator.planning.quorum import Quorum, quorum
 from kingbus_operator.planning.volume_ownership import foreign_pods, own_cluster, required_volumes
 
 _MAX_TEXT_LENGTH = 4096
+_CREDENTIAL_PROBLEMS = ("SourceCredentialsSecretMissing", "SourceCredentialsKeyMissing")
 """Maximum length of a GTID set in the status. Sets can have thousands of intervals, and objects must stay small."""
 _NO_LEADER_TIMEOUT = timedelta(seconds=60)
 """How long a cluster may have no leader before unreachable pods are reported."""
@@ -280,7 +281,7 @@ def _ready_count(observed: Observed) -> int:
 
 
 def _source_condition(observed: Observed, view: Quorum | None) -> _Condition:
-    secret = next((p for p in observed.problems if p.reason.startswith("SourceCredentials")), None)
+    secret = next((p for p in observed.problems if p.reason in _CREDENTIAL_PROBLEMS), None)
     if view is None:
         if secret is not None:
             return _Condition("SourceConnected", False, secret.reason, secret.message)

@@ -43,7 +43,7 @@ class Kitchen:
     refusal: Exception | None = None
 
     def __post_init__(self) -> None:
-        self.forward = LeaderForwarder(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir})
+        self.forward = LeaderForwarder(self.node.cluster, STREAM, 60.0, {"bake": self.bake, "stir": self.stir}, None)
 
     def bake(self, what: list[str], hot: bool = True) -> Baked:
         self.node.cluster.leader_term()
@@ -192,7 +192,7 @@ def test_thread_exhaustion_gives_retryable_error(kitchens: list[Kitchen], monkey
 
 def test_older_leader_without_forwarding_must_be_called_directly(kitchens: list[Kitchen]) -> None:
     _, follower, _ = kitchens
-    unsupported = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake})
+    unsupported = LeaderForwarder(follower.node.cluster, "unheard-of", 10.0, {"bake": follower.bake}, None)
     with pytest.raises(CommandRejected, match=r"send it there directly: .* serves no streams") as rejected:
         unsupported(follower.bake, ["bread"])
     assert not rejected.value.retryable

@@ -154,7 +154,7 @@ def test_malformed_peer_request_crashes_no_thread(
     assert node.cluster.leader_term().wait_committed(node.cluster.leader_term().propose(entries), new_deadline())
     rpc.register(node.cluster, "echo", lambda asked: asked)
     retention = retention_controller(node.log, node.cluster, RetentionPolicy())
-    LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge})
+    LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge}, None)
     with connect_raw(node) as connection:
         first = hello_for(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}, sender=member)
         connection.sendall(hello.encode(first))
@@ -176,7 +176,7 @@ def test_non_member_cannot_copy_log_or_send_commands(lab: Lab) -> None:
     node = lab.start_cluster(3)[0]
     lab.write("known to all")
     retention = retention_controller(node.log, node.cluster, RetentionPolicy())
-    LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge})
+    LeaderForwarder(node.cluster, "order", 10.0, {"purge": retention.purge}, None)
     for kind in ("segments", "order"):
         answer = send_hello(node, hello_for(node, purpose=Purpose.STREAM, link=0, info={"stream": kind}))
         assert isinstance(answer, Refusal), kind

@@ -11,7 +11,7 @@ from unit.admin.fakes import STATUS
 from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
 from kingbus_node.admin.peers import merge_status
 from kingbus_node.admin.views import CopyProgress, Member, Status
-from kingbus_node.failover.protection import COMMITS_WAIT, NOT_POLLED_YET, Protection
+from kingbus_node.failover.protection import Protection, Reason
 from kingbus_node.ingest.status import Source
 from kingbus_node.raft.errors import NO_SPACE
 
@@ -31,12 +31,12 @@ CASES: list[tuple[Status, str, str]] = [
     (HEALTHY, "healthy", "all is well"),
     (FOLLOWER, "healthy", "all is well"),
     (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=1.0)), "healthy", "all is well"),
-    (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=4.0)), "degraded", COMMITS_WAIT),
+    (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=4.0)), "degraded", Reason.COMMITS_WAIT),
     (replace(STATUS, members=STATUS.members), "healthy", "all is well"),
     (
-        replace(HEALTHY, protected=Protection("unprotected", [NOT_POLLED_YET])),
+        replace(HEALTHY, protected=Protection("unprotected", [Reason.NOT_POLLED_YET])),
         "degraded",
-        f"it is not known yet whether the source is protected: {NOT_POLLED_YET}",
+        f"it is not known yet whether the source is protected: {Reason.NOT_POLLED_YET}",
     ),
     (replace(HEALTHY, certificate_ends=int(time.time()) + 15 * 86400), "healthy", "all is well"),
     (

@@ -10,7 +10,7 @@ from unit.admin.servers import serving, trio
 from unit.cli.runner import run
 
 from kingbus_node.cli.status import report
-from kingbus_node.failover.protection import WAS_PROTECTED, Protection
+from kingbus_node.failover.protection import Protection, Reason
 
 NO_KEY = (
     "db:3306 asks for the password: copy its public_key.pem (in its data directory; or see SHOW STATUS) and name the "
@@ -75,10 +75,10 @@ def test_rows_keep_the_reasons_that_are_not_listed_above():
 
 
 def test_earlier_protection_of_a_lost_source_is_not_listed_as_a_problem():
-    protected = Protection("unprotected", ["cannot poll db1", WAS_PROTECTED])
+    protected = Protection("unprotected", ["cannot poll db1", Reason.WAS_PROTECTED])
     with serving(FakeNode(replace(STATUS, protected=protected))) as server:
         rows = [" ".join(line.split()) for line in run(f"http://{server.address}", "status")[1].splitlines()]
-    assert [row for row in rows if WAS_PROTECTED in row] == [f"Protected no: see above; {WAS_PROTECTED}"]
+    assert [row for row in rows if Reason.WAS_PROTECTED in row] == [f"Protected no: see above; {Reason.WAS_PROTECTED}"]
 
 
 def test_semi_sync_is_not_reported_as_off_while_the_source_is_disconnected():

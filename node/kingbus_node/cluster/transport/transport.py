@@ -31,6 +31,7 @@ from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.eviction import choose_eviction
+from kingbus_node.util.older_nodes import UNKNOWN_STREAM_KIND
 
 if TYPE_CHECKING:
     from kingbus_node.cluster.transport.tls import PeerTls
@@ -52,7 +53,6 @@ _MAX_ERROR_BYTES: Final = 1000
 _DIAL_DELAY: Final = 0.3
 _DIAL_RACE_SECONDS: Final = 1.0
 _FIRST_RETRY: Final = 0.05
-UNKNOWN_STREAM_KIND: Final = "this node serves no streams of kind"  # peers match on this text
 _MAX_RETRY: Final = 1.0
 _BUSY: Final = "a connection is being made the other way round"  # peers match on this text
 _WARNINGS_PER_MINUTE: Final = 30

@@ -27,7 +27,6 @@ PROVISION_LOCK: Final = "kingbus_provision"
 JOURNAL_SCHEMA: Final = "kingbus_restore"
 """The database in which such a command records its work until it has finished."""
 FILTERED: Final = "filters writes out of its binlog"
-"""Prefix of the risk that a binlog filter causes: the only one in `ServerStatus.risks` that fencing does not end."""
 
 
 class AccessMode(StrEnum):
@@ -92,6 +91,7 @@ class ServerStatus:
     semi_sync_enforced: bool = True  # every commit waits for a semi-sync acknowledgement, without a timeout
     semi_sync: bool = False  # source-side semi-sync is enabled
     risks: tuple[str, ...] = ()  # why clients may see commits that the cluster lacks; includes `other_readers`
+    is_filtered: bool = False  # it has a binlog filter: the only one of the `risks` that fencing does not end
     other_readers: tuple[str, ...] = ()  # a message about other readers of its binlog, if there are any
     blockers: tuple[str, ...] = ()  # why it cannot be the source
     upstream: Upstream | None = None

@@ -1,0 +1,21 @@
+"""Recognizes what nodes of older releases say only in English. No other code may decide by the text of our messages.
+
+The phrases are those that the releases send, so they must not change.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+UNKNOWN_STREAM_KIND: Final = "this node serves no streams of kind"
+"""Begins the refusal of a stream. A refusal has no field but its text, so this release sends the phrase too."""
+
+
+def refuses_stream_kind(refusal: str) -> bool:
+    return UNKNOWN_STREAM_KIND in refusal
+
+
+def split_health(text: str) -> list[tuple[str, str]]:
+    """Return the summary and the reason of each problem in a health text that came without findings."""
+    parts = (part.partition(": ") for part in text.split("; "))
+    return [(summary, reason) for summary, _, reason in parts]
