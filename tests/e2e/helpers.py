@@ -440,7 +440,7 @@ class Sandbox:
 
 def connect_times(replica: Server) -> list[datetime]:
     """Return the times at which a replica logged a connection to its source."""
-    lines = [line for line in replica.error_log.read_text().splitlines() if "connected to source" in line]
+    lines = [line for line in replica.log.read_text().splitlines() if "connected to source" in line]
     return [datetime.fromisoformat(line.split(" ", 1)[0].replace("Z", "+00:00")) for line in lines]
 
 

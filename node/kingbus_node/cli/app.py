@@ -127,11 +127,11 @@ def demo(check: bool, flavor: str, seconds: float | None, failover: bool, recove
     if failover and recover:
         raise click.UsageError("give only one of --failover and --restore")
     with needs_node_extra():
-        from kingbus_node.demo import failover as lost_source
-        from kingbus_node.demo import recovery
-        from kingbus_node.demo.leader_loss import run
-    if recover:
-        sys.exit(recovery.run(flavor="mariadb" if flavor == "mariadb" else "mysql", seconds=seconds))
-    if failover:
-        sys.exit(lost_source.run(flavor="mariadb" if flavor == "mariadb" else "mysql", seconds=seconds))
-    sys.exit(run(flavor="mariadb" if flavor == "mariadb" else "mysql", check=check, seconds=seconds))
+        from kingbus_node.binlog.constants import Flavor
+        from kingbus_node.demo.failover import FailoverDemo
+        from kingbus_node.demo.leader_loss import LeaderLossDemo
+        from kingbus_node.demo.recovery import RecoveryDemo
+
+    scenario = RecoveryDemo if recover else FailoverDemo if failover else LeaderLossDemo
+    default_seconds = 4 if recover or failover else 12 if check else 60
+    sys.exit(scenario(seconds or default_seconds).run(Flavor(flavor)))

@@ -1,1 +1,1 @@
-"""``kingbus demo`` (start at `leader_loss`), and the servers, nodes and workloads that it shares with the tests."""
+"""``kingbus demo`` (start at `scenario`), and the servers, nodes and workloads that it shares with the tests."""

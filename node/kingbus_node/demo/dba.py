@@ -19,8 +19,6 @@ from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
 from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 
-__all__ = ["Dba", "backup_arguments", "rejoin_arguments", "restore_arguments", "search_arguments"]
-
 _CONFIG = ("--config", "kingbus.yaml")
 _LOGIN = ("--defaults-file", "my.cnf")
 

@@ -14,54 +14,38 @@ from __future__ import annotations
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Literal
-
-from rich.console import Console
-from rich.text import Text
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, rejoin_arguments
-from kingbus_node.demo.leader_loss import report_differences, run_scenario
+from kingbus_node.demo.scenario import Scenario
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.managed import APPLICATION, FailoverTopology
-from kingbus_node.demo.servers.releases import demo_release, ensure
+from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.ledger import Ledger
 
-__all__ = ["run"]
-
 _TIMEOUT = 120.0
-_WRITE_SECONDS = 4.0
 _EVIDENCE = {"OK": "successful commits", "duplicate": "commits confirmed by a retry", "read": "rows read"}
 
 
-def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
-    """Run the demo; return 0 only if no commit is lost and the old source ends as an equal replica.
+class FailoverDemo(Scenario):
+    """The loss of the source. Clients write before and after the failover."""
 
-    Clients write for `seconds` before and after the failover.
-    """
-    console = Console(highlight=False)
-    wanted, writes = Flavor(flavor), seconds or _WRITE_SECONDS
-    found = run_scenario(console, lambda directory, cleanup: _Demo(console, wanted, directory, writes, cleanup).run())
-    return report_differences(console, found, "The old source is a replica, with the same data as the new source.")
+    if_equal = "The old source is a replica, with the same data as the new source."
 
-
-class _Demo:
-    def __init__(self, console: Console, flavor: Flavor, directory: Path, seconds: float, cleanup: ExitStack) -> None:
-        self._started = time.monotonic()
-        self._console, self._seconds = console, seconds
-        with console.status("getting the database server (the first download takes a few minutes)"):
-            binaries = ensure(demo_release(flavor, self._report), self._report)
-        with console.status("starting a source, a replica and 3 Kingbus nodes (a minute or two on a busy machine)"):
+    def _start(self, binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> None:
+        self._automatic = binaries.flavor is Flavor.MYSQL
+        with self._console.status(
+            "starting a source, a replica and 3 Kingbus nodes (a minute or two on a busy machine)"
+        ):
             self._topology = FailoverTopology(
-                binaries, directory, "automatic" if flavor is Flavor.MYSQL else "manual", cleanup
+                binaries, directory, "automatic" if self._automatic else "manual", cleanup
             )
         self._dba = Dba(directory / "dba", binaries)
-        self._automatic = flavor is Flavor.MYSQL
         self._report("the source is protected: it can fail without losing an acknowledged commit")
 
-    def run(self) -> list[str]:
+    def _play(self) -> list[str]:
         """Run the failover, and return a sentence for each lost commit and each difference between the servers."""
         topology, cluster = self._topology, self._topology.cluster
         source, replica = topology.servers
@@ -93,9 +77,6 @@ class _Demo:
         self._dba.show(self._console, rejoin_arguments(cluster.wait_leader(), topology.name(source), "--rewind"))
         wait_caught_up(replica, source, _TIMEOUT)
         return missing + differences(replica, source)
-
-    def _report(self, text: str, style: str = "") -> None:
-        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}", style=style), soft_wrap=True)
 
     def _try_promote(self) -> bool:
         return self._topology.post("/v1/source/promote", {})[0] == 200

@@ -11,27 +11,20 @@ All files are in a temporary directory. All processes are stopped, however the d
 
 from __future__ import annotations
 
-import signal
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from pathlib import Path
-from types import FrameType
-from typing import Literal
 
-import pymysql
-from rich.console import Console
 from rich.text import Text
 
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.cluster_process import three_nodes
 from kingbus_node.demo.nodes.forwarder import Forwarder
-from kingbus_node.demo.nodes.node_process import NodeFailed, NodeProcess
+from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.scenario import Scenario
 from kingbus_node.demo.servers.compare import differences, table_sums
-from kingbus_node.demo.servers.instance import Server, ServerFailed
-from kingbus_node.demo.servers.packages import PackageError
-from kingbus_node.demo.servers.releases import ServerMissing, demo_release, ensure
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import (
     ReplicationBroken,
     Upstream,
@@ -44,85 +37,36 @@ from kingbus_node.demo.view import Host, Snapshot, View
 from kingbus_node.demo.waiting import Timeout, wait_until
 from kingbus_node.demo.workload.writer import Workload
 
-__all__ = ["report_differences", "run", "run_scenario"]
-
-_CHECK_SECONDS = 12.0
-_WATCH_SECONDS = 60.0
 _REFRESH_SECONDS = 0.25
 _START_SECONDS = 90.0
-_INTERRUPTED = 130
-
-_FAILURES = (ServerMissing, PackageError, ServerFailed, NodeFailed, ReplicationBroken, Timeout, pymysql.MySQLError)
 
 
-def run(*, flavor: Literal["mysql", "mariadb"], check: bool, seconds: float | None) -> int:
-    """Run the demo; return 0 only if source and replica are equal at the end.
+class LeaderLossDemo(Scenario):
+    """The loss of the Kingbus leader under a write load."""
 
-    ``seconds`` is the duration of the workload. ``check`` shortens the default, for unattended runs.
-    """
-    console = Console(highlight=False)
-    seconds = seconds or (_CHECK_SECONDS if check else _WATCH_SECONDS)
-    found = run_scenario(
-        console, lambda directory, cleanup: _Demo(console, Flavor(flavor), directory, seconds, cleanup).run()
-    )
-    return report_differences(console, found, "The replica has the same data as the source.")
+    if_equal = "The replica has the same data as the source."
 
-
-def report_differences(console: Console, found: list[str] | int, if_equal: str) -> int:
-    """Print the result of `run_scenario` for a demo that compares data, and return the exit code."""
-    if isinstance(found, int):
-        return found
-    for difference in found:
-        console.print(Text(f"DIFFERENT  {difference}", style="bold red"), soft_wrap=True)
-    if found:
-        return 1
-    console.print(Text(if_equal, style="bold green"))
-    return 0
-
-
-def run_scenario(console: Console, scenario: Callable[[Path, ExitStack], list[str]]) -> list[str] | int:
-    """Run `scenario` in a temporary directory and clean up. Return its findings, or an exit code if it was aborted."""
-    with _sigterm_as_ctrl_c():
-        try:
-            with tempfile.TemporaryDirectory(prefix="kingbus-demo-") as directory, ExitStack() as cleanup:
-                return scenario(Path(directory), cleanup)
-        except _FAILURES as error:
-            text = Text(f"The demo failed: {error}", style="bold red")
-            Console(stderr=True, highlight=False).print(text, soft_wrap=True)
-            return 1
-        except KeyboardInterrupt:
-            console.print("Interrupted. All demo processes have been stopped.")
-            return _INTERRUPTED
-
-
-class _Demo:
-    def __init__(self, console: Console, flavor: Flavor, directory: Path, seconds: float, cleanup: ExitStack) -> None:
-        self._console = console
-        with console.status("getting the database server (the first download takes a few minutes)"):
-            binaries = ensure(demo_release(flavor, self._progress), self._progress)
+    def _start(self, binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> None:
         self._source = Server(binaries, directory / "source", server_id=1)
         self._replica = Server(binaries, directory / "replica", server_id=2)
         self._cluster = three_nodes(self._source, directory)
         self._workload = Workload(self._source)
-        self._seconds = seconds
-        self._cleanup = cleanup
         self._replicating = False
-        self._leader: NodeProcess | None = None
         name = f"{binaries.release.flavor.value} {binaries.version}"
-        self._view = View(console, f"{name} → Kingbus → {name}")
-
-    def run(self) -> list[str]:
-        """Run the demo, and return one sentence per difference found at the end."""
-        view, cluster = self._view, self._cluster
+        self._view = View(self._console, f"{name} → Kingbus → {name}")
         with self._console.status("starting the servers (a minute or two on a busy machine)"):
             for name, server in (("source", self._source), ("replica", self._replica)):
-                self._progress(f"starting the {name}")
-                self._cleanup.enter_context(server)
+                self._report(f"starting the {name}")
+                cleanup.enter_context(server)
             self._workload.prepare()
-            self._progress(f"starting {len(cluster.nodes)} Kingbus nodes")
-            self._cleanup.enter_context(cluster)
-        forwarder = Forwarder(self._leader_address)
-        self._cleanup.callback(forwarder.close)
+            self._report(f"starting {len(self._cluster.nodes)} Kingbus nodes")
+            cleanup.enter_context(self._cluster)
+        self._forwarder = Forwarder(self._leader_address)
+        cleanup.callback(self._forwarder.close)
+        cleanup.callback(self._workload.stop)
+
+    def _play(self) -> list[str]:
+        view, cluster, forwarder = self._view, self._cluster, self._forwarder
         nodes = ", ".join(f"{node.name} {node.port}" for node in cluster.nodes)
         view.event(
             f"ports: source {self._source.port}, {nodes}, replica {self._replica.port}; "
@@ -132,7 +76,6 @@ class _Demo:
         view.event(f"status pages (while the demo runs): {pages}")
         view.event(f"{cluster.wait_leader().name} is the leader")
         self._workload.start()
-        self._cleanup.callback(self._workload.stop)
         with view.live():
             self._watch(until=self._seconds * 0.25)
             replicate(self._replica, Upstream(forwarder.port))
@@ -149,8 +92,9 @@ class _Demo:
         self._workload.stop()
         return self._compare()
 
-    def _progress(self, text: str) -> None:
-        self._console.print(Text(text, style="dim"), soft_wrap=True)
+    def _report(self, text: str, style: str = "dim") -> None:
+        """Print without the time, because the view's events have their own clock."""
+        self._console.print(Text(text, style=style), soft_wrap=True)
 
     def _leader_address(self) -> tuple[str, int] | None:
         leader = self._cluster.leader()
@@ -250,17 +194,3 @@ class _Demo:
         with suppress(Timeout):
             wait_until(lambda: node.executed_gtids() == wanted, _START_SECONDS, f"{node.name} to catch up")
         return node.executed_gtids()
-
-
-@contextmanager
-def _sigterm_as_ctrl_c() -> Iterator[None]:
-    """Treat SIGTERM like Ctrl-C inside the context, so that the demo cleans up."""
-
-    def interrupt(_number: int, _frame: FrameType | None) -> None:
-        raise KeyboardInterrupt
-
-    before = signal.signal(signal.SIGTERM, interrupt)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before)

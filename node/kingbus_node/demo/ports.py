@@ -13,8 +13,6 @@ import random
 import socket
 import weakref
 
-__all__ = ["NoFreePort", "ReservedPort"]
-
 _RANGE = range(10_000, 32_000)
 _TRIES = 1_000
 

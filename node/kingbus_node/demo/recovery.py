@@ -12,48 +12,32 @@ import re
 import time
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Literal
 
-from rich.console import Console
-from rich.text import Text
-
-from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.dba import Dba, backup_arguments, restore_arguments, search_arguments
-from kingbus_node.demo.leader_loss import report_differences, run_scenario
 from kingbus_node.demo.nodes.node_process import NodeProcess
+from kingbus_node.demo.scenario import Scenario
 from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import Server
-from kingbus_node.demo.servers.releases import demo_release, ensure
+from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.demo.workload.writer import Workload
 
-__all__ = ["run"]
-
 _TIMEOUT = 120.0
-_WRITE_SECONDS = 4.0
 _TABLE = "shop.orders"
 _GTID = re.compile(r"(?<=\s)(?:[-0-9a-f]{36}:\d+|\d+-\d+-\d+)(?=\s)")
 
 
-def run(*, flavor: Literal["mysql", "mariadb"], seconds: float | None) -> int:
-    """Run the demo; return 0 only if the restored data is equal. The workload writes for `seconds`."""
-    console = Console(highlight=False)
-    wanted, writes = Flavor(flavor), seconds or _WRITE_SECONDS
-    found = run_scenario(console, lambda directory, cleanup: _Demo(console, wanted, directory, cleanup).run(writes))
-    return report_differences(console, found, "The new server has the data from just before the DELETE.")
+class RecoveryDemo(Scenario):
+    """The recovery from a mistaken DELETE."""
 
+    if_equal = "The new server has the data from just before the DELETE."
 
-class _Demo:
-    def __init__(self, console: Console, flavor: Flavor, directory: Path, cleanup: ExitStack) -> None:
-        self._started = time.monotonic()
-        self._console = console
-        with console.status("getting the database server (the first download takes a few minutes)"):
-            binaries = ensure(demo_release(flavor, self._report), self._report)
+    def _start(self, binaries: ServerBinaries, directory: Path, cleanup: ExitStack) -> None:
         (directory / "archive").mkdir()
         archive = {"url": f"file://{directory}/archive", "interval": "200ms"}
         self._dba = Dba(directory / "dba", binaries, archive)
-        with console.status("starting a source, an empty server and a Kingbus node"):
+        with self._console.status("starting a source, an empty server and a Kingbus node"):
             self._source = cleanup.enter_context(Server(binaries, directory / "source", server_id=1))
             self._new = cleanup.enter_context(Server(binaries, directory / "new", server_id=2))
             self._workload = Workload(self._source)
@@ -66,13 +50,13 @@ class _Demo:
         self._wait_archived()
         self._report(f"a node archives the binlogs of {binaries.flavor.value} {binaries.version}")
 
-    def run(self, seconds: float) -> list[str]:
+    def _play(self) -> list[str]:
         """Run the recovery, and return one sentence per difference between the new server and the source's past."""
         source, new, workload = self._source, self._new, self._workload
         self._dba.show(self._console, backup_arguments(source))
-        self._report(f"writing to the source for {seconds:g} s")
+        self._report(f"writing to the source for {self._seconds:g} s")
         workload.start()
-        time.sleep(seconds)
+        time.sleep(self._seconds)
         workload.stop()
         self._report(f"wrote {workload.rows} rows in {workload.transactions} transactions that the backup lacks")
         tables, gtids = table_sums(source), executed_gtids(source)
@@ -93,9 +77,6 @@ class _Demo:
         if (reached := executed_gtids(new)) != gtids:
             differences.append(f"the new server has the GTIDs {reached}, but the source had {gtids}")
         return differences
-
-    def _report(self, text: str, style: str = "") -> None:
-        self._console.print(Text(f"{time.monotonic() - self._started:6.1f} s  {text}", style=style), soft_wrap=True)
 
     def _wait_archived(self) -> None:
         """Wait until the archive has everything that the source has written."""

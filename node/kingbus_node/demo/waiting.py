@@ -6,8 +6,6 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-__all__ = ["Timeout", "wait_until"]
-
 T = TypeVar("T")
 
 _SHORTEST_PAUSE = 0.02

@@ -11,8 +11,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from kingbus_node.demo.child import Process
 from kingbus_node.demo.nodes import cluster_process, node_process
-from kingbus_node.demo.nodes.node_process import Process, Settings, SourceServer, execute
+from kingbus_node.demo.nodes.node_process import Settings, SourceServer, execute
 
 TOKEN = "only for nodes that are not on loopback"
 """The admin token of nodes that need one."""

@@ -21,7 +21,7 @@ class StockServer(Server):
         super().__init__(binaries, directory, server_id=1)
 
     def _arguments(self) -> list[str]:
-        if not self.error_log.stat().st_size:  # the first start: the template's keys would be those of every server
+        if not self.log.stat().st_size:  # the first start: the template's keys would be those of every server
             for name in ("public_key.pem", "private_key.pem"):
                 (self.data / name).unlink(missing_ok=True)
         return [argument for argument in super()._arguments() if not argument.startswith(_NOT_STOCK)]

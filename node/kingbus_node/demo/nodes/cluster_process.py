@@ -11,8 +11,6 @@ from typing import Self
 from kingbus_node.demo.nodes.node_process import NodeProcess, Settings, SourceServer
 from kingbus_node.demo.waiting import wait_until
 
-__all__ = ["ClusterProcess", "NodeState", "three_nodes"]
-
 
 @dataclass(frozen=True, slots=True)
 class NodeState:

@@ -14,8 +14,6 @@ from collections.abc import Callable
 
 from kingbus_node.demo.waiting import Timeout, wait_until
 
-__all__ = ["Forwarder"]
-
 _BLOCK = 1 << 16
 _TIMEOUT = 15.0
 _RETRY = 0.05

@@ -15,16 +15,12 @@ from typing import Protocol, Self
 
 import yaml
 
+from kingbus_node.demo.child import Child, Process
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.waiting import wait_until
-
-__all__ = ["NodeFailed", "NodeProcess", "Process", "Settings", "SourceServer", "execute"]
 
 Settings = Mapping[str, Mapping[str, object]]
 """Node configuration by section, merged over the defaults key by key."""
-
-_TAIL_BYTES = 4_000
 
 
 class SourceServer(Protocol):
@@ -36,20 +32,6 @@ class SourceServer(Protocol):
     @property
     def public_key(self) -> Path | None:
         """The file with the server's RSA public key, if it has one."""
-
-
-class Process(Protocol):
-    """The part of ``subprocess.Popen`` that is needed to control a node."""
-
-    pid: int
-
-    def poll(self) -> int | None: ...
-
-    def wait(self, timeout: float | None = None) -> int: ...
-
-    def send_signal(self, sig: int, /) -> None: ...
-
-    def kill(self) -> None: ...
 
 
 def execute(command: list[str], environment: Mapping[str, str], log: Path) -> Process:
@@ -64,11 +46,13 @@ class NodeFailed(Exception):
     """A node failed to start, respond or stop. The message includes the tail of its log."""
 
 
-class NodeProcess:
-    """A node that replicates from ``source``. As a context manager, it starts and finally kills the node.
+class NodeProcess(Child):
+    """A node that replicates from ``source``.
 
     Its ports stay the same across restarts. Replicas log in as ``REPLICATION_USER``, as they would on the source.
     """
+
+    failure = NodeFailed
 
     def __init__(
         self,
@@ -78,13 +62,13 @@ class NodeProcess:
         name: str = "node-1",
         settings: Settings | None = None,
     ) -> None:
+        super().__init__(directory / "node.log")
         self.name = name
         self.directory = directory
         self._reserved = ReservedPort(), ReservedPort(), ReservedPort()
         self.port, self.admin_port, self.raft_port = (port.number for port in self._reserved)
         self._source = source
         self._settings = settings or {}
-        self._process: Process | None = None
 
     def __repr__(self) -> str:
         return f"<{self.name} port={self.port} admin={self.admin_port} {self.directory}>"
@@ -98,32 +82,6 @@ class NodeProcess:
     def raft_address(self) -> str:
         """The address at which peers reach the node."""
         return f"{self.host}:{self.raft_port}"
-
-    @property
-    def log(self) -> Path:
-        """The file that collects the node's output across restarts."""
-        return self.directory / "node.log"
-
-    @property
-    def pid(self) -> int:
-        """The pid of the core process. Raises ``NodeFailed`` if it is not running."""
-        if self._process is None:
-            raise NodeFailed(f"{self!r} is not running")
-        return self._process.pid
-
-    @property
-    def running(self) -> bool:
-        return self._process is not None and self._process.poll() is None
-
-    def check(self) -> None:
-        """Raise ``NodeFailed`` if the process has exited unexpectedly."""
-        if self._process is not None and (code := self._process.poll()) is not None:
-            raise NodeFailed(f"{self!r} exited with code {code}. The end of its log:\n{self.log_tail()}")
-
-    def log_tail(self) -> str:
-        if not self.log.is_file():
-            return "(nothing)"
-        return self.log.read_bytes()[-_TAIL_BYTES:].decode(errors="replace")
 
     def configuration(self) -> dict[str, dict[str, object]]:
         """Return the content of the node's configuration file."""
@@ -154,12 +112,7 @@ class NodeProcess:
     def start(self, timeout: float = 90.0, *, ready: bool = True) -> Self:
         """Start the node and wait until it serves committed data, or with ``ready=False`` until it responds."""
         self.launch()
-        try:
-            wait_until(self.is_ready if ready else self.is_alive, timeout, f"{self!r} to respond", found=self.log_tail)
-        except Exception:
-            self.kill()
-            raise
-        return self
+        return self._await_start(self.is_ready if ready else self.is_alive, timeout)
 
     def launch(self) -> None:
         """Start the node without waiting. Does nothing if it is already running."""
@@ -184,17 +137,23 @@ class NodeProcess:
 
     def is_alive(self) -> bool:
         """Return whether the admin API responds. Raises ``NodeFailed`` if the process has exited unexpectedly."""
-        return self._probe("/livez") is not None
+        self.check()
+        return self.http_status("/livez") is not None
 
     def is_ready(self) -> bool:
         """Return whether the node serves committed data. Raises ``NodeFailed`` if it has exited unexpectedly."""
-        return self._probe("/readyz") == 200
+        self.check()
+        return self.http_status("/readyz") == 200
 
     def http_status(self, path: str) -> int | None:
         """Return the HTTP status of ``GET path``, or None if the node does not respond within 5 s."""
         try:
-            return self._probe(path)
-        except NodeFailed:
+            with urllib.request.urlopen(self._build_request(path), timeout=5) as response:
+                return int(response.status)
+        except urllib.error.HTTPError as error:
+            error.close()
+            return error.code
+        except OSError:
             return None
 
     def status(self, *, local: bool = False) -> dict[str, object]:
@@ -237,39 +196,5 @@ class NodeProcess:
 
     def stop(self, timeout: float = 60.0, signum: signal.Signals = signal.SIGTERM) -> None:
         """Stop the node with `signum`. Raises ``NodeFailed`` unless it exits with code 0 within `timeout`."""
-        process = self._process
-        if process is None:
-            return
-        process.send_signal(signum)
-        try:
-            code = process.wait(timeout)
-        except subprocess.TimeoutExpired:
-            self.kill()
-            raise NodeFailed(f"{self!r} did not stop within {timeout:g} s. Its log:\n{self.log_tail()}") from None
-        self._process = None
-        if code != 0:
-            raise NodeFailed(f"{self!r} exited with code {code}. The end of its log:\n{self.log_tail()}")
-
-    def kill(self) -> None:
-        """Kill the node with SIGKILL, to simulate a crash."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-            self._process = None
-
-    def __enter__(self) -> Self:
-        return self.start()
-
-    def __exit__(self, *_: object) -> None:
-        self.kill()
-
-    def _probe(self, path: str) -> int | None:
-        self.check()
-        try:
-            with urllib.request.urlopen(self._build_request(path), timeout=5) as response:
-                return int(response.status)
-        except urllib.error.HTTPError as error:
-            error.close()
-            return error.code
-        except OSError:
-            return None
+        if code := self._end(timeout, signum):
+            raise self._failed(f"exited with code {code}")

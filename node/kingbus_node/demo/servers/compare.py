@@ -10,8 +10,6 @@ from dataclasses import dataclass
 
 from kingbus_node.demo.servers.instance import Server, text
 
-__all__ = ["TableSum", "differences", "table_sums"]
-
 _SYSTEM = "('mysql', 'sys', 'information_schema', 'performance_schema')"
 _SHOWN = 3
 

@@ -11,8 +11,6 @@ from pathlib import Path
 
 from kingbus_node.demo.servers.packages import PackageError, Progress
 
-__all__ = ["CHANNEL", "can_unpack", "unpack"]
-
 CHANNEL = "conda-forge"
 _AS_OF = datetime(2024, 9, 1, tzinfo=UTC)
 """Newer packages are ignored, so that dependencies resolve the same way every time."""

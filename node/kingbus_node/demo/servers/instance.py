@@ -25,22 +25,9 @@ from pymysql.connections import Connection
 from pymysql.cursors import Cursor
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.child import Child
 from kingbus_node.demo.ports import ReservedPort
 from kingbus_node.demo.servers.releases import ServerBinaries, locked
-from kingbus_node.demo.waiting import wait_until
-
-__all__ = [
-    "REPLICATION_PASSWORD",
-    "REPLICATION_USER",
-    "Options",
-    "Row",
-    "Server",
-    "ServerFailed",
-    "Value",
-    "connect",
-    "data_template",
-    "text",
-]
 
 REPLICATION_USER = "repl"
 REPLICATION_PASSWORD = "replication"
@@ -119,8 +106,10 @@ def text(value: Value) -> str:
     return value.decode() if isinstance(value, bytes) else "" if value is None else str(value)
 
 
-class Server:
-    """A server process and its directory. As a context manager, it starts the server and kills it on exit."""
+class Server(Child):
+    """A server process and its directory."""
+
+    failure = ServerFailed
 
     def __init__(
         self,
@@ -132,6 +121,7 @@ class Server:
         options: Options | None = None,
     ) -> None:
         """`directory` need not exist; `options` are added to, or replace, the default ones."""
+        super().__init__(directory / "error.log")
         self.binaries = binaries
         self.directory = directory
         self.server_id = server_id
@@ -141,7 +131,6 @@ class Server:
             port = self._reserved.number
         self.port = port
         self.options = dict(options or {})
-        self._process: subprocess.Popen[bytes] | None = None
 
     def __repr__(self) -> str:
         return f"<{self.binaries.release.name} server_id={self.server_id} port={self.port} {self.directory}>"
@@ -161,41 +150,18 @@ class Server:
         has_key = self.flavor is Flavor.MYSQL and not self.binaries.release.is_mysql_5
         return self.data / "public_key.pem" if has_key else None
 
-    @property
-    def error_log(self) -> Path:
-        return self.directory / "error.log"
-
-    @property
-    def pid(self) -> int:
-        """The process id. Raises ServerFailed if the server is not running."""
-        if self._process is None:
-            raise ServerFailed(f"{self!r} is not running")
-        return self._process.pid
-
-    @property
-    def running(self) -> bool:
-        return self._process is not None and self._process.poll() is None
-
-    def log_tail(self) -> str:
-        return _tail(self.error_log)
-
     def start(self, timeout: float = 90.0) -> Self:
         """Start the server and wait until it answers queries. Raises ServerFailed if it exits instead."""
         if self.running:
             return self
         if not self.data.is_dir():
             _copy_tree(data_template(self.binaries), self.data)
-        with self.error_log.open("ab") as log:
+        with self.log.open("ab") as log:
             self._process = subprocess.Popen(
                 [self.binaries.server, *self._arguments()],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.directory, start_new_session=True,
             )  # fmt: skip
-        try:
-            wait_until(self._responds, timeout, f"{self!r} to answer queries")
-        except Exception:
-            self.kill()
-            raise
-        return self
+        return self._await_start(self._responds, timeout)
 
     def _arguments(self) -> list[str]:
         specific: Options = {
@@ -216,11 +182,7 @@ class Server:
         return [f"--defaults-file={file}", *_option_list({**_COMMON, **defaults, **specific, **self.options})]
 
     def _responds(self) -> bool:
-        if not self.running:
-            code = self._process.returncode if self._process else None
-            raise ServerFailed(
-                f"{self!r} exited with code {code} during startup. The end of its log:\n{self.log_tail()}"
-            )
+        self.check()
         try:
             return self.value("SELECT 1") == 1
         except pymysql.err.OperationalError:
@@ -228,33 +190,7 @@ class Server:
 
     def stop(self) -> None:
         """Shut down cleanly. After a minute, kill the server and raise ServerFailed."""
-        process = self._process
-        if process is None:
-            return
-        if process.poll() is None:
-            process.send_signal(signal.SIGTERM)
-            try:
-                process.wait(_STOP_SECONDS)
-            except subprocess.TimeoutExpired:
-                tail = self.log_tail()
-                self.kill()
-                raise ServerFailed(
-                    f"{self!r} did not stop within {_STOP_SECONDS:g} s. The end of its log:\n{tail}"
-                ) from None
-        self._process = None
-
-    def kill(self) -> None:
-        """Kill the server with SIGKILL, as in a crash."""
-        if self._process is not None:
-            self._process.kill()
-            self._process.wait()
-            self._process = None
-
-    def __enter__(self) -> Self:
-        return self.start()
-
-    def __exit__(self, *_: object) -> None:
-        self.kill()
+        self._end(_STOP_SECONDS, signal.SIGTERM)
 
     def connect(self, *, user: str = "root", password: str = "", database: str | None = None) -> Connection[Cursor]:
         """Open a connection with autocommit on. The caller closes it."""
@@ -298,14 +234,6 @@ def connect(
 
 def _option_list(options: Options) -> list[str]:
     return [f"--{name}" if value is None else f"--{name}={value}" for name, value in options.items()]
-
-
-def _tail(path: Path) -> str:
-    if not path.is_file():
-        return f"(no {path})"
-    with path.open("rb") as handle:
-        handle.seek(max(0, path.stat().st_size - _TAIL_BYTES))
-        return handle.read().decode(errors="replace")
 
 
 def data_template(binaries: ServerBinaries) -> Path:

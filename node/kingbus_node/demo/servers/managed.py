@@ -17,16 +17,6 @@ from kingbus_node.failover.server.base import FLUSH_AT_COMMIT, OPTIONAL_GRANT
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.status import MARIADB_START_FENCED
 
-__all__ = [
-    "ADMIN_PASSWORD",
-    "ADMIN_USER",
-    "APPLICATION",
-    "START_FENCED",
-    "FailoverTopology",
-    "accounts",
-    "failover_settings",
-]
-
 APPLICATION = "app"
 """An application account without a password. It has no replication or administrative privileges."""
 ADMIN_USER = "kingbus_admin"

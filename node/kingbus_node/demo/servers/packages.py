@@ -17,8 +17,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-__all__ = ["AptSource", "PackageError", "Progress", "debian_mirrors", "parse_sources", "system_mirrors", "unpack"]
-
 Progress = Callable[[str], None]
 
 MIRROR_VARIABLE = "KINGBUS_DEBIAN_MIRROR"

@@ -24,8 +24,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers import conda
 from kingbus_node.demo.servers.packages import PackageError, Progress, unpack
 
-__all__ = ["RELEASES", "Flavor", "Release", "ServerBinaries", "cache_directory", "demo_release", "ensure", "locked"]
-
 # Increase this when the layout of a cached release changes, so that old directories are rebuilt.
 _LAYOUT = "1"
 

@@ -12,8 +12,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
 from kingbus_node.demo.waiting import wait_until
 
-__all__ = ["FilePosition", "ReplicaStatus", "ReplicationBroken", "Upstream", "caught_up", "replicate", "wait_caught_up"]
-
 
 @dataclass(frozen=True, slots=True)
 class Upstream:

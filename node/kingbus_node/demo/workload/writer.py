@@ -18,8 +18,6 @@ from pymysql.cursors import Cursor
 
 from kingbus_node.demo.servers.instance import Server
 
-__all__ = ["Workload"]
-
 _SCHEMA = (
     "CREATE DATABASE shop CHARACTER SET utf8mb4",
     "CREATE TABLE shop.pulse (id INT PRIMARY KEY, at DOUBLE NOT NULL)",
