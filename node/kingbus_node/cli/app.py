@@ -11,9 +11,9 @@ import click
 
 from kingbus_node import __version__
 from kingbus_node.cli.client import node_options
-from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.examples import add_examples
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import config_option
 from kingbus_node.util.startup import limit_blas_threads, loading_modules
 
 _MODULES: Final = {

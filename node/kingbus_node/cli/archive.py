@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from itertools import chain
 from pathlib import Path
 
 import click
 
 from kingbus_node.cli.client import AdminClient, with_client
-from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import archive_config_option, archive_option
 from kingbus_node.cli.output import Format, Report, field, output_option, printable, seconds, show, size, text
 
 
@@ -73,18 +72,11 @@ def backup_line(archived: object) -> dict[str, str]:
     return {"Backup": f"{seconds(max(0.0, time.time() - started))} ago ({text(field(archived, 'last_backup_id'))})"}
 
 
-def bucket_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Add ``--config`` and ``--archive``, which the command gets as ``path`` and ``name``."""
-    command = click.option(
-        "--archive", "name", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters."
-    )(command)
-    return config_option("A node's configuration file, for its archive settings.")(command)
-
-
 @archive.command("verify")
-@bucket_options
+@archive_config_option
+@archive_option
 @click.pass_context
-def verify(context: click.Context, path: Path, name: str | None) -> None:
+def verify(context: click.Context, path: Path, archive: str | None) -> None:
     """Read the whole archive, and report what can be restored and what is missing or corrupt.
 
     That includes the backups. It needs no running cluster. It exits with 1 if anything is missing or corrupt. Objects
@@ -98,7 +90,7 @@ def verify(context: click.Context, path: Path, name: str | None) -> None:
         from kingbus_node.store.errors import StoreError
     check = Verification()
     try:
-        catalog = open_archive(load_archive_config(path).archive, name)
+        catalog = open_archive(load_archive_config(path).archive, archive)
         for line in chain(check.run(catalog), verify_backups(catalog, check)):
             click.echo(printable(line, lines=True))
     except (ConfigError, StoreError, OSError) as error:

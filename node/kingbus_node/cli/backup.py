@@ -15,10 +15,8 @@ from typing import TYPE_CHECKING
 
 import click
 
-from kingbus_node.cli.archive import bucket_options
-from kingbus_node.cli.config_option import config_option
-from kingbus_node.cli.defaults_file_option import defaults_file_option
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import FILE, archive_config_option, archive_option, defaults_file_option
 from kingbus_node.cli.output import (
     Format,
     Report,
@@ -64,11 +62,11 @@ def _reporting_errors() -> Iterator[None]:
             signal.signal(signal.SIGTERM, before)
 
 
-def _open_archive(path: Path, name: str | None) -> ArchiveCatalog:
+def _open_archive(path: Path, archive: str | None) -> ArchiveCatalog:
     from kingbus_node.config.loader import load_archive_config
     from kingbus_node.restore.select_archive import open_archive
 
-    return open_archive(load_archive_config(path).archive, name)
+    return open_archive(load_archive_config(path).archive, archive)
 
 
 @backup.command()
@@ -79,10 +77,11 @@ def _open_archive(path: Path, name: str | None) -> ArchiveCatalog:
     help="Store the standard output of this bash command instead of a dump: a backup of the same server by any tool.",
 )
 @defaults_file_option
-@bucket_options
+@archive_config_option
+@archive_option
 @output_option
 def create(
-    server: str, command: str | None, defaults_file: Path | None, path: Path, name: str | None, form: Format
+    server: str, command: str | None, defaults_file: Path | None, path: Path, archive: str | None, form: Format
 ) -> None:
     """Dump a server into the archive, with mysqldump or mariadb-dump from PATH.
 
@@ -98,7 +97,7 @@ def create(
             address = Address.parse(server, 3306)
         except ValueError as error:
             raise click.BadParameter(str(error), param_hint="--from") from error
-        login, catalog = Login.read(defaults_file), _open_archive(path, name)
+        login, catalog = Login.read(defaults_file), _open_archive(path, archive)
         title, warnings = f"Backing up {address}", list[str]()
         with waiting(title) as update:
             made = create_backup(
@@ -114,9 +113,10 @@ def create(
 
 
 @backup.command("list")
-@bucket_options
+@archive_config_option
+@archive_option
 @output_option
-def list_(path: Path, name: str | None, form: Format) -> None:
+def list_(path: Path, archive: str | None, form: Format) -> None:
     """List the backups, and the times that each can restore with the archived binlogs.
 
     It checks that no object is missing. `kingbus archive verify` also reads them all.
@@ -124,7 +124,7 @@ def list_(path: Path, name: str | None, form: Format) -> None:
     with _reporting_errors():
         from kingbus_node.archive.usable_backups import list_backups
 
-        listed = list_backups(_open_archive(path, name))
+        listed = list_backups(_open_archive(path, archive))
     show({"backups": [_describe(item) for item in listed]}, form, _report)
 
 
@@ -165,10 +165,10 @@ def _report(response: object) -> Report:
 @click.option(
     "--file",
     metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=FILE,
     help="Write to this new file, which appears only once it is whole, instead of the standard output.",
 )
-@config_option("A node's configuration file, for its archive settings.")
+@archive_config_option
 def fetch(backup_id: str, file: Path | None, path: Path) -> None:
     """Write out a backup as its tool produced it.
 
@@ -212,8 +212,9 @@ def _write_whole(path: Path, chunks: Iterable[bytes]) -> None:
 @backup.command()
 @click.option("--keep", required=True, metavar="N", type=click.IntRange(min=1), help="The number of backups to keep.")
 @click.option("--dry-run", is_flag=True, help="Print what would be deleted, and delete nothing.")
-@bucket_options
-def prune(keep: int, dry_run: bool, path: Path, name: str | None) -> None:
+@archive_config_option
+@archive_option
+def prune(keep: int, dry_run: bool, path: Path, archive: str | None) -> None:
     """Delete all but the newest backups, and never the last usable one.
 
     It also deletes what killed runs of `create` left more than a day ago. It deletes no binlogs.
@@ -223,7 +224,7 @@ def prune(keep: int, dry_run: bool, path: Path, name: str | None) -> None:
         from kingbus_node.archive.usable_backups import BackupState, list_backups
         from kingbus_node.backup.prune import abandoned_backups, surplus_backups
 
-        catalog = _open_archive(path, name)
+        catalog = _open_archive(path, archive)
         store, listed = BackupStore(catalog.bucket, catalog.keys), list_backups(catalog)
         surplus = [item.id for item in surplus_backups(listed, keep)]
         abandoned = abandoned_backups(store.stored_parts(), store.ids(), time.time())

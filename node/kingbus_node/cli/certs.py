@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import DIR
 from kingbus_node.cli.output import Format, output_option, print_result
 
 
@@ -18,7 +19,7 @@ from kingbus_node.cli.output import Format, output_option, print_result
     default="certs",
     show_default=True,
     metavar="DIR",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DIR,
     help="The directory for the certificates and their CA.",
 )
 @output_option

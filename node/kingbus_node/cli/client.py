@@ -20,6 +20,7 @@ from urllib.parse import quote
 import click
 from click.core import ParameterSource
 
+from kingbus_node.cli.options import FILE
 from kingbus_node.cli.spinner import waiting
 from kingbus_node.util.addresses import ADMIN_PORT, with_port
 from kingbus_node.util.pem import client_context
@@ -270,11 +271,9 @@ def _error_detail(response: http.client.HTTPResponse) -> str:
 def node_options(command: Callable[_P, _R]) -> Callable[_P, _R]:
     """Add the options that select a node and authenticate to it."""
     for option in (
-        click.option("--ca-file", envvar="KINGBUS_ADMIN_CA_FILE", type=click.Path(dir_okay=False, path_type=Path),
-                     metavar="FILE",
+        click.option("--ca-file", envvar="KINGBUS_ADMIN_CA_FILE", metavar="FILE", type=FILE,
                      help="CA certificates for https, instead of the system's (env KINGBUS_ADMIN_CA_FILE)."),
-        click.option("--token-file", envvar="KINGBUS_ADMIN_TOKEN_FILE", metavar="FILE",
-                     type=click.Path(dir_okay=False, path_type=Path),
+        click.option("--token-file", envvar="KINGBUS_ADMIN_TOKEN_FILE", metavar="FILE", type=FILE,
                      help="A file with the admin token (env KINGBUS_ADMIN_TOKEN_FILE). The token can also be in "
                           "KINGBUS_ADMIN_TOKEN."),
         click.option("--admin", "url", envvar="KINGBUS_ADMIN", default=DEFAULT_URL, show_default=True,

@@ -9,6 +9,7 @@ from urllib.parse import quote
 import click
 
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
+from kingbus_node.cli.options import archive_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, print_result, show, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port
 
@@ -32,7 +33,7 @@ def member_row(member: object) -> list[str]:
 )
 @click.option("--from-this-log", is_flag=True, hidden=True)  # the former name of --force-new-cluster
 @click.option("--from-archive", is_flag=True, help="Bootstrap from the archive after all disks are lost.")
-@click.option("--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters.")
+@archive_option
 @output_option
 @with_client
 def init(

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import click
 
-from kingbus_node.cli.config_option import config_option
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import config_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, printable, show, text
 
 

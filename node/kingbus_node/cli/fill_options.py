@@ -10,9 +10,8 @@ from typing import Any, Final
 
 import click
 
+from kingbus_node.cli.options import FILE, archive_option
 from kingbus_node.util.addresses import MYSQL_PORT, Address
-
-_FILE: Final = click.Path(dir_okay=False, path_type=Path)
 
 
 class ServerAddress(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
@@ -44,11 +43,10 @@ _OPTIONS: Final = (
     click.option("--method", type=click.Choice(["auto", "clone", "dump"]), default="auto", show_default=True,
                  help="How to copy --from. `auto` clones where the servers allow it, which restarts the new one."),
     click.option("--backup", metavar="ID", help="The backup to load. By default, the newest that fits."),
-    click.option("--config", metavar="FILE", type=_FILE,
+    click.option("--config", metavar="FILE", type=FILE,
                  help="A node's configuration file, or its `archive` section, for backups in an object store."),
-    click.option("--archive", metavar="NAME",
-                 help="The archive's name, if archive.url holds those of several clusters."),
-    click.option("--source-defaults-file", metavar="FILE", type=_FILE,
+    archive_option,
+    click.option("--source-defaults-file", metavar="FILE", type=FILE,
                  help="An option file for the source's administrator, if that login differs from --defaults-file."),
     click.option("--node", "nodes", type=ServerAddress(), multiple=True,
                  help="Where the server reaches the cluster, such as a load balancer. Can be repeated. By default, "

@@ -49,10 +49,7 @@ def subtract(a: str, b: str, form: Format) -> None:
     """Print the GTIDs that are in set A and not in set B. For MariaDB, print the GTIDs of A that are ahead of B."""
     with needs_node_extra():
         from kingbus_node.cli import gtid_sets
-    try:
-        left = gtid_sets.subtract(a, b)
-    except ValueError as error:
-        raise click.UsageError(str(error)) from error
+    left = gtid_sets.subtract(a, b)
     print_result({"gtids": left}, form, left)
 
 
@@ -65,9 +62,6 @@ def contains(context: click.Context, a: str, b: str, form: Format) -> None:
     """Check whether GTID set A contains all of set B. Exit with 0 if it does, and with 1 if not."""
     with needs_node_extra():
         from kingbus_node.cli import gtid_sets
-    try:
-        found = gtid_sets.contains(a, b)
-    except ValueError as error:
-        raise click.UsageError(str(error)) from error
+    found = gtid_sets.contains(a, b)
     print_result({"contains": found}, form, text(found))
     context.exit(0 if found else 1)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import click
+
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
@@ -9,7 +11,7 @@ from kingbus_node.util.gtid_text import normalize_gtids
 
 
 def subtract(a: str, b: str) -> str:
-    """Return `a` minus `b`; for MariaDB, the GTIDs of `a` that are ahead of `b`. Raises ValueError."""
+    """Return `a` minus `b`; for MariaDB, the GTIDs of `a` that are ahead of `b`. Raises UsageError."""
     left, right = _parse(a), _parse(b)
     if isinstance(left, GtidSet) and isinstance(right, GtidSet):
         return str(left - right)
@@ -18,7 +20,7 @@ def subtract(a: str, b: str) -> str:
 
 
 def contains(a: str, b: str) -> bool:
-    """Return whether `a` contains all of `b`. Raises ValueError."""
+    """Return whether `a` contains all of `b`. Raises UsageError."""
     left, right = _parse(a), _parse(b)
     if isinstance(left, GtidSet) and isinstance(right, GtidSet):
         return left >= right
@@ -35,7 +37,7 @@ def _parse(text: str) -> GtidSet | MariadbState:
         try:
             return MariadbState.parse(text)
         except BinlogError:
-            raise ValueError(
+            raise click.UsageError(
                 f"{text!r} is not a GTID set: expected uuid:1-5,... (MySQL) or 0-1-5,... (MariaDB): {not_mysql}"
             ) from None
 
@@ -45,7 +47,7 @@ def _as_state(found: GtidSet | MariadbState, text: str) -> MariadbState:
         return found
     if not found:
         return MariadbState()
-    raise ValueError(f"{text!r} is a MySQL GTID set, and cannot be compared with a MariaDB one")
+    raise click.UsageError(f"{text!r} is a MySQL GTID set, and cannot be compared with a MariaDB one")
 
 
 def _reaches(state: MariadbState, gtid: MariadbGtid) -> bool:

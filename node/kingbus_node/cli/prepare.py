@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.cli.defaults_file_option import defaults_file_option
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import DIR, defaults_file_option
 from kingbus_node.cli.output import printable
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 
@@ -66,7 +66,7 @@ def _object_name(text: str) -> str:
     default=DIRECTORY,
     show_default=True,
     metavar="DIR",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DIR,
     help="The directory for the cluster's files. Those that exist are reused.",
 )
 @click.option(

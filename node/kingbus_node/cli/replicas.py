@@ -10,9 +10,9 @@ from urllib.parse import quote
 import click
 
 from kingbus_node.cli.client import AdminClient, with_client
-from kingbus_node.cli.defaults_file_option import defaults_file_option
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import FillOptions, ServerAddress, fill_options
+from kingbus_node.cli.options import FILE, defaults_file_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, size, text
 from kingbus_node.util.addresses import Address
 
@@ -51,13 +51,7 @@ def replicas() -> None:
 @replicas.command("add")
 @click.argument("server", metavar="HOST:PORT", type=ServerAddress())
 @click.option("--user", required=True, metavar="NAME", help="The cluster's account with which the server replicates.")
-@click.option(
-    "--password-file",
-    required=True,
-    metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="A file with that account's password.",
-)
+@click.option("--password-file", required=True, metavar="FILE", type=FILE, help="A file with that account's password.")
 @click.option(
     "--node-ca", metavar="FILE", default="", help="The CA file, on the server's host, with which it verifies the nodes."
 )
@@ -98,14 +92,11 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
     """
     # Unlike /v1/replicas, the status names the nodes that did not respond.
     response = client.get("/v1/status?all=true" if show_all else "/v1/status")
-    show(items(field(response, "replicas")), form, _history_report if show_all else _connected_report)
+    add_table = add_replicas if show_all else add_connected
+    show(items(field(response, "replicas")), form, lambda listed: add_table(Report(), items(listed)))
     unreachable = [text(name) for name in items(field(response, "silent"))]
     if unreachable:
         click.echo(f"{', '.join(unreachable)} did not respond: replicas connected there are not shown", err=True)
-
-
-def _connected_report(response: object) -> Report:
-    return add_connected(Report(), items(response))
 
 
 def add_connected(report: Report, replicas: Sequence[object]) -> Report:
@@ -114,10 +105,6 @@ def add_connected(report: Report, replicas: Sequence[object]) -> Report:
     if errant:
         report.pairs({f"Errant transactions on {replica}:": gtids for replica, gtids in errant.items()})
     return report
-
-
-def _history_report(response: object) -> Report:
-    return add_replicas(Report(), items(response))
 
 
 def add_replicas(report: Report, replicas: Sequence[object]) -> Report:

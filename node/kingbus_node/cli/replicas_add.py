@@ -1,9 +1,9 @@
-"""Runs ``kingbus replicas add``, and the same work for ``source rejoin --rebuild``. Needs the ``node`` extra."""
+"""Runs ``kingbus replicas add``. ``source rejoin --rebuild`` shares its inputs. Needs the ``node`` extra."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -11,7 +11,6 @@ from pathlib import Path
 import click
 
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.cli.client import AdminClient
 from kingbus_node.cli.fill_options import FillOptions
 from kingbus_node.cli.output import field, items
@@ -50,20 +49,9 @@ def add(
             session = log_in(logins, server, observer, "--source-defaults-file")
         with closing(session):
             cluster = read_cluster(client, options.nodes)
-            is_new = NewReplica(session, cluster, _origin(client, session, cluster, options)).add(account)
+            is_new = NewReplica(session, cluster, read_origin(client, session, cluster, options)).add(account)
     if not dry_run:
         click.echo(f"{server} {'is' if is_new else 'already is'} a replica of the cluster, and has caught up.")
-
-
-def rebuild(
-    client: AdminClient,
-    session: Session,
-    cluster: ClusterView,
-    options: FillOptions,
-    before_changes: Callable[[], None],
-) -> ExecutedSet | None:
-    """Replace the server's data, as `NewReplica.rebuild` does."""
-    return NewReplica(session, cluster, _origin(client, session, cluster, options)).rebuild(before_changes)
 
 
 def read_account(user: str, password_file: Path, ca: str = "") -> ReplicationAccount:
@@ -100,7 +88,7 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     )
 
 
-def _origin(client: AdminClient, session: Session, cluster: ClusterView, options: FillOptions) -> Origin:
+def read_origin(client: AdminClient, session: Session, cluster: ClusterView, options: FillOptions) -> Origin:
     file = options.source_defaults_file
     return Origin(
         login=session.login if file is None else Login.read(file),

@@ -13,9 +13,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from kingbus_node.cli.config_option import config_option
-from kingbus_node.cli.defaults_file_option import defaults_file_option
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import DIR, FILE, archive_option, config_option, defaults_file_option
 from kingbus_node.cli.times import parse_time
 
 if TYPE_CHECKING:
@@ -51,18 +50,18 @@ _PORT: Final = 3307
     metavar="HOST:PORT",
     help=f"The address to serve on. By default 0.0.0.0:{_PORT}, or with --into a free port that the server can reach.",
 )
-@click.option("--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters.")
+@archive_option
 @click.option(
     "--cache-dir",
     metavar="DIR",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DIR,
     help="The directory for downloaded binlogs, up to archive.cache bytes. By default, the temporary directory.",
 )
-@click.option("--folder", "old_dir", type=click.Path(file_okay=False, path_type=Path), hidden=True)  # now --cache-dir
+@click.option("--folder", "old_dir", type=DIR, hidden=True)  # now --cache-dir
 @click.option(
     "--sql",
     metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
+    type=FILE,
     help="Write the SQL for the server to FILE, with a one-time account. The file is deleted when this command ends.",
 )
 def restore(

@@ -18,13 +18,14 @@ from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.cli.fill_options import FillOptions
 from kingbus_node.cli.output import Format, field
 from kingbus_node.cli.provision import log_in, provisioning
-from kingbus_node.cli.replicas_add import read_cluster, rebuild
+from kingbus_node.cli.replicas_add import read_cluster, read_origin
 from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.provision.attach import ReplicationAccount
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
+from kingbus_node.provision.replica import NewReplica
 from kingbus_node.provision.session import Session
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.rejoin import Rejoin, Result
@@ -135,7 +136,9 @@ def _rebuild(client: AdminClient, session: Session, cluster: ClusterView, rejoin
         session.tick()
 
     def fill(before_changes: Callable[[], None]) -> ExecutedSet | None:
-        position = rebuild(client, session, cluster, request.fill, before_changes)
+        position = NewReplica(session, cluster, read_origin(client, session, cluster, request.fill)).rebuild(
+            before_changes
+        )
         if position is not None and request.fill.source_defaults_file is not None:
             session.reconnect(Login.read(request.fill.source_defaults_file))  # the copy has replaced the accounts
             session.lock()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import copy
 import functools
 from collections.abc import Callable
-from typing import ParamSpec, TypeVar
+from typing import Any, ParamSpec, TypeVar
 
 import click
 
@@ -43,27 +43,12 @@ def _settings_options(command: Callable[_P, _R]) -> Callable[..., _R]:
     ]
 
     @functools.wraps(command)
-    def wrapped(
-        *arguments: object,
-        tls_mode: str | None,
-        retry_initial: str | None,
-        retry_max: str | None,
-        user: str | None,
-        flavor: str | None,
-        server_id: int | None,
-        semi_sync: bool | None,
-        compression: str | None,
-        start: str | None,
-        **others: object,
-    ) -> _R:
-        retry = {"initial": retry_initial, "max": retry_max}
-        given: dict[str, object] = {
-            "user": user,
-            "flavor": flavor,
-            "server_id": server_id,
-            "semi_sync": semi_sync,
+    def wrapped(*arguments: object, **others: Any) -> _R:  # noqa: ANN401
+        given = {name: others.pop(name) for name in ("user", "flavor", "server_id", "semi_sync", "start")}
+        compression, tls_mode = others.pop("compression"), others.pop("tls_mode")
+        retry = {name: others.pop(f"retry_{name}") for name in ("initial", "max")}
+        given |= {
             "compression": None if compression is None else [item.strip() for item in compression.split(",")],
-            "start": start,
             "tls": None if tls_mode is None else {"mode": tls_mode},
             "retry": {name: value for name, value in retry.items() if value is not None} or None,
         }

@@ -7,9 +7,9 @@ from pathlib import Path
 import click
 
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
-from kingbus_node.cli.defaults_file_option import defaults_file_option
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import FillOptions, ServerAddress, fill_options
+from kingbus_node.cli.options import FILE, defaults_file_option
 from kingbus_node.cli.output import Format, Report, output_option, show
 
 
@@ -27,12 +27,7 @@ from kingbus_node.cli.output import Format, Report, output_option, show
     help="Where to save the errant transactions. By default, the current directory.",
 )
 @click.option("--user", metavar="NAME", help="An account in serve.users_file. By default, the leader chooses one.")
-@click.option(
-    "--password-file",
-    metavar="FILE",
-    type=click.Path(dir_okay=False, path_type=Path),
-    help="A file with the password of --user.",
-)
+@click.option("--password-file", metavar="FILE", type=FILE, help="A file with the password of --user.")
 @fill_options
 @output_option
 @with_client

@@ -1,10 +1,14 @@
-"""A spinner for commands that take a while."""
+"""A spinner and a progress bar for commands that take a while."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
 from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from rich.progress import Progress
 
 
 @contextlib.contextmanager
@@ -20,3 +24,14 @@ def waiting(what: str) -> Iterator[Callable[[str], None]]:
 
     with Console(stderr=True).status(Text(what)) as status:
         yield lambda text: status.update(Text(text))
+
+
+def byte_progress() -> Progress:
+    """Return a progress bar on standard error, which is shown only on a terminal."""
+    from rich import progress
+    from rich.console import Console
+
+    console = Console(stderr=True)
+    amounts = progress.DownloadColumn(binary_units=True), progress.TransferSpeedColumn(), progress.TimeRemainingColumn()
+    columns = "{task.description}", progress.BarColumn(), *amounts
+    return progress.Progress(*columns, console=console, transient=True, disable=not console.is_terminal)

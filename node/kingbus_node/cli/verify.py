@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, DownloadColumn, Progress, TimeRemainingColumn, TransferSpeedColumn
 
 from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, show, size, text
+from kingbus_node.cli.spinner import byte_progress
 
 _LINE_SECONDS = 600.0  # timeout per progress line, which is sent every 32 MiB
 
@@ -41,10 +40,8 @@ def verify(context: click.Context, client: AdminClient, form: Format, repair: bo
 def _run_verify(client: AdminClient) -> object:
     """Run a verification on the node with a progress bar, and return its report."""
     report: object = None
-    console = Console(stderr=True)
-    columns = (BarColumn(), DownloadColumn(binary_units=True), TransferSpeedColumn(), TimeRemainingColumn())
-    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
-        task = progress.add_task("verify", total=None)
+    with byte_progress() as progress:
+        task = progress.add_task("", total=None)
         for line in client.lines("POST", "/v1/verify", _LINE_SECONDS):
             checked, total = field(line, "checked"), field(line, "total")
             if isinstance(checked, int) and isinstance(total, int):

@@ -55,7 +55,7 @@ def load(
     config = parse(document, path.absolute().parent, variables, where=str(path))
     if warn is not None:
         written, _ = _apply_environment(document if isinstance(document, dict) else {}, variables, str(path))
-        for warning in find_warnings(written, variables, [".".join(keys) for keys, _ in _leaves(config, ())]):
+        for warning in find_warnings(written, variables, [".".join(keys) for keys, _ in leaves(config)]):
             warn(warning)
     if unreadable := list(_unreadable_files(config, ())):
         raise ConfigError(str(path), unreadable)
@@ -232,7 +232,7 @@ def _suggest_keys(location: tuple[int | str, ...]) -> str:
 
 
 def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[str]:
-    for path, value in _leaves(section, above):
+    for path, value in leaves(section, above):
         if isinstance(value, Path) and path != ("node", "data_dir"):
             try:
                 if path == ("serve", "users_file") and value.is_dir():
@@ -243,9 +243,10 @@ def _unreadable_files(section: BaseModel, above: tuple[str, ...]) -> Iterator[st
                 yield f"{'.'.join(path)}: {str(value)!r}: expected a readable file ({error.strerror})"
 
 
-def _leaves(section: BaseModel, path: tuple[str, ...]) -> Iterator[tuple[tuple[str, ...], object]]:
+def leaves(section: BaseModel, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], object]]:
+    """Yield each setting's keys and value."""
     for name, value in section:
         if isinstance(value, BaseModel):
-            yield from _leaves(value, (*path, name))
+            yield from leaves(value, (*path, name))
         else:
             yield (*path, name), value

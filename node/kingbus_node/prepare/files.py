@@ -43,6 +43,14 @@ def known_hosts(directory: Path) -> list[str]:
     return sorted(path.parent.name for path in directory.glob(f"*/{CONFIGURATION}"))
 
 
+def read_configuration(home: Path) -> tuple[Document, Config]:
+    """Return a directory's configuration as it is written, and validated with absolute paths. Raises ConfigError."""
+    document = read_document(home / CONFIGURATION)
+    config = parse(document, home.absolute(), {}, where=str(home / CONFIGURATION))
+    assert isinstance(document, dict)  # or `parse` would have refused it
+    return document, config
+
+
 def replicas_account() -> dict[str, bytes]:
     """Return the files of a new account with which replicas log in to the nodes."""
     allowed = "REPLICATION SLAVE, REPLICATION CLIENT"
@@ -97,13 +105,7 @@ class ClusterFiles:
             self._homes.append(directory)
         self.home = self._homes[0]
         self.changes: dict[Path, bytes] = {}
-        self._documents: dict[Path, Document] = {}
-        for home in self._homes:
-            if (file := home / CONFIGURATION).exists():
-                document = read_document(file)
-                parse(document, home, {}, where=str(file))
-                assert isinstance(document, dict)  # or `parse` would have refused it
-                self._documents[home] = document
+        self._documents = {home: read_configuration(home)[0] for home in self._homes if (home / CONFIGURATION).exists()}
 
     @property
     def exists(self) -> bool:

@@ -264,9 +264,9 @@ def export(
     sizes = {name: field(known[name], "size") for name in (known if every else files)}
     wanted = {name: length if isinstance(length, int) else 0 for name, length in sizes.items()}
     if target == "-":
-        binlogs_export.to_stream(client, wanted, sys.stdout.buffer, binlog_path)
+        binlogs_export.to_stream(client, wanted, sys.stdout.buffer)
     else:
-        copied = binlogs_export.to_directory(client, wanted, target, binlog_path, overwrite=overwrite)
+        copied = binlogs_export.to_directory(client, wanted, target, overwrite=overwrite)
         response = {"folder": target, "files": list(wanted), "bytes": copied}
         print_result(response, form, f"{len(wanted)} files, {size(copied)}, in {target}")
     if client.stale:

@@ -3,23 +3,23 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from pathlib import Path
 from typing import BinaryIO, Final
 
 import click
-from rich.console import Console
-from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
-from kingbus_node.cli.client import AdminClient
+from kingbus_node.cli.client import AdminClient, binlog_path
 from kingbus_node.cli.output import printable
+from kingbus_node.cli.spinner import byte_progress
 
 _CHUNK: Final = 1 << 20
 
-PathOf = Callable[[str], str]
+_OpenOutput = Callable[[str], AbstractContextManager[BinaryIO]]
 
 
-def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, path_of: PathOf, *, overwrite: bool) -> int:
+def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, *, overwrite: bool) -> int:
     """Download the files in `sizes` (name to length) into `dest`, and return the number of bytes copied.
     Without `overwrite`, nothing is downloaded if one of the files exists.
     """
@@ -31,55 +31,39 @@ def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, path_
             raise click.ClickException(f"{target / name} already exists: give --overwrite to replace it")
     try:
         target.mkdir(parents=True, exist_ok=True)
-        with _progress() as progress:
-            task = progress.add_task("export", total=sum(sizes.values()))
-            copied = 0
-            for name in sizes:
-                progress.update(task, description=printable(name))
-                copied += _copy(client, path_of(name), target / name, lambda n: progress.advance(task, n))
+        return _download(client, sizes, lambda name: _whole_file(target / name))
     except OSError as error:
         raise click.ClickException(f"cannot write to {target}: {error}") from error
-    return copied
 
 
-def to_stream(client: AdminClient, sizes: Mapping[str, int], out: BinaryIO, path_of: PathOf) -> None:
+def to_stream(client: AdminClient, sizes: Mapping[str, int], out: BinaryIO) -> None:
     """Write the files to `out` one after another. Each starts with its magic number, so a reader can split them."""
-    with _progress() as progress:
-        task = progress.add_task("export", total=sum(sizes.values()))
-        for name in sizes:
-            progress.update(task, description=printable(name))
-            with client.stream(path_of(name)) as read:
-                while chunk := read(_CHUNK):
-                    out.write(chunk)
-                    progress.advance(task, len(chunk))
+    _download(client, sizes, lambda _: nullcontext(out))
     out.flush()
 
 
-def _copy(client: AdminClient, path: str, target: Path, advance: Callable[[int], None]) -> int:
-    part = target.with_name(target.name + ".part")
+def _download(client: AdminClient, sizes: Mapping[str, int], open_output: _OpenOutput) -> int:
     copied = 0
+    with byte_progress() as progress:
+        task = progress.add_task("", total=sum(sizes.values()))
+        for name in sizes:
+            progress.update(task, description=printable(name))
+            with client.stream(binlog_path(name)) as read, open_output(name) as out:
+                while chunk := read(_CHUNK):
+                    out.write(chunk)
+                    copied += len(chunk)
+                    progress.advance(task, len(chunk))
+    return copied
+
+
+@contextmanager
+def _whole_file(target: Path) -> Iterator[BinaryIO]:
+    part = target.with_name(target.name + ".part")
     try:
-        with client.stream(path) as read, part.open("wb") as out:
-            while chunk := read(_CHUNK):
-                out.write(chunk)
-                copied += len(chunk)
-                advance(len(chunk))
+        with part.open("wb") as out:
+            yield out
             out.flush()
             os.fsync(out.fileno())
         part.replace(target)
     finally:
         part.unlink(missing_ok=True)
-    return copied
-
-
-def _progress() -> Progress:
-    """Return a progress bar on standard error, which is shown only on a terminal."""
-    console = Console(stderr=True)
-    columns = (
-        TextColumn("{task.description}"),
-        BarColumn(),
-        DownloadColumn(binary_units=True),
-        TransferSpeedColumn(),
-        TimeRemainingColumn(),
-    )
-    return Progress(*columns, console=console, transient=True, disable=not console.is_terminal)

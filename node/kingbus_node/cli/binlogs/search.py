@@ -14,6 +14,7 @@ from click.core import ParameterSource
 from kingbus_node.binlog.table_names import ChangeKind, TablePattern
 from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import FILE, archive_option
 from kingbus_node.cli.output import printable, size, utc
 from kingbus_node.cli.times import parse_time
 
@@ -46,10 +47,10 @@ _SECOND: Final = 1_000_000
 )  # fmt: skip
 @click.option("--rows", is_flag=True, help="Also print the values of the rows, and whole statements.")
 @click.option(
-    "--config", "path", metavar="FILE", type=click.Path(dir_okay=False, path_type=Path),
+    "--config", "path", metavar="FILE", type=FILE,
     help="Search the archive instead of a cluster: a node's configuration file, or only its `archive` section.",
 )  # fmt: skip
-@click.option("--archive", metavar="NAME", help="The archive's name, if archive.url holds those of several clusters.")
+@archive_option
 @click.option(
     "-o", "--output", "form", type=click.Choice(["table", "json"]), default="table", show_default=True,
     help="The output format.",

@@ -9,9 +9,10 @@ from typing import TYPE_CHECKING
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
+from kingbus_node.cli.options import DIR
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.prepare import DIRECTORY
-from kingbus_node.util.addresses import MYSQL_PORT
+from kingbus_node.util.addresses import MYSQL_PORT, Address
 
 if TYPE_CHECKING:
     from kingbus_node.cli.setup.hosts import SharedSettings
@@ -42,7 +43,7 @@ if TYPE_CHECKING:
     default=DIRECTORY,
     show_default=True,
     metavar="DIR",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=DIR,
     help="The directory to write the files to, and in which `kingbus source prepare` has left its own.",
 )
 def setup(
@@ -138,7 +139,6 @@ def _prompt_for_source(
     """Prompt for the missing source settings until they work. `has_remote`: some nodes are on other machines."""
     from kingbus_node.cli.setup import hosts as parts
     from kingbus_node.source.errors import SourceError
-    from kingbus_node.util.addresses import Address
 
     address, account = source, user
     for retries in (2, 1, 0):

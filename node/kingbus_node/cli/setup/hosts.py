@@ -12,16 +12,14 @@ import ipaddress
 import secrets
 import socket
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from pydantic import BaseModel
-
 from kingbus_node.cluster.transport import certificates
-from kingbus_node.config.loader import parse, read_document
+from kingbus_node.config.loader import leaves, parse
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.prepare import check
 from kingbus_node.prepare.files import (
@@ -32,6 +30,7 @@ from kingbus_node.prepare.files import (
     Document,
     create_private_directory,
     known_hosts,
+    read_configuration,
     replicas_account,
     to_yaml,
     write_private,
@@ -98,23 +97,15 @@ def probe_source(endpoint: Address, user: str, password: Path, port: int) -> tup
 
 def take_prepared(directory: Path, port: int) -> tuple[str, SharedSettings]:
     """Like `probe_source`, for the files that ``source prepare`` has written. Also raises ConfigError."""
-    home, document = directory.absolute(), read_document(directory / CONFIGURATION)
-    config = parse(document, home, {}, where=str(directory / CONFIGURATION))
-    assert isinstance(document, dict)  # or `parse` would have refused it
+    home = directory.absolute()
+    document, config = read_configuration(directory)
     with check.log_in(config.source.endpoints[0], config.source) as connection:
         info = check.check_source(connection, config.source)
     # The directory may hold other things. The users file names more passwords.
-    named = (path for path in (*_paths(config), *home.glob("*.password")) if path.is_file() and home in path.parents)
+    paths = [value for _, value in leaves(config) if isinstance(value, Path)]
+    named = (path for path in (*paths, *home.glob("*.password")) if path.is_file() and home in path.parents)
     written = {str(path.relative_to(home)): path.read_bytes() for path in named}
     return _describe(info), _for_hosts(port, _shared_sections(document), written)
-
-
-def _paths(section: BaseModel) -> Iterator[Path]:
-    for _, value in section:
-        if isinstance(value, BaseModel):
-            yield from _paths(value)
-        elif isinstance(value, Path):
-            yield value
 
 
 def _shared_sections(document: Document) -> Document:
@@ -205,10 +196,7 @@ def _listen_host(host: str) -> str:
 
 
 def read_shared(home: Path) -> SharedSettings:
-    file = home / CONFIGURATION
-    document = read_document(file)
-    config = parse(document, home, {}, where=str(file))
-    assert isinstance(document, dict)  # or `parse` would have refused it
+    document, config = read_configuration(home)
     shared = (path for path in home.iterdir() if path.name not in (_PEER, CONFIGURATION, TRIAL_DATA))
     paths = (path for top in shared for path in (top, *top.rglob("*")) if path.is_file())
     written = {str(path.relative_to(home)): path.read_bytes() for path in paths}
