@@ -167,4 +167,4 @@ def assert_equal(source: Server, read: ReaderOutput, *, gtids: bool = True) -> N
         for gtid in read.gtids:
             domain, server, number = (int(part) for part in gtid.split("-"))
             state.update(domain, server, number)
-        assert state.position() == MariadbState.parse(executed_gtids(source), position=True).position()
+        assert state.position() == MariadbState.parse(executed_gtids(source)).position()

@@ -12,13 +12,13 @@
 from __future__ import annotations
 
 import hmac
-import ipaddress
 from http import HTTPStatus
 from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from kingbus_node.admin.problems import problem
+from kingbus_node.util.addresses import is_ip_address
 from kingbus_node.util.tokens import TokenError, TokenFile
 
 PROTECTED = "/v1/"  # paths with this prefix need the token
@@ -63,13 +63,7 @@ def _is_trusted_host(request: web.Request, advertised: str) -> bool:
         host = urlsplit(f"//{given}").hostname or ""
     except ValueError:
         return False
-    if host == "localhost" or host.endswith(".localhost"):
-        return True
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
+    return host == "localhost" or host.endswith(".localhost") or is_ip_address(host)
 
 
 def _is_cross_site(request: web.Request) -> bool:

@@ -10,14 +10,12 @@ from typing import Final
 
 import numpy as np
 
-from kingbus_node.binlog.constants import FIRST_POSITION
+from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION
 from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, join_ranges
 from kingbus_node.store.cursor import Block
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, PurgedError, UnknownFileError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.errors import CommandRejected, Rejection
-
-MAGIC: Final = b"\xfebin"  # the first bytes of every binlog file
 
 _CHUNK: Final = 1 << 20
 
@@ -38,7 +36,7 @@ def binlog(reader: LogReader, name: str, position: int) -> Iterator[bytes]:
 
 
 def _chunks(reader: LogReader, file_id: int, start: int, index: int, offset: int, visible: int) -> Iterator[bytes]:
-    yield MAGIC
+    yield BINLOG_MAGIC
     if (index, offset) != (start, 0):
         yield _first_event(reader, start)
     with contextlib.closing(reader.cursor(index, offset)) as cursor:

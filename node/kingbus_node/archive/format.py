@@ -18,7 +18,6 @@ import hashlib
 import json
 import os
 import struct
-import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -32,11 +31,7 @@ from kingbus_node.store.entry import Header, Json, parse_header
 from kingbus_node.store.errors import StoreError
 from kingbus_node.util.crc import crc32
 from kingbus_node.util.text_files import read_text
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from kingbus_node.util.zstd import zstd
 
 _MAGIC: Final = b"KINGBUSP"
 _VERSION: Final = 1

@@ -12,7 +12,6 @@ MySQL 9.7.4 and MariaDB 10.11.19.
 
 from __future__ import annotations
 
-import zlib
 from dataclasses import dataclass
 from struct import Struct
 from typing import Final
@@ -23,7 +22,6 @@ from kingbus_node.binlog.constants import (
     HEADER_LENGTH,
     Buffer,
     ChecksumAlgorithm,
-    EventFlag,
     EventType,
     Flavor,
     MariadbGtidFlag,
@@ -33,6 +31,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.gtid import MAX_NUMBER, GtidSet, format_uuid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import format_checksum
+from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.tagged import decode_tagged
 
 _HEADER = Struct("<IBIIIH")
@@ -43,7 +42,6 @@ _MARIADB_GTID = Struct("<QIB")
 _START_ALTER: Final = 2  # in the extra flags of MariaDB's GTID event
 _QUERY = Struct("<IIBHH")
 _XID_DATA = Struct("<BIII")
-_U16 = Struct("<H")
 _U32 = Struct("<I")
 _U64 = Struct("<Q")
 
@@ -66,11 +64,6 @@ class EventHeader:
         if len(event) < HEADER_LENGTH:
             raise BinlogError(f"expected an event header of {HEADER_LENGTH} bytes, found {len(event)}", 0)
         return cls(*_HEADER.unpack_from(event))
-
-    @property
-    def artificial(self) -> bool:
-        """Whether the sender generated the event, so that it is not in any binlog file."""
-        return bool(self.flags & EventFlag.ARTIFICIAL)
 
 
 def _split_event(event: Buffer, checksum: bool, *types: EventType) -> tuple[EventHeader, _Body]:
@@ -149,12 +142,7 @@ class FormatDescription:
     """FORMAT_DESCRIPTION (15): the first event of a file."""
 
     header: EventHeader
-    binlog_version: int
     server_version: str
-    create_timestamp: int
-    """The server's start time if this is its first file since then; 0 if the file was created by a rotation."""
-    header_length: int
-    post_header_lengths: bytes  # the post-header length of each event type, starting with type 1
     checksum: ChecksumAlgorithm
     """The algorithm for the following events. This event has a checksum unless the algorithm is UNDEFINED."""
 
@@ -162,23 +150,12 @@ class FormatDescription:
     def parse(cls, event: Buffer) -> FormatDescription:
         checksum = format_checksum(event)
         header, body = _split_event(event, checksum is not ChecksumAlgorithm.UNDEFINED, EventType.FORMAT_DESCRIPTION)
-        binlog_version, version, created, length = _FORMAT.unpack_from(body.view, body.skip(_FORMAT.size, "header"))
+        binlog_version, version, _, length = _FORMAT.unpack_from(body.view, body.skip(_FORMAT.size, "header"))
         if binlog_version != 4:
             raise BinlogError(f"expected binlog version 4 (MySQL 5.0 and later), found {binlog_version}", HEADER_LENGTH)
         if length != HEADER_LENGTH:
             raise BinlogError(f"expected event headers of {HEADER_LENGTH} bytes, found {length}", body.at - 1)
-        lengths = body.rest()
-        if checksum is not ChecksumAlgorithm.UNDEFINED:
-            lengths = lengths[:-1]
-        return cls(
-            header=header,
-            binlog_version=binlog_version,
-            server_version=_text(version.split(b"\0", 1)[0]),
-            create_timestamp=created,
-            header_length=length,
-            post_header_lengths=lengths,
-            checksum=checksum,
-        )
+        return cls(header, _text(version.split(b"\0", 1)[0]), checksum)
 
     @property
     def flavor(self) -> Flavor:
@@ -241,45 +218,26 @@ class Gtid:
     uuid: bytes  # 16 bytes; zeros if anonymous
     number: int  # 0 if anonymous
     tag: str
-    flags: int
-    last_committed: int
-    """Parallel replicas may apply this transaction once all up to this sequence number of the file are committed."""
-    sequence_number: int  # 1, 2, ... in each file
     immediate_commit_timestamp: int  # microseconds since 1970 UTC of the commit on the source; 0 before MySQL 8.0
     original_commit_timestamp: int  # the commit time on the server where the transaction originated
-    transaction_length: int  # bytes of the transaction in the file, this event included; 0 if unknown
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Gtid:
         header, body = _split_event(event, checksum, EventType.GTID, EventType.ANONYMOUS_GTID, EventType.GTID_TAGGED)
         if header.type == EventType.GTID_TAGGED:
-            tagged = decode_tagged(body.view[HEADER_LENGTH:])
-            return cls(
-                header,
-                tagged.uuid,
-                tagged.number,
-                tagged.tag,
-                tagged.flags,
-                tagged.last_committed,
-                tagged.sequence_number,
-                tagged.immediate_commit_timestamp,
-                tagged.original_commit_timestamp,
-                tagged.transaction_length,
-            )
-        flags, uuid, number = _GTID.unpack_from(body.view, body.skip(_GTID.size, "GTID"))
+            return cls(header, *decode_tagged(body.view[HEADER_LENGTH:]))
+        _, uuid, number = _GTID.unpack_from(body.view, body.skip(_GTID.size, "GTID"))
         if not (number == 0 if header.type == EventType.ANONYMOUS_GTID else 1 <= number <= MAX_NUMBER):
             raise BinlogError(f"expected a GTID number in 1 .. 2**63 - 2, 0 if anonymous, found {number}", body.at - 8)
-        committed = sequence = immediate = original = length = 0
+        immediate = original = 0
         if body.remaining >= _LOGICAL.size and body.view[body.at] == _LOGICAL_TIMESTAMP:
-            _, committed, sequence = body.unpack(_LOGICAL, "logical timestamps")
+            body.skip(_LOGICAL.size, "logical timestamps")
             if body.remaining >= 7:
                 immediate = original = int.from_bytes(body.read(7, "commit timestamp"), "little")
                 if immediate >> 55:
                     immediate &= (1 << 55) - 1
                     original = int.from_bytes(body.read(7, "original commit timestamp"), "little")
-                if body.remaining:
-                    length = body.lenenc_int("transaction length")
-        return cls(header, uuid, number, "", flags, committed, sequence, immediate, original, length)
+        return cls(header, uuid, number, "", immediate, original)
 
 
 def gtid_text(event: Buffer, checksum: bool) -> str | None:
@@ -310,18 +268,18 @@ class MariadbGtidEvent:
     header: EventHeader
     gtid: MariadbGtid
     flags: MariadbGtidFlag
-    commit_id: int | None  # shared by the transactions of one group commit on the source
     starts_alter: bool  # the first of the two transactions of an ALTER under binlog_alter_two_phase
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> MariadbGtidEvent:
         header, body = _split_event(event, checksum, EventType.MARIADB_GTID)
         sequence, domain, flags = body.unpack(_MARIADB_GTID, "GTID")
-        commit_id = body.integer(_U64, "commit id") if flags & MariadbGtidFlag.GROUP_COMMIT_ID else None
+        if flags & MariadbGtidFlag.GROUP_COMMIT_ID:
+            body.skip(_U64.size, "commit id")
         is_xa = flags & (MariadbGtidFlag.PREPARED_XA | MariadbGtidFlag.COMPLETED_XA)  # its id would come next
         extra = body.read(1, "extra flags")[0] if body.remaining and not is_xa else 0
         gtid = MariadbGtid(domain, header.server_id, sequence)
-        return cls(header, gtid, MariadbGtidFlag(flags), commit_id, bool(extra & _START_ALTER))
+        return cls(header, gtid, MariadbGtidFlag(flags), bool(extra & _START_ALTER))
 
     @property
     def standalone(self) -> bool:
@@ -363,9 +321,6 @@ class Query:
     """QUERY (2), or MariaDB's QUERY_COMPRESSED (165) after decompression: a statement."""
 
     header: EventHeader
-    thread_id: int
-    seconds: int  # the execution time
-    error: int
     status_variables: bytes
     schema: str
     statement: bytes  # in the character set that the status variables name
@@ -373,31 +328,21 @@ class Query:
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Query:
         header, body = _split_event(event, checksum, EventType.QUERY, EventType.QUERY_COMPRESSED)
-        thread_id, seconds, schema, error, variables = body.unpack(_QUERY, "post-header")
+        _, _, schema, _, variables = body.unpack(_QUERY, "post-header")
         status_variables = body.read(variables, "status variables")
         name = _text(body.read(schema, "schema"))
         body.skip(1, "NUL after the schema")
         statement = body.rest()
         if header.type == EventType.QUERY_COMPRESSED:
             statement = _decompress(statement)
-        return cls(header, thread_id, seconds, error, status_variables, name, statement)
+        return cls(header, status_variables, name, statement)
 
 
 def _decompress(packed: bytes) -> bytes:
-    """Decompress a MariaDB statement: 0x80 | width of the length, the full length (big endian), a zlib stream."""
-    width = packed[0] & 7 if packed else 0
-    if not packed or packed[0] >> 3 != 0x10 or not 1 <= width <= 4 or len(packed) < 1 + width:
-        raise BinlogError("QUERY_COMPRESSED: expected a zlib-compressed statement, found another form")
-    length = int.from_bytes(packed[1 : 1 + width], "big")
+    length = int.from_bytes(packed[1 : 1 + (packed[0] & 7)], "big") if packed else 0
     if length > _MAX_STATEMENT:
         raise BinlogError(f"QUERY_COMPRESSED: expected at most {_MAX_STATEMENT} bytes of statement, found {length}")
-    try:
-        statement = zlib.decompressobj().decompress(packed[1 + width :], length + 1)
-    except zlib.error as error:
-        raise BinlogError(f"QUERY_COMPRESSED: expected a zlib stream, found {error}") from None
-    if len(statement) != length:
-        raise BinlogError(f"QUERY_COMPRESSED: expected {length} bytes of statement, found {len(statement)}")
-    return statement
+    return b"".join(unpack_zlib(Reader([packed])))
 
 
 @dataclass(frozen=True, slots=True)
@@ -461,30 +406,15 @@ class Heartbeat:
         if header.type == EventType.HEARTBEAT:
             return cls(header, _text(body.rest()), header.log_pos)
         name, position = "", header.log_pos
-        for field, at, value in _fields(body):
+        while field := body.lenenc_int("field number"):
+            value = body.read(body.lenenc_int("field length"), "field value")
             if field == 1:
-                name = _text(value.rest())
+                name = _text(value)
             elif field == 2:
-                position = value.lenenc_int("position")
-                value.finish()
+                position = Reader([value]).lenenc_int()
             else:
-                raise BinlogError(f"HEARTBEAT_V2: expected field 1 or 2, found {field}", at)
+                raise BinlogError(f"HEARTBEAT_V2: expected field 1 or 2, found {field}", body.at)
         return cls(header, name, position)
-
-
-def _fields(body: _Body) -> list[tuple[int, int, _Body]]:
-    """Read (number, length, value) fields up to the number 0, and return them as (number, offset, value)."""
-    out: list[tuple[int, int, _Body]] = []
-    while True:
-        at = body.at
-        field = body.lenenc_int("field number")
-        if field == 0:
-            return out
-        length = body.lenenc_int("field length")
-        start = body.skip(length, "field value")
-        value = _Body(body.view[: body.at], "field")
-        value.at = start
-        out.append((field, at, value))
 
 
 @dataclass(frozen=True, slots=True)
@@ -492,34 +422,11 @@ class Incident:
     """INCIDENT (26): the source lost events; a replica stops here."""
 
     header: EventHeader
-    code: int
     message: str
 
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Incident:
         header, body = _split_event(event, checksum, EventType.INCIDENT)
-        code = body.integer(_U16, "incident number")
+        body.skip(2, "incident number")
         length = body.read(1, "length of a message")[0]
-        return cls(header, code, _text(body.read(length, "message")))
-
-
-@dataclass(frozen=True, slots=True)
-class TransactionPayload:
-    """TRANSACTION_PAYLOAD (40): a transaction's events, compressed into one. The payload is not extracted."""
-
-    header: EventHeader
-    compression: int  # 0: zstd, 255: none
-    size: int
-    uncompressed_size: int
-
-    @classmethod
-    def parse(cls, event: Buffer, checksum: bool) -> TransactionPayload:
-        header, body = _split_event(event, checksum, EventType.TRANSACTION_PAYLOAD)
-        values: dict[int, int] = {}
-        for field, _, value in _fields(body):
-            if field in (1, 2, 3):
-                values[field] = value.lenenc_int("payload field")
-        size = values.get(1, body.remaining)
-        if size != body.remaining:
-            raise BinlogError(f"TRANSACTION_PAYLOAD: expected {size} bytes of payload, found {body.remaining}", body.at)
-        return cls(header, values.get(2, 255), size, values.get(3, size))
+        return cls(header, _text(body.read(length, "message")))

@@ -1,7 +1,7 @@
 """The interface that the executed GTID sets of both flavours share.
 
 `GtidSet` and `MariadbState` both have `flavor`, `copy()`, `apply_delta(bytes)`, `encode()`, `to_json()`,
-`from_json(str)`, `str()`, `bool()` and `==`. Code that needs only these takes an `ExecutedSet`.
+`parse(str)`, `str()`, `bool()` and `==`. Code that needs only these takes an `ExecutedSet`.
 """
 
 from __future__ import annotations
@@ -40,4 +40,4 @@ def parse_single_gtid(flavor: Flavor, text: str) -> tuple[str, Callable[[Execute
 
 
 def executed_from_json(flavor: Flavor, value: str) -> ExecutedSet:
-    return MariadbState.from_json(value) if flavor is Flavor.MARIADB else GtidSet.from_json(value)
+    return MariadbState.parse(value) if flavor is Flavor.MARIADB else GtidSet.parse(value)

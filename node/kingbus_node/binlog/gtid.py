@@ -168,10 +168,6 @@ class GtidSet:
     def to_json(self) -> str:
         return str(self)
 
-    @classmethod
-    def from_json(cls, value: str) -> GtidSet:
-        return cls.parse(value)
-
     # Binary
 
     def encode(self, tagged: bool | None = None) -> bytes:

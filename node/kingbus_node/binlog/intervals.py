@@ -87,11 +87,6 @@ class Intervals:
         """The number of integers in the set."""
         return sum(self._bounds[1::2]) - sum(self._bounds[::2])
 
-    @property
-    def last(self) -> int | None:
-        """The greatest number in the set."""
-        return self._bounds[-1] - 1 if self._bounds else None
-
     def add(self, start: int, end: int) -> None:
         """Add the numbers of [start, end)."""
         bounds = self._bounds

@@ -71,11 +71,8 @@ class MariadbState:
             self.update(*gtid)
 
     @classmethod
-    def parse(cls, text: str, *, position: bool = False) -> MariadbState:
-        """Parse comma-separated GTIDs, ordered from oldest to newest within each domain.
-
-        `position`: allow only one GTID per domain, as @slave_connect_state and @@gtid_slave_pos do.
-        """
+    def parse(cls, text: str) -> MariadbState:
+        """Parse comma-separated GTIDs, ordered from oldest to newest within each domain."""
         out = cls()
         if not text.strip():
             return out
@@ -85,8 +82,6 @@ class MariadbState:
                 gtid = MariadbGtid.parse(item)
             except BinlogError as error:
                 raise BinlogError(str(error), at) from None
-            if position and gtid.domain in out._domains:
-                raise BinlogError(f"expected one GTID for each domain, found a second one of domain {gtid.domain}", at)
             if gtid.server in out._domains.get(gtid.domain, ()):
                 raise BinlogError(f"expected one GTID for each domain and server, found a second one: {gtid}", at)
             out.update(*gtid)
@@ -135,10 +130,6 @@ class MariadbState:
     def to_json(self) -> str:
         """Return all entries as text, as in @@gtid_binlog_state, with each domain's newest last."""
         return ",".join(str(gtid) for gtid in self)
-
-    @classmethod
-    def from_json(cls, value: str) -> MariadbState:
-        return cls.parse(value)
 
     def encode(self) -> bytes:
         """Return the body of a GTID_LIST event, without flags."""

@@ -7,7 +7,6 @@ they do in a file and in a compressed transaction. The input is an iterable of c
 from __future__ import annotations
 
 import struct
-import sys
 import zlib
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -17,11 +16,7 @@ from typing import Final, NamedTuple, cast
 from kingbus_node.binlog.constants import HEADER_LENGTH
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.scan import Ints
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from kingbus_node.util.zstd import zstd
 
 CHUNK: Final = 1 << 20
 MAX_BUFFERED: Final = 4 << 20

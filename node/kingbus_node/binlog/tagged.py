@@ -10,8 +10,7 @@ takes two. (libs/mysql/serialization/readme.md; captured from MySQL 9.7.4.)
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus_node.binlog.constants import Buffer
 from kingbus_node.binlog.errors import BinlogError
@@ -43,21 +42,14 @@ def read_varlen(view: memoryview, at: int) -> tuple[int, int]:
     return int.from_bytes(view[at:end], "little") >> (ones + 1), end
 
 
-@dataclass(frozen=True, slots=True)
-class TaggedGtid:
-    """The fields of a tagged GTID. Timestamps are in microseconds since 1970 UTC; 0 where a field is missing."""
+class TaggedGtid(NamedTuple):
+    """The fields of a tagged GTID that Kingbus uses. Timestamps are in microseconds since 1970 UTC; 0 if missing."""
 
-    flags: int
     uuid: bytes
     number: int
     tag: str
-    last_committed: int
-    sequence_number: int
     immediate_commit_timestamp: int
     original_commit_timestamp: int
-    transaction_length: int
-    immediate_server_version: int
-    original_server_version: int
 
 
 def decode_tagged(body: Buffer) -> TaggedGtid:
@@ -107,21 +99,7 @@ def _decode(view: memoryview) -> tuple[TaggedGtid, dict[int, slice]]:
     if uuid is None or not 1 <= number <= MAX_NUMBER:
         raise BinlogError(f"expected a uuid and a number in 1 .. 2**63 - 2 in a tagged GTID, found number {number}", 0)
     immediate = numbers.get(_IMMEDIATE_TIMESTAMP, 0)
-    version_number = numbers.get(_IMMEDIATE_VERSION, 0)
-    gtid = TaggedGtid(
-        flags=numbers.get(_FLAGS, 0),
-        uuid=uuid,
-        number=number,
-        tag=tag,
-        last_committed=numbers.get(_LAST_COMMITTED, 0),
-        sequence_number=numbers.get(_SEQUENCE_NUMBER, 0),
-        immediate_commit_timestamp=immediate,
-        original_commit_timestamp=numbers.get(_ORIGINAL_TIMESTAMP, immediate),
-        transaction_length=numbers.get(_LENGTH, 0),
-        immediate_server_version=version_number,
-        original_server_version=numbers.get(_ORIGINAL_VERSION, version_number),
-    )
-    return gtid, slices
+    return TaggedGtid(uuid, number, tag, immediate, numbers.get(_ORIGINAL_TIMESTAMP, immediate)), slices
 
 
 class TaggedGtidReader:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import gzip
 import re
-import sys
 import zlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -15,11 +14,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.provision.errors import ProvisionError, Reason
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
+from kingbus_node.util.zstd import zstd
 
 _CHUNK: Final = 4 << 20  # also how much of each end is searched: the GTIDs are near one of them
 _POSITIONS: Final = {

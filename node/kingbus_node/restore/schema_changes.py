@@ -9,13 +9,13 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventType
 from kingbus_node.binlog.event import Query, gtid_text
 from kingbus_node.binlog.scan import EVENT_AT, gather
 from kingbus_node.binlog.statements import QUERY_HEADER
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.crc import crc32
 
 _BLOCK: Final = 4 << 20
 _HEAD: Final = 16384  # bytes of a statement: enough for all but a stored program's body
@@ -65,7 +65,7 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
 
 def event_gtid(event: bytes) -> str:
     """Return the GTID of a GTID event, whose file's header need not be known."""
-    return (event and gtid_text(event, has_checksum(event))) or ""
+    return (event and gtid_text(event, has_valid_crc(event))) or ""
 
 
 def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
@@ -80,7 +80,7 @@ def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
         rows[long].tolist(), starts[long].tolist(), fields["schema"][long].tolist(), strict=True
     ):
         event = view.event(row)
-        checksum = view.is_whole(row) and has_checksum(event)
+        checksum = view.is_whole(row) and has_valid_crc(event)
         if event[4] == EventType.QUERY:
             text = event[start : min(start + _HEAD, len(event) - CHECKSUM_LENGTH * checksum)]
         elif view.is_whole(row):
@@ -88,10 +88,6 @@ def _statements(view: BlockView) -> Iterator[tuple[int, str, str]]:
         else:
             continue
         yield row, _decode(event[start - 1 - length : start - 1]), _decode(text)
-
-
-def has_checksum(event: bytes) -> bool:
-    return crc32(event[:-CHECKSUM_LENGTH]) == int.from_bytes(event[-CHECKSUM_LENGTH:], "little")
 
 
 def _decode(data: bytes) -> str:

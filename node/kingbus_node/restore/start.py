@@ -8,6 +8,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from kingbus_node.archive.usable_backups import gtids_beyond
+from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import MariadbGtidEvent
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
@@ -15,7 +16,6 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.restore.schema_changes import has_checksum
 from kingbus_node.restore.server import Restore
 from kingbus_node.serve.dump.mariadb_filter import Position
 from kingbus_node.serve.dump.mariadb_start import assume_forgotten_domains, start_file
@@ -90,7 +90,7 @@ def locate(restore: Restore, gtid: str) -> Located | None:
     events = Events.gather(entry.payload, entry.packets)
     for row in np.flatnonzero(events.type == EventType.MARIADB_GTID).tolist():
         event = bytes(event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])])))
-        found = MariadbGtidEvent.parse(event, has_checksum(event))
+        found = MariadbGtidEvent.parse(event, has_valid_crc(event))
         if found.gtid == wanted:
             return Located((index, row), state, found.starts_alter)
         state.update(*found.gtid)

@@ -10,19 +10,14 @@ command, and a server continues from the number it received. Only MySQL supports
 
 from __future__ import annotations
 
-import sys
 import zlib
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final
 
+from kingbus_node.util.zstd import zstd
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import malformed, too_large
-
-if sys.version_info >= (3, 14):
-    from compression import zstd
-else:
-    from backports import zstd
 
 _HEADER: Final = 7
 _MAX_FRAME: Final = 0xFFFFFF

@@ -65,7 +65,7 @@ def executed_on(server: Server) -> ExecutedSet:
     if server.flavor == "mysql":
         return GtidSet.parse(text(server.value("select @@gtid_executed")))
     state = executed_set(Flavor.MARIADB)
-    return type(state).from_json(text(server.value("select @@gtid_binlog_state")))
+    return type(state).parse(text(server.value("select @@gtid_binlog_state")))
 
 
 def test_executed_transactions_are_those_of_the_server(server: Server) -> None:

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 from unit.store.samples import append, new_log, reading, write
 
-from kingbus_node.admin.download import MAGIC, binlog
+from kingbus_node.admin.download import binlog
+from kingbus_node.binlog.constants import BINLOG_MAGIC
 from kingbus_node.store.entry import CONTINUATION, Entry, Kind
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
@@ -42,8 +43,8 @@ def test_download_starts_with_magic_and_ends_at_file_boundary(tmp_path: Path) ->
     write(log, source.end_of_file(), source.file(), *(source.transaction([5000]) for _ in range(50)))
     with reading(log) as reader:
         boundary = next(info.start_index for info in reader.files() if info.id == 2)
-        assert whole(reader, "binlog.000001") == MAGIC + expected(log, 1, boundary - 1)
-        assert whole(reader, "binlog.000002") == MAGIC + expected(log, boundary, log.last_index)
+        assert whole(reader, "binlog.000001") == BINLOG_MAGIC + expected(log, 1, boundary - 1)
+        assert whole(reader, "binlog.000002") == BINLOG_MAGIC + expected(log, boundary, log.last_index)
 
 
 @pytest.mark.parametrize("size", [MAX_PACKET - 2, MAX_PACKET - 1, MAX_PACKET, 3 * MAX_PACKET])
@@ -52,7 +53,7 @@ def test_multi_packet_events_are_reassembled(size: int, tmp_path: Path) -> None:
     write(log, source.transaction([79, size, 31]), source.transaction())
     with reading(log) as reader:
         content = whole(reader, "binlog.000001")
-        assert content == MAGIC + expected(log, 1, log.last_index)
+        assert content == BINLOG_MAGIC + expected(log, 1, log.last_index)
         assert len(content) == source.position
 
 
@@ -81,7 +82,7 @@ def test_cancelled_and_uncommitted_entries_are_excluded(tmp_path: Path) -> None:
     after = expected(log, begin, begin)
     append(log, [source.transaction()], 1)
     with reading(log) as reader:
-        assert whole(reader, "binlog.000001") == MAGIC + before + after
+        assert whole(reader, "binlog.000001") == BINLOG_MAGIC + before + after
 
 
 def test_download_excludes_events_written_after_the_request(tmp_path: Path) -> None:
@@ -90,7 +91,7 @@ def test_download_excludes_events_written_after_the_request(tmp_path: Path) -> N
         pieces = binlog(reader, "binlog.000001", 4)
         then = expected(log, 1, log.last_index)
         write(log, *(source.transaction() for _ in range(5)))
-        assert b"".join(pieces) == MAGIC + then
+        assert b"".join(pieces) == BINLOG_MAGIC + then
 
 
 def test_unknown_file_is_404(tmp_path: Path) -> None:

@@ -83,7 +83,7 @@ def test_mid_file_format_description_zeroes_position_and_time() -> None:
     original = captured.events("mysql-9.7.4-000001")[0]
     event = fix_format_description(original, zero_log_pos=True, zero_create_timestamp=True)
     parsed = FormatDescription.parse(event)
-    assert (parsed.header.log_pos, parsed.create_timestamp) == (0, 0)
+    assert (parsed.header.log_pos, event[71:75]) == (0, bytes(4))  # the time of creation
     assert has_valid_crc(event)
     differing = [i for i, (a, b) in enumerate(zip(event, original, strict=True)) if a != b]
     assert set(differing) <= {*range(13, 17), *range(71, 75), *range(len(event) - 4, len(event))}

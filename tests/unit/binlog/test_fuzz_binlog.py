@@ -43,7 +43,7 @@ PARSERS: dict[str, Parse] = {
     for cls in (
         decode.Rotate, decode.Gtid, decode.PreviousGtids, decode.MariadbGtidEvent, decode.GtidList,
         decode.BinlogCheckpoint, decode.Query, decode.AnnotateRows, decode.Xid, decode.XaPrepare, decode.Heartbeat,
-        decode.Incident, decode.TransactionPayload,
+        decode.Incident,
     )
 }  # fmt: skip
 
@@ -144,7 +144,7 @@ def test_decompression_stops_at_declared_statement_size() -> None:
     wrong_size[at + 1 : at + 5] = (1000).to_bytes(4, "big")
     tracemalloc.start()
     try:
-        with pytest.raises(BinlogError, match="expected 1000 bytes of statement, found 1001"):
+        with pytest.raises(BinlogError, match="expands to 1000 bytes, found more"):
             decode.Query.parse(bytes(wrong_size), True)
         assert tracemalloc.get_traced_memory()[1] < 2 << 20
     finally:

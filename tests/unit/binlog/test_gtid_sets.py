@@ -101,7 +101,7 @@ def test_text_form_round_trips(members: set[Member]) -> None:
     gtids = gtid_set(members)
     assert members_of(gtids) == members
     assert GtidSet.parse(str(gtids)) == gtids
-    assert GtidSet.from_json(gtids.to_json()) == gtids
+    assert GtidSet.parse(gtids.to_json()) == gtids
     assert eval(repr(gtids), {"GtidSet": GtidSet}) == gtids
 
 

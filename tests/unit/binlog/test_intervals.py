@@ -35,7 +35,6 @@ def test_construction_from_pairs(pairs: list[tuple[int, int]]) -> None:
     assert numbers(intervals) == naive(pairs)
     assert_canonical(intervals)
     assert intervals.count == len(naive(pairs))
-    assert intervals.last == max(naive(pairs), default=None)
     assert bool(intervals) is bool(naive(pairs))
 
 
@@ -122,6 +121,5 @@ def test_full_range_of_mysql_gtid_numbers_fits() -> None:
     intervals = Intervals([(1, 2**63 - 1)])
     intervals -= Intervals([(5, 6)])
     assert list(intervals) == [(1, 5), (6, 2**63 - 1)]
-    assert intervals.last == 2**63 - 2
     assert (Intervals([(1, 2**63 - 1)]) - intervals) == Intervals([(5, 6)])
     assert intervals.contains_each(np.array([4, 5, 2**63 - 2])).tolist() == [True, False, True]

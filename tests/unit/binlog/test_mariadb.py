@@ -36,26 +36,26 @@ GTIDS = st.lists(
     ],
 )
 def test_positions_are_read_and_printed_as_mariadb_does(text: str, printed: str) -> None:
-    assert str(MariadbState.parse(text, position=True)) == printed
+    assert str(MariadbState.parse(text)) == printed
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        "0-1-5,0-2-6", "0-1-5,", ",0-1-5", "0-1", "0-1-", "a", "0-1-18446744073709551616", "4294967296-1-1", "0 -1-5",
+        "0-1-5,0-1-6", "0-1-5,", ",0-1-5", "0-1", "0-1-", "a", "0-1-18446744073709551616", "4294967296-1-1", "0 -1-5",
         "0-1-5;1-1-1", "0-1-5,,1-1-1", "0-1-\u0665", "-1-1-1", "0-1-" + "9" * 5000,
     ],
 )  # fmt: skip
 def test_positions_that_mariadb_rejects_are_rejected(text: str) -> None:
     with pytest.raises(BinlogError):
-        MariadbState.parse(text, position=True)
+        MariadbState.parse(text)
 
 
 def test_parse_error_gives_offset_and_cause() -> None:
     with pytest.raises(BinlogError, match=r"expected a MariaDB GTID .* like 0-1-5, found '1-x' \(at offset 6\)"):
         MariadbState.parse("0-1-5,1-x")
-    with pytest.raises(BinlogError, match="found a second one of domain 0"):
-        MariadbState.parse("0-1-5,0-2-6", position=True)
+    with pytest.raises(BinlogError, match="found a second one: 0-1-6"):
+        MariadbState.parse("0-1-5,0-1-6")
 
 
 def test_a_binlog_state_has_the_newest_of_each_domain_last() -> None:
@@ -82,7 +82,7 @@ def test_state_after_executing_transactions(gtids: list[MariadbGtid]) -> None:
 def test_state_round_trips_through_binary_and_text(gtids: list[MariadbGtid]) -> None:
     state = MariadbState(gtids)
     assert MariadbState.decode(state.encode()) == state
-    assert MariadbState.from_json(state.to_json()) == state
+    assert MariadbState.parse(state.to_json()) == state
     assert MariadbState.decode(state.encode()).position() == state.position()
     assert eval(repr(state), {"MariadbState": MariadbState}) == state
 

@@ -49,7 +49,6 @@ TAGS = st.tuples(LETTERS, st.text("abcdefghijklmnopqrstuvwxyz_0123456789", max_s
 def test_uuid_number_and_tag_are_read(uuid: bytes, number: int, tag: str) -> None:
     gtid = decode_tagged(body(make.Maker().tagged_gtid(number, tag, uuid)))
     assert (gtid.uuid, gtid.number, gtid.tag) == (uuid, number, tag)
-    assert (gtid.flags, gtid.last_committed, gtid.sequence_number) == (1, 1, 2)
 
 
 def message(fields: bytes, *, version: int = 1, required: int = 0, longer: int = 0) -> bytes:
@@ -64,11 +63,10 @@ TAG = b"\x06\x02a"
 
 def test_the_order_of_fields_and_their_defaults() -> None:
     gtid = decode_tagged(message(UUID + NUMBER + TAG))
-    assert (gtid.uuid, gtid.number, gtid.tag, gtid.flags, gtid.transaction_length) == (bytes(16), 5, "a", 0, 0)
+    assert (gtid.uuid, gtid.number, gtid.tag, gtid.original_commit_timestamp) == (bytes(16), 5, "a", 0)
     assert decode_tagged(message(UUID + NUMBER)).tag == ""
     replicated = decode_tagged(message(UUID + NUMBER + b"\x0c\x0a\x0e\x06\x12\x08\x14\x04"))
     assert (replicated.immediate_commit_timestamp, replicated.original_commit_timestamp) == (5, 3)
-    assert (replicated.immediate_server_version, replicated.original_server_version) == (4, 2)
 
 
 def test_unknown_optional_fields_are_skipped() -> None:

@@ -13,7 +13,7 @@ from typing import Final
 
 import numpy as np
 
-from kingbus_node.binlog.constants import ChecksumAlgorithm, EventFlag, EventType, MariadbGtidFlag
+from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, EventFlag, EventType, MariadbGtidFlag
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import (
     AnnotateRows,
@@ -30,6 +30,7 @@ from kingbus_node.binlog.event import (
 from kingbus_node.binlog.gtid import format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.statements import status_variables
+from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, mapped_name
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.view import LogEvent
 from kingbus_node.store.catalogue import FileInfo
@@ -39,8 +40,6 @@ from kingbus_node.store.reader import LogReader
 _BLOCK: Final = 256 * 1024
 _MAX_DESCRIBED: Final = 64 * 1024
 _HEADER: Final = struct.Struct("<IBIIIH")
-_TABLE_ID: Final = 6
-_FIRST_POSITION: Final = 4
 _NAMES: Final = {
     EventType.FORMAT_DESCRIPTION: "Format_desc",
     EventType.TRANSACTION_PAYLOAD: "Transaction_payload",
@@ -102,7 +101,7 @@ def read_events(reader: LogReader, info: FileInfo, position: int, *, lenient: bo
     except NoEventError:
         if not lenient:
             raise
-        index, offset = reader.locate(info.id, _FIRST_POSITION)  # the events before `position` are read and skipped
+        index, offset = reader.locate(info.id, FIRST_POSITION)  # the events before `position` are read and skipped
     checksum = file_checksum(reader, info)
     with closing(reader.cursor(index, offset)) as cursor:
         while (block := cursor.read(_BLOCK)) is not None and block.file_id == info.id:
@@ -170,26 +169,15 @@ def describe(kind: int, event: bytes, checksum: bool) -> str:
         case EventType.XID:
             return f"COMMIT /* xid={Xid.parse(event, checksum).xid} */"
         case EventType.TABLE_MAP:
-            return _table_map(event)
+            name = mapped_name(event[DEFINITION_AT:])
+            return f"{_table_id(event)} ({name.database}.{name.table})"
         case _ if "ROWS" in event_type_name(kind).upper() and kind != EventType.ROWS_QUERY:
-            flags = int.from_bytes(event[_HEADER.size + _TABLE_ID : _HEADER.size + _TABLE_ID + 2], "little")
-            table_id = int.from_bytes(event[_HEADER.size : _HEADER.size + _TABLE_ID], "little")
+            flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")
             set_ = [name for bit, name in _ROWS_FLAGS.items() if flags & bit]
-            return f"table_id: {table_id}" + (f" flags: {' '.join(set_)}" if set_ else "")
+            return _table_id(event) + (f" flags: {' '.join(set_)}" if set_ else "")
         case _:
             return ""
 
 
-def _table_map(event: bytes) -> str:
-    """Describe a TABLE_MAP event as ``table_id: 90 (schema.table)``.
-    Layout after the header: table id (6 bytes), flags (u16), then two names, each as length (u8), text and NUL.
-    """
-    at = _HEADER.size
-    table_id = int.from_bytes(event[at : at + _TABLE_ID], "little")
-    at += _TABLE_ID + 2
-    names: list[str] = []
-    for _ in range(2):
-        length = event[at] if at < len(event) else 0
-        names.append(event[at + 1 : at + 1 + length].decode("utf-8", "replace"))
-        at += length + 2
-    return f"table_id: {table_id} ({names[0]}.{names[1]})"
+def _table_id(event: bytes) -> str:
+    return f"table_id: {int.from_bytes(event[TABLE_ID], 'little')}"
