@@ -209,7 +209,8 @@ def unpack_zlib(packed: Reader) -> Iterator[bytes]:
     if first & 0xF0 != 0x80 or not 1 <= first & 7 <= 4:
         raise BinlogError(f"expected zlib-compressed data, found the first byte {first:#04x}")
     size = int.from_bytes(packed.read(first & 7), "big")
-    return _of_size(_inflate(packed, -zlib.MAX_WBITS if first & 0x08 else zlib.MAX_WBITS), size)
+    window = -zlib.MAX_WBITS if first & 0x08 else zlib.MAX_WBITS
+    return _of_size(_inflate(packed, window, min(CHUNK, size + 1)), size)
 
 
 def _unzstd(packed: Reader) -> Iterator[bytes]:
@@ -225,12 +226,12 @@ def _unzstd(packed: Reader) -> Iterator[bytes]:
         raise BinlogError(f"expected a zstd stream, found {error}") from None
 
 
-def _inflate(packed: Reader, window: int) -> Iterator[bytes]:
+def _inflate(packed: Reader, window: int, chunk_size: int) -> Iterator[bytes]:
     decompressor = zlib.decompressobj(window)
     try:
         for chunk in packed.rest():
             while chunk and not decompressor.eof:
-                yield decompressor.decompress(chunk, CHUNK)
+                yield decompressor.decompress(chunk, chunk_size)
                 chunk = decompressor.unconsumed_tail
         yield decompressor.flush()
     except zlib.error as error:
