@@ -1,4 +1,4 @@
-"""What the commands that use the DBA's account share: progress, dry runs and errors. Needs the ``node`` extra."""
+"""Progress, dry runs and errors for the commands that use the DBA's account. Needs the ``node`` extra."""
 
 from __future__ import annotations
 

@@ -5,7 +5,6 @@ A source and its replicas must take each step together. So if one of the servers
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from typing import Final
 
@@ -15,7 +14,6 @@ from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.settings import GTID_MODES
 
 _TIMEOUT: Final = 60.0
-_POLL_INTERVAL: Final = 0.1
 _ATOMIC_CREATE_SELECT: Final = (8, 0, 21)
 _NONE_ANONYMOUS: Final = (
     "SELECT VARIABLE_VALUE = 0 FROM performance_schema.global_status "
@@ -87,12 +85,9 @@ def _await_anonymous_transactions(source: Server, servers: Sequence[Server]) -> 
 
 
 def _wait(server: Server, what: str, condition: str) -> None:
-    deadline = time.monotonic() + _TIMEOUT
-    while server.session.value(condition) != "1":
-        if time.monotonic() > deadline:
-            raise ProvisionError(
-                f"{server.address} did not {what} within {_TIMEOUT:g} s, so gtid_mode is still ON_PERMISSIVE. Run the "
-                "same command again to continue",
-                Reason.BUSY,
-            )
-        server.session.tick(_POLL_INTERVAL)
+    if not server.session.wait_until(lambda: server.session.value(condition) == "1", _TIMEOUT):
+        raise ProvisionError(
+            f"{server.address} did not {what} within {_TIMEOUT:g} s, so gtid_mode is still ON_PERMISSIVE. Run the "
+            "same command again to continue",
+            Reason.BUSY,
+        )

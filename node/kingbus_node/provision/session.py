@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
@@ -31,6 +31,7 @@ _PRIVILEGES: Final = ("SELECT", "INSERT", "CREATE", "DROP", "EVENT", "PROCESS", 
 SYSTEM_SCHEMAS: Final = ("mysql", "sys", "information_schema", "performance_schema", JOURNAL_SCHEMA)
 _IDLE_TIMEOUT: Final = 300  # seconds after which the server frees the lock of a machine that has vanished
 _PING_INTERVAL: Final = 2.0
+_POLL_INTERVAL: Final = 0.1
 _DROP_TIMEOUT: Final = 3600.0
 _SHOWN_LENGTH: Final = 1024  # SHOW VARIABLES cuts longer values
 
@@ -152,6 +153,15 @@ class Session:
         """Wait for `seconds`, let the user interrupt the command, and `keep_alive`. Raises ProvisionError."""
         self.observer.check_interrupt(seconds)
         self.keep_alive()
+
+    def wait_until(self, condition: Callable[[], object], seconds: float) -> bool:
+        """`tick` until `condition` holds, and return whether it did within `seconds`."""
+        deadline = time.monotonic() + seconds
+        while not condition():
+            if time.monotonic() > deadline:
+                return False
+            self.tick(_POLL_INTERVAL)
+        return True
 
     def lock(self, seconds: int = 5, name: str = LOCK) -> None:
         """Become the only Kingbus command that works on this server. Raises ProvisionError.

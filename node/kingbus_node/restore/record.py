@@ -1,4 +1,4 @@
-"""What ``restore --into`` records on a server: its unfinished work, and the transactions that it has left out."""
+"""The records of ``restore --into`` on a server: its unfinished work, and the transactions that it has left out."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ class Obstacle(StrEnum):
     SETTINGS = auto()  # another value of a setting would allow the rewind
     PURGED = auto()  # the cluster has purged transactions that the server lacks
     EMPTY = auto()  # it has never been filled, or has lost its data
-    NO_COMMON_GTID = auto()  # nothing shows where its history and the cluster's part
+    NO_COMMON_GTID = auto()  # it shares no transaction with the cluster, so there is no point to rewind to
     SKIPPED = auto()  # it may have skipped transactions that have its own server_id
     BINLOG_FILTER = auto()
     NOT_APPLIED = auto()  # the server rejected the inverse, or did not arrive at the former rows

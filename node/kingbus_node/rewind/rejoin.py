@@ -13,7 +13,6 @@ A kill or a crash may come between any two statements, and the same command then
 from __future__ import annotations
 
 import contextlib
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
@@ -42,7 +41,6 @@ from kingbus_node.rewind.undo import Undo
 
 _MAX_LISTED: Final = 20
 _FORGET_WAIT: Final = 5.0
-_POLL_INTERVAL: Final = 0.1
 
 Fill = Callable[[Callable[[], None]], ExecutedSet | None]
 """Checks that a copy can be loaded, calls its argument, and replaces the server's data. Returns the position of the
@@ -66,7 +64,7 @@ class Record(Journal):
 
 @dataclass(slots=True)
 class Result:
-    """What the command has found and done. The field names are those of its JSON output."""
+    """The command's findings and its action. The field names are those of its JSON output."""
 
     action: Literal["rejoined", "rewound", "rebuilt", "refused"] = "rejoined"
     errant_gtids: str = ""
@@ -386,6 +384,5 @@ class Rejoin:
         managed.start_replication()
         catch_up(session, self._cluster)
         # The cluster tells MariaDB's replicas apart by their server_id, and would keep binlogs for the other one.
-        deadline = time.monotonic() + _FORGET_WAIT * (session.is_mariadb and not session.dry_run)
-        while time.monotonic() < deadline and not self._leader.forget(f"server-{record.other_id}"):
-            session.tick(_POLL_INTERVAL)
+        if session.is_mariadb and not session.dry_run:
+            session.wait_until(lambda: self._leader.forget(f"server-{record.other_id}"), _FORGET_WAIT)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -105,7 +104,9 @@ class Server:
 
     def _role(self) -> str:
         status, upstream = self.status, self.status.upstream
-        if status.other_readers and not self._wait(lambda: not self.managed.poll().other_readers, _READER_WAIT):
+        if status.other_readers and not self.session.wait_until(
+            lambda: not self.managed.poll().other_readers, _READER_WAIT
+        ):
             return status.other_readers[0]
         if upstream is not None and (upstream.channels > 1 or not self._may_be_ours(upstream)):
             source = upstream.address if upstream.channels == 1 else f"{upstream.channels} sources"
@@ -134,14 +135,6 @@ class Server:
         sources = (source_identity(state), *source_identities(state).values())
         return is_this_cluster(upstream, state, self._cluster.server_id) or identity in sources
 
-    def _wait(self, condition: Callable[[], object], seconds: float) -> bool:
-        deadline = time.monotonic() + seconds
-        while not condition():
-            if time.monotonic() > deadline:
-                return False
-            self.session.tick(_POLL_INTERVAL)
-        return True
-
     # Changes
 
     def settle(self) -> None:
@@ -152,7 +145,9 @@ class Server:
             return
         self.session.observer.step(f"Fence {self.address}, and end its commits")
         managed.fence()
-        if not self.session.dry_run and not self._wait(lambda: not managed.has_active_clients(), _COMMIT_WAIT):
+        if not self.session.dry_run and not self.session.wait_until(
+            lambda: not managed.has_active_clients(), _COMMIT_WAIT
+        ):
             raise ProvisionError(
                 f"{self.address} still has clients, which must not see their commits succeed. KILL them, or restart it",
                 Reason.IN_USE,
@@ -201,4 +196,4 @@ class Server:
             with contextlib.suppress(QueryError):  # it has just ended
                 self.session.run(f"KILL {reader.id}")
         if not self.session.dry_run:
-            self._wait(lambda: not self.managed.binlog_readers(), _READER_WAIT)
+            self.session.wait_until(lambda: not self.managed.binlog_readers(), _READER_WAIT)

@@ -1,4 +1,4 @@
-"""What can be undone on a real server, and what is refused. A refusal leaves the tables as they are."""
+"""Undo transactions on a real server, or refuse to. A refusal leaves the tables as they are."""
 
 from __future__ import annotations
 
