@@ -4,10 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import logging
-import threading
 from collections.abc import Collection
 from dataclasses import dataclass
-from functools import partial
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.errors import BinlogError
@@ -15,9 +13,10 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
-from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register, open_extra_dump, with_purged
+from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_gaps import describe_purged, missing_gtids, position_in, purged_position
 from kingbus_node.source.gtid_reuse import find_reused_gtid
 from kingbus_node.store.errors import StoreError
@@ -84,8 +83,7 @@ def _query_server(
 ) -> tuple[SourceInfo, str]:
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
         info = check_and_register(connection, settings, replica, _HEARTBEAT, flavor)
-        open_dump = partial(open_extra_dump, endpoint, settings, replica, _HEARTBEAT, flavor, (Wakeup(), Wakeup()))
-        info = with_purged(connection, info, open_dump, threading.Event())
+        info = with_purged(connection, info, ExtraDumps(endpoint, settings, replica, info.flavor))
         same = end is not None and info.flavor is Flavor.MYSQL and info.identity == end.identity
         return info, _find_anonymous_transaction(connection, end) if end is not None and same else ""
 
@@ -110,10 +108,8 @@ def _find_anonymous_transaction(connection: SourceConnection, end: LogEnd) -> st
 def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: ReplicaIdentity, result: Preflight) -> str:
     if result.info.flavor is not Flavor.MYSQL:
         return ""
-    wakeups, flavor = (Wakeup(), Wakeup()), result.info.flavor
-    open_dump = partial(open_extra_dump, result.endpoint, settings, replica, _HEARTBEAT, flavor, wakeups)
     try:
-        return find_reused_gtid(log, result.info, replica.server_id, open_dump)
+        return find_reused_gtid(log, result.info, ExtraDumps(result.endpoint, settings, replica, Flavor.MYSQL))
     except (SourceError, BinlogError, StoreError) as error:
         logger.info("cannot check whether %s has reused GTIDs: %s", result.endpoint, error)
         return ""

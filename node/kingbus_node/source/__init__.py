@@ -11,7 +11,10 @@ The main modules, from the wire up:
 `batch`       packets -> log entries, cut at transaction boundaries, with positions checked
 `resume`      chooses the dump that continues the log, or refuses the source (`gtid_gaps`, `gtid_reuse`)
 `history`     checks, outside that dump, that the source's binlog is still the one in the log
-`reader`      the thread that runs all of this, reconnects, and reports its status
+`connector`   logs in to one endpoint, runs the checks, and requests the dump
+`dump`        reads one dump into the log (`proposal_queue`, `acknowledger`); once caught up, in the Raft loop (`live`)
+`status`      the state of the connection, the lag and the counters
+`reader`      the thread that runs all of this: chooses the endpoint, and retries
 
 `requests`, `framing` and `batch` do no I/O.
 """

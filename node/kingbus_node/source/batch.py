@@ -18,7 +18,6 @@ from __future__ import annotations
 import logging
 import math
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final
@@ -53,6 +52,7 @@ from kingbus_node.source.names import comes_after, served_name
 from kingbus_node.source.resume import Plan
 from kingbus_node.source.scalar import ScalarParser
 from kingbus_node.store.entry import MAX_NAME, WHOLE, Entry, Flag, Kind, Meta, SourceFile
+from kingbus_node.store.readable import ReadableLog
 
 logger = logging.getLogger(__name__)
 
@@ -95,18 +95,12 @@ class Batcher:
         framer: Framer,
         info: SourceInfo,
         plan: Plan,
-        repeated: Iterator[memoryview] | None,
-        *,
-        file_id: int,
-        served: str | None,
-        counters: IngestCounters | None = None,
-        target: int = TARGET,
-        rechecked: str = "",
+        log: ReadableLog,
+        counters: IngestCounters,
+        target: int,
+        rechecked: str,
     ) -> None:
-        """`repeated`: the bytes that the source sends again first (`resume.Overlap.chunks`), in a dump by position.
-        `file_id`, `served`: the id of the log's last file, and the name that replicas see; 0 and None for an empty log.
-        `rechecked`: the file of the last `UnexpectedFile`, which this dump accepts.
-        """
+        """`log`: the log that the dump continues. `rechecked`: the file of the last `UnexpectedFile`, now accepted."""
         self._framer = framer
         self._flavor = info.flavor
         self._plan = plan
@@ -132,14 +126,15 @@ class Batcher:
         self._started_at = math.inf if info.clusters else time.monotonic() + info.clock_offset - _CLOCK_SLACK
         self._rechecked = rechecked
         # The log's last file.
-        self._served = served
+        file = log.state.file
+        self._served = None if file is None else file.name  # the name that replicas see
         self._known_name = plan.last_file.file.source_name if plan.last_file is not None and plan.same_source else None
         self._log_end = 0
-        self._repeated = repeated
+        self._repeated = None if resumed is None else resumed.overlap.chunks(log)  # what the source sends again
         self._chunk = memoryview(b"")
-        self._counters = counters or IngestCounters()
+        self._counters = counters
         self._builder = EntryBuilder(target, self._counters)
-        self._builder.file_id = file_id
+        self._builder.file_id = 0 if file is None else file.id
         self._pending_ack: tuple[str, int] | None = None
         self._acks_skips = info.semi_sync and plan.connect_state is not None
         self._acked_skip: tuple[str, int] | None = None
@@ -165,14 +160,6 @@ class Batcher:
         """Whether the source has found the start position: it has sent new events or a heartbeat."""
         return self._positioned
 
-    @property
-    def ready(self) -> bool:
-        return bool(self._builder.ready) and not self._awaits_base
-
-    @property
-    def waiting(self) -> bool:
-        return self._builder.waiting and not self._awaits_base
-
     def take_base(self) -> ExecutedSet | None:
         """Return, once, the GTIDs that precede the first file, or None. The caller logs them before the events."""
         base, self._base = self._base, None
@@ -193,7 +180,7 @@ class Batcher:
 
     def collect(self, *, everything: bool) -> Batch:
         """Return the finished entries, if any. `everything`: also close the entry that is still being filled."""
-        if self._awaits_base:
+        if self._awaits_base or not (self._builder.waiting if everything else self._builder.ready):
             return Batch(())
         return self._builder.collect(self._framer, self._flavor, everything=everything)
 

@@ -8,37 +8,33 @@ from __future__ import annotations
 
 import contextlib
 import re
-import threading
 import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
-from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, Flavor
+from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import (
-    ER_SPECIFIC_ACCESS_DENIED,
     ER_UNKNOWN_SYSTEM_VARIABLE,
     QueryError,
     Row,
     SourceConnection,
 )
 from kingbus_node.source.errors import Disconnected, Refused
-from kingbus_node.source.extra_dump import HEAD_EVENTS, OpenDump, read_oldest_file
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.requests import register_slave
-from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 
 MARIADB_CAPABILITY: Final = 4
 """MARIA_SLAVE_CAPABILITY_GTID: send events unchanged, including checkpoints, GTIDs and GTID lists."""
 
-_FIRST_GTID = re.compile(r"(?:BEGIN )?GTID (\d+-\d+-\d+)")
 _RUNNING: Final = slice(10, 12)
 """The columns of SHOW REPLICA STATUS that say whether the I/O and SQL threads are running."""
 _REPLICA_KEYWORD_SINCE: Final = (8, 0, 22)
@@ -132,12 +128,29 @@ def check_and_register(
     """Check the source, register as its replica, and negotiate checksums, heartbeats and semi-sync.
     `heartbeat`: its period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
     """
-    with _refusing_bad_replies(connection):
-        return _check_and_register(connection, settings, replica, heartbeat, log_flavor)
+    flavor, version = flavor_of(connection.server_version)
+    for wanted, why in ((settings.flavor, "source.flavor is"), (log_flavor, "the log holds binlogs of")):
+        if wanted not in (None, "auto", flavor):
+            raise Refused(f"{connection.endpoint} is {flavor} ({version}), but {why} {wanted}")
+    with refusing_bad_replies(connection):
+        make_info = partial(  # the queries run in this order
+            SourceInfo,
+            flavor=flavor,
+            version=version,
+            clock_offset=clock_offset_of(connection),
+            server_id=_check_server(connection, flavor, settings),
+            clusters=_check_cluster_chain(connection, replica),
+            replicates=_refuse_replica(connection, flavor, replica),
+            tls=connection.tls,
+            compression=connection.compression,
+        )
+        register = _register_mysql if flavor is Flavor.MYSQL else _register_mariadb
+        return register(connection, settings, replica, int(heartbeat * 1e9), make_info)
 
 
 @contextlib.contextmanager
-def _refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
+def refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
+    """Raise Refused in place of the errors that an unexpected reply causes."""
     try:
         yield
     except BinlogError as error:
@@ -146,36 +159,8 @@ def _refusing_bad_replies(connection: SourceConnection) -> Iterator[None]:
         raise Refused(f"unexpected reply from the source at {connection.endpoint}: {error}") from error
 
 
-def with_purged(
-    connection: SourceConnection, info: SourceInfo, open_dump: OpenDump, stopping: threading.Event
-) -> SourceInfo:
-    """Return `info` with the GTIDs that a MariaDB source has purged. Raises Stopped soon after `stopping` is set."""
-    if info.flavor is Flavor.MYSQL:
-        return info
-    with _refusing_bad_replies(connection):
-        # While two commits wait for a semi-sync acknowledgement, which the caller may be the one to send, MariaDB
-        # blocks SHOW BINARY LOGS, SHOW BINLOG EVENTS and SHOW MASTER STATUS, even past max_statement_time.
-        if info.semi_sync and not info.clusters:
-            oldest, first = read_oldest_file(open_dump, info.checksum, stopping)
-        else:
-            oldest, first = _query_oldest_file(connection)
-        before = gtid_position(connection, oldest, FIRST_POSITION) if oldest else None
-    # Without a position, the file was just purged.
-    return info if before is None else replace(info, purged=before, first=first)
-
-
-def _check_and_register(
-    connection: SourceConnection,
-    settings: SourceSettings,
-    replica: ReplicaIdentity,
-    heartbeat: float,
-    log_flavor: Flavor | None,
-) -> SourceInfo:
-    flavor, version = flavor_of(connection.server_version)
-    for wanted, why in ((settings.flavor, "source.flavor is"), (log_flavor, "the log holds binlogs of")):
-        if wanted not in (None, "auto", flavor):
-            raise Refused(f"{connection.endpoint} is {flavor} ({version}), but {why} {wanted}")
-    clock_offset = clock_offset_of(connection)
+def _check_server(connection: SourceConnection, flavor: Flavor, settings: SourceSettings) -> int:
+    """Return the source's server_id. Raises Refused if it is this cluster's, or the source writes no binlog files."""
     if flavor is Flavor.MYSQL:
         server_id = int(_value(connection, "SELECT @@GLOBAL.SERVER_ID"))
     else:
@@ -192,11 +177,7 @@ def _check_and_register(
             f"the source at {connection.endpoint} has binlog_storage_engine = {engine}, which is not supported: "
             "Kingbus needs binlog files in the traditional format. Remove that option and restart the server"
         )
-    clusters = _check_cluster_chain(connection, replica)
-    replicates = _refuse_replica(connection, flavor, replica)
-    query = _query_mysql if flavor is Flavor.MYSQL else _query_mariadb
-    info = query(connection, settings, replica, int(heartbeat * 1e9), version, server_id, clock_offset)
-    return replace(info, clusters=clusters, replicates=replicates)
+    return server_id
 
 
 def clock_offset_of(connection: SourceConnection) -> float:
@@ -244,18 +225,16 @@ def _check_cluster_chain(connection: SourceConnection, replica: ReplicaIdentity)
             "switch` with the server that clients write to"
         )
     # The source ends the dump when its chain changes, forcing a new check: two clusters may close a circle at once.
-    connection.query(f"SET @kingbus_clusters = '{_escaped(clusters)}'")
+    connection.query(f"SET @kingbus_clusters = '{escaped(clusters)}'")
     return clusters
 
 
-def _query_mysql(
+def _register_mysql(
     connection: SourceConnection,
     settings: SourceSettings,
     replica: ReplicaIdentity,
     heartbeat: int,
-    version: str,
-    server_id: int,
-    clock_offset: float,
+    make_info: partial[SourceInfo],
 ) -> SourceInfo:
     connection.query(f"SET @master_heartbeat_period = {heartbeat}, @source_heartbeat_period = {heartbeat}")
     connection.query(
@@ -288,34 +267,26 @@ def _query_mysql(
     semi_sync = enabled is not None
     if semi_sync:
         connection.query("SET @rpl_semi_sync_replica = 1, @rpl_semi_sync_slave = 1")
-    return SourceInfo(
-        flavor=Flavor.MYSQL,
-        version=version,
-        server_id=server_id,
+    return make_info(
         server_uuid=server_uuid,
         checksum=checksum,
         semi_sync=semi_sync,
-        clock_offset=clock_offset,
         executed=executed,
         purged=purged,
         committing=owned,
         semi_sync_dormant=enabled == "0",
         row_metadata=_variable(connection, "binlog_row_metadata") or "",
-        tls=connection.tls,
-        compression=connection.compression,
         warnings=warnings,
         login_warnings=connection.warnings,
     )
 
 
-def _query_mariadb(
+def _register_mariadb(
     connection: SourceConnection,
     settings: SourceSettings,
     replica: ReplicaIdentity,
     heartbeat: int,
-    version: str,
-    server_id: int,
-    clock_offset: float,
+    make_info: partial[SourceInfo],
 ) -> SourceInfo:
     connection.query(f"SET @master_heartbeat_period= {heartbeat}")
     connection.query("SET @master_binlog_checksum= @@global.binlog_checksum")
@@ -327,78 +298,36 @@ def _query_mariadb(
     semi_sync = settings.semi_sync and _show_variable(connection, "rpl_semi_sync_master_enabled") == "ON"
     if semi_sync:
         connection.query("SET @rpl_semi_sync_slave= 1")
-    return SourceInfo(
-        flavor=Flavor.MARIADB,
-        version=version,
-        server_id=server_id,
+    return make_info(
         server_uuid="",
         checksum=checksum,
         semi_sync=semi_sync,
-        clock_offset=clock_offset,
         executed=state,
         applied=MariadbState.parse(_variable(connection, "gtid_slave_pos") or ""),
         purged=MariadbState(),
         strict=_variable(connection, "gtid_strict_mode") == "1",
         row_metadata=_variable(connection, "binlog_row_metadata") or "",
-        tls=connection.tls,
-        compression=connection.compression,
         warnings=warnings,
     )
 
 
-def open_extra_dump(
-    endpoint: Address,
-    settings: SourceSettings,
-    replica: ReplicaIdentity,
-    heartbeat: float,
-    flavor: Flavor | None,
-    wakeups: tuple[Wakeup, Wakeup],
-    command: bytes,
-    connect_state: str | None,
-) -> DumpSocket:
-    """Open a second dump, without semi-sync: see `extra_dump`. `wakeups` interrupt the login and the dump."""
-    settings = settings.model_copy(update={"semi_sync": False})
-    with contextlib.closing(SourceConnection.open(endpoint, settings, wakeups[0])) as connection:
-        check_and_register(connection, settings, replica, heartbeat, flavor)
-        if connect_state is not None:
-            set_connect_state(connection, connect_state)
-        return connection.start_dump(command, wakeups[1])
-
-
-def set_connect_state(connection: SourceConnection, position: str) -> None:
-    """Set the position at which a MariaDB dump by GTID starts, like a replica's gtid_slave_pos."""
-    connection.query(f"SET @slave_connect_state='{position}'")
-    connection.query("SET @slave_gtid_strict_mode=0")
-    connection.query("SET @slave_gtid_ignore_duplicates=0")
+def start_dump(connection: SourceConnection, command: bytes, connect_state: str | None, wakeup: Wakeup) -> DumpSocket:
+    """Request a dump. `connect_state`: where a MariaDB dump by GTID starts, like a replica's gtid_slave_pos."""
+    if connect_state is not None:
+        connection.query(f"SET @slave_connect_state='{connect_state}'")
+        connection.query("SET @slave_gtid_strict_mode=0")
+        connection.query("SET @slave_gtid_ignore_duplicates=0")
+    return connection.start_dump(command, wakeup)
 
 
 def gtid_position(connection: SourceConnection, file: str, position: int) -> MariadbState | None:
     """Return MariaDB's GTID position at a binlog position; None if the file or the event boundary does not exist."""
-    answer = connection.query(f"SELECT binlog_gtid_pos('{_escaped(file)}',{position})")[0][0]
+    answer = connection.query(f"SELECT binlog_gtid_pos('{escaped(file)}',{position})")[0][0]
     return None if answer is None else MariadbState.parse(answer)
 
 
-def _escaped(file: str) -> str:
-    return file.replace("\\", "\\\\").replace("'", "\\'")
-
-
-def _query_oldest_file(connection: SourceConnection) -> tuple[str, MariadbGtid | None]:
-    """Return the oldest binlog file's name and first GTID; '' and None if the account lacks the privilege."""
-    try:
-        rows = connection.query("SHOW BINARY LOGS")
-    except Refused as error:
-        if error.code == ER_SPECIFIC_ACCESS_DENIED:
-            return "", None
-        raise
-    oldest = rows[0][0] if rows and rows[0] else None
-    if not oldest:
-        return "", None
-    try:
-        events = connection.query(f"SHOW BINLOG EVENTS IN '{_escaped(oldest)}' LIMIT {HEAD_EVENTS}")
-    except (QueryError, Refused):
-        return oldest, None  # the first GTID is optional
-    found = next((match for event in events if (match := _FIRST_GTID.match(event[-1] or ""))), None)
-    return oldest, None if found is None else MariadbGtid.parse(found[1])
+def escaped(text: str) -> str:
+    return text.replace("\\", "\\\\").replace("'", "\\'")
 
 
 def _value(connection: SourceConnection, sql: str) -> str:

@@ -15,7 +15,6 @@ from typing import Final
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import Interrupter, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
-from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
@@ -41,8 +40,6 @@ class CommitMonitor:
     def __init__(self, target: Callable[[], SourceSettings | None]) -> None:
         """`target` returns the settings whose first endpoint is to be polled now, or None for no polling."""
         self._target = target
-        self._stopping = False
-        self._wakeup = Wakeup()
         self._interrupter = Interrupter()
         self._connection: SourceConnection | None = None
         self._finished: tuple[int, int] | None = None  # the source's commit counters when a commit was last waiting
@@ -56,12 +53,10 @@ class CommitMonitor:
 
     def stop(self) -> None:
         """Stop polling. Does not wait for a source that hangs."""
-        self._stopping = True
-        self._wakeup.set()
         self._interrupter.stop()
 
     def _run(self) -> None:
-        while not self._stopping:
+        while not self._interrupter.stopped.is_set():
             pause = _INTERVAL
             try:
                 settings = self._target()
@@ -73,7 +68,7 @@ class CommitMonitor:
                 logger.debug("cannot check whether commits are waiting on the source: %s", error)
                 self._reset()
                 pause = _AFTER_REFUSAL if isinstance(error, Refused) else _INTERVAL
-            self._wakeup.wait(pause)
+            self._interrupter.stopped.wait(pause)
         self._reset()
 
     def _poll(self, settings: SourceSettings) -> None:
@@ -81,7 +76,7 @@ class CommitMonitor:
         if self._connection is None or self._connection.endpoint != endpoint:
             self._disconnect()
             self._connection = SourceConnection.open(
-                endpoint, settings, self._wakeup, self._interrupter.track, _TIMEOUT
+                endpoint, settings, self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
             )
             self._connection.set_timeout(_TIMEOUT)
         rows = self._connection.query(_STATUS)

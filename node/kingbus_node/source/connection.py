@@ -19,6 +19,7 @@ import select
 import socket
 import ssl
 import struct
+import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -335,36 +336,39 @@ class _Client(Connection):
 
 
 class Interrupter:
-    """A handle with which another thread interrupts a connection. Pass `track` to `SourceConnection.open`."""
+    """Lets another thread interrupt a connection. Pass `wakeup` and `track` to `SourceConnection.open`."""
 
     def __init__(self) -> None:
-        self._stopped = False
+        self.stopped = threading.Event()
+        self.wakeup = Wakeup()
+        self._lock = threading.Lock()  # keeps a shutdown away from a descriptor that was closed and reused
         self._socket: socket.socket | None = None
 
     def track(self, sock: socket.socket) -> None:
         """Make `sock` the socket that `interrupt` shuts down. Raises Stopped after `stop`."""
-        previous, self._socket = self._socket, sock.dup()
-        if previous is not None:
-            previous.close()
-        if self._stopped:
+        self.close()
+        self._socket = sock.dup()
+        if self.stopped.is_set():
             raise Stopped("stopped while connecting")
 
     def interrupt(self) -> None:
         """Shut down the socket, which interrupts any wait for the server."""
-        connected = self._socket  # another thread may call `close` meanwhile
-        if connected is not None:
-            with contextlib.suppress(OSError):
-                connected.shutdown(socket.SHUT_RDWR)
+        with self._lock, contextlib.suppress(OSError):
+            if self._socket is not None:
+                self._socket.shutdown(socket.SHUT_RDWR)
 
     def stop(self) -> None:
-        self._stopped = True
+        """Set `stopped` and `wakeup`, and interrupt the connection."""
+        self.stopped.set()
+        self.wakeup.set()
         self.interrupt()
 
     def close(self) -> None:
         """Close the duplicate socket. Call this when closing the connection."""
-        if self._socket is not None:
-            self._socket.close()
-            self._socket = None
+        with self._lock:
+            if self._socket is not None:
+                self._socket.close()
+                self._socket = None
 
 
 class SourceConnection:
@@ -401,56 +405,45 @@ class SourceConnection:
         `timeout`: the timeout in seconds for the TCP connect and for each reply.
         `account`: a user and password, in place of those that `settings` names.
         """
+        if login is not None:
+            account = login.user, login.password
+        user, password = account or (read_user(settings), read_password(settings.password_file))
+
+        def log_in(settings: SourceSettings) -> SourceConnection:
+            client = _Client(endpoint.host, user, password, settings, timeout, login)
+            sock = _dial(endpoint, wakeup, timeout)
+            try:
+                if on_connect is not None:
+                    on_connect(sock)
+                client.connect(sock)
+                client.set_timeout(QUERY_TIMEOUT)
+            except pymysql.err.MySQLError as error:
+                sock.close()
+                what = f"cannot log in to {endpoint} as {user!r}"
+                hint = text_files.password_hint(password)
+                if _code(error) == ER.ACCESS_DENIED_ERROR and hint and login is None and settings.password_file:
+                    what += f" (the password in {settings.password_file} {hint})"
+                raise _translate_error(error, what, LoginRefused) from error
+            except BaseException as error:
+                sock.close()
+                if isinstance(error, Exception) and not isinstance(error, SourceError):
+                    raise Disconnected(f"{endpoint} does not speak the MySQL protocol: {error}") from error
+                raise
+            return cls(client, endpoint)
+
         with contextlib.suppress(NotCachedError):
-            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login, account)
+            return log_in(settings)
         refusal: Refused | None = None
         try:
-            no_tls = settings.model_copy(update={"tls": SourceTls(mode="disabled")})
-            cls._open(endpoint, no_tls, wakeup, on_connect, timeout, login, account).close()
+            log_in(settings.model_copy(update={"tls": SourceTls(mode="disabled")})).close()
         except Refused as error:
             if error.code is None:
                 raise
             refusal = error  # perhaps refused only for lack of TLS
         try:
-            return cls._open(endpoint, settings, wakeup, on_connect, timeout, login, account)
+            return log_in(settings)
         except NotCachedError as error:
             raise refusal or error from None
-
-    @classmethod
-    def _open(
-        cls,
-        endpoint: Address,
-        settings: SourceSettings,
-        wakeup: Wakeup,
-        on_connect: OnConnect | None,
-        timeout: float,
-        login: ClientLogin | None,
-        account: tuple[str, bytes] | None,
-    ) -> SourceConnection:
-        if login is None:
-            user, password = account or (read_user(settings), read_password(settings.password_file))
-        else:
-            user, password = login.user, login.password
-        client = _Client(endpoint.host, user, password, settings, timeout, login)
-        sock = _dial(endpoint, wakeup, timeout)
-        try:
-            if on_connect is not None:
-                on_connect(sock)
-            client.connect(sock)
-            client.set_timeout(QUERY_TIMEOUT)
-        except pymysql.err.MySQLError as error:
-            sock.close()
-            what = f"cannot log in to {endpoint} as {user!r}"
-            hint = text_files.password_hint(password)
-            if _code(error) == ER.ACCESS_DENIED_ERROR and hint and login is None and settings.password_file is not None:
-                what += f" (the password in {settings.password_file} {hint})"
-            raise _translate_error(error, what, LoginRefused) from error
-        except BaseException as error:
-            sock.close()
-            if isinstance(error, Exception) and not isinstance(error, SourceError):
-                raise Disconnected(f"{endpoint} does not speak the MySQL protocol: {error}") from error
-            raise
-        return cls(client, endpoint)
 
     @property
     def local_host(self) -> str:

@@ -45,10 +45,10 @@ class PendingEntry:
     def size(self) -> int:
         return self.end - self.start
 
-    def append(self, other: PendingEntry) -> None:
-        """Append `other`, which must follow directly."""
+    def append(self, other: PendingEntry) -> PendingEntry:
+        """Append `other`, which must follow directly, and return this entry."""
         if other.start != self.end or other.start_pos != self.end_pos:
-            raise AssertionError("piles must be adjacent")
+            raise AssertionError("pending entries must be adjacent")
         self.end, self.end_pos = other.end, other.end_pos
         self.timestamp = other.timestamp or self.timestamp
         self.events += other.events
@@ -57,6 +57,7 @@ class PendingEntry:
         self.deltas += other.deltas
         self.ack = self.ack if other.ack is None else other.ack
         self.verified = self.verified and other.verified
+        return self
 
     def shift(self, shift: int) -> None:
         """Adjust the offsets after the buffer's contents have moved down by `shift` bytes."""
@@ -226,17 +227,11 @@ class EntryBuilder:
 
     def add_whole(self, pending: PendingEntry) -> None:
         self._count(pending)
-        if self.whole is None:
-            self.whole = pending
-        else:
-            self.whole.append(pending)
+        self.whole = pending if self.whole is None else self.whole.append(pending)
 
     def add_open(self, pending: PendingEntry) -> None:
         self._count(pending)
-        if self.open is None:
-            self.open = pending
-        else:
-            self.open.append(pending)
+        self.open = pending if self.open is None else self.open.append(pending)
 
     def _count(self, pending: PendingEntry) -> None:
         self._counters.transactions += pending.transactions
@@ -244,13 +239,9 @@ class EntryBuilder:
         self._counters.timestamp = pending.timestamp or self._counters.timestamp
 
     def complete(self) -> None:
-        if self.open is None:
-            return
-        if self.whole is None:
-            self.whole = self.open
-        else:
-            self.whole.append(self.open)
-        self.open = None
+        if self.open is not None:
+            self.whole = self.open if self.whole is None else self.whole.append(self.open)
+            self.open = None
 
     def close_whole(self, flags: int = 0) -> None:
         if self.whole is not None:

@@ -17,16 +17,14 @@ from __future__ import annotations
 
 import itertools
 import logging
-import threading
 import uuid
 from collections.abc import Collection, Iterator
-from contextlib import closing
 from dataclasses import dataclass
 from typing import Final, cast
 
 from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, EventType
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.event import EventHeader, Gtid, MariadbGtidEvent
+from kingbus_node.binlog.event import EventHeader, Gtid, MariadbGtidEvent, gtid_text
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
@@ -34,9 +32,8 @@ from kingbus_node.binlog.scan import CONTINUATION, event_of, format_checksum
 from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.errors import Diverged, SourceError, Stopped
-from kingbus_node.source.extra_dump import OpenDump, read_events
+from kingbus_node.source.extra_dump import ExtraDumps
 from kingbus_node.source.gtid_gaps import connect_state_for, domains_behind
-from kingbus_node.source.link import DumpSocket
 from kingbus_node.store.readable import ReadableLog, data_entries
 from kingbus_node.wire.commands import DumpFlag
 
@@ -64,26 +61,22 @@ class _DumpRequest:
     connect_state: str | None = None
 
 
-def refuse_reused_gtid(
-    log: ReadableLog, head: bytes, info: SourceInfo, server_id: int, open_dump: OpenDump, stopping: threading.Event
-) -> None:
-    """Raise Diverged if the source has reused the log's newest GTID, or Stopped soon after `stopping` is set.
+def refuse_reused_gtid(log: ReadableLog, head: bytes, info: SourceInfo, dumps: ExtraDumps) -> None:
+    """Raise Diverged if the source has reused the log's newest GTID.
     `head`: the FORMAT_DESCRIPTION event of the log's last file.
     """
     has_checksum = format_checksum(head) is ChecksumAlgorithm.CRC32
     known, before = _newest_transaction(log, has_checksum)
-    request = None if known is None else _dump_request(known.gtid, before, info, log, server_id)
+    request = None if known is None else _dump_request(known.gtid, before, info, log, dumps.replica.server_id)
     if known is None or request is None:
         return
     try:
-        with closing(open_dump(request.command, request.connect_state)) as link:
-            committed = _fetch_commit_time(link, request.gtid, stopping)
+        if _matches_source(known, request, dumps):
+            return
     except Stopped:
         raise
     except (SourceError, BinlogError) as error:
         logger.info("cannot compare the log's newest transaction with the source: %s", error)
-        return
-    if committed is None or _same_commit_time(known, committed):
         return
     raise Diverged(
         f"the source has reused {request.gtid} for a different transaction: it was written to after a restore, or "
@@ -93,7 +86,7 @@ def refuse_reused_gtid(
     )
 
 
-def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_dump: OpenDump) -> str:
+def find_reused_gtid(log: ReadableLog, info: SourceInfo, dumps: ExtraDumps) -> str:
     """Return a GTID that was reused by a MySQL server that lacks part of the log; '' if none is found.
     This must be checked before the missing transactions are replayed to the server, which would hide the reuse.
     """
@@ -106,13 +99,12 @@ def find_reused_gtid(log: ReadableLog, info: SourceInfo, server_id: int, open_du
         has_checksum = bool(events) and _has_checksums(log, index)
         for event in reversed(events):
             parsed = _parse(event, has_checksum) if event[4] in _GTID_EVENTS else None
-            request = _dump_request(parsed, None, info, log, server_id) if isinstance(parsed, Gtid) else None
-            if request is None or not isinstance(parsed, Gtid):
-                continue  # the newest common transaction is older
-            with closing(open_dump(request.command, None)) as link:
-                committed = _fetch_commit_time(link, request.gtid, threading.Event())
-            known = _Transaction(parsed, parsed.original_commit_timestamp)
-            return "" if committed is None or _same_commit_time(known, committed) else request.gtid
+            # Without a request, the newest common transaction is older.
+            if isinstance(parsed, Gtid) and (
+                request := _dump_request(parsed, None, info, log, dumps.replica.server_id)
+            ):
+                known = _Transaction(parsed, parsed.original_commit_timestamp)
+                return "" if _matches_source(known, request, dumps) else request.gtid
     return ""
 
 
@@ -204,30 +196,20 @@ def _dump_request(
     return _DumpRequest(str(wanted), requests.binlog_dump("", FIRST_POSITION, flags, server_id), state)
 
 
-def _fetch_commit_time(link: DumpSocket, gtid: str, stopping: threading.Event) -> int | None:
-    """Return the commit time of `gtid` from the dump, or None if it does not arrive in time."""
-    for event, has_checksum in read_events(link, stopping):
-        if event[4] in _GTID_EVENTS and _gtid_text(parsed := _parse(event, has_checksum)) == gtid:
-            return parsed.original_commit_timestamp if isinstance(parsed, Gtid) else parsed.header.timestamp
-    return None
+def _matches_source(known: _Transaction, request: _DumpRequest, dumps: ExtraDumps) -> bool:
+    """Return whether the source's transaction has the commit time of `known`, or does not arrive in time."""
+    with dumps.read(request.command, request.connect_state) as events:
+        for event, has_checksum in events:
+            if event[4] in _GTID_EVENTS and gtid_text(event, has_checksum) == request.gtid:
+                theirs = _parse(event, has_checksum)
+                if isinstance(theirs, Gtid):
+                    return abs(theirs.original_commit_timestamp - known.committed) < _MAX_CLOCK_SKEW
+                return theirs.header.timestamp <= known.committed
+    return True
 
 
 def _parse(event: memoryview, has_checksum: bool) -> Gtid | MariadbGtidEvent:
     return (MariadbGtidEvent if event[4] == EventType.MARIADB_GTID else Gtid).parse(event, has_checksum)
-
-
-def _same_commit_time(known: _Transaction, committed: int) -> bool:
-    if isinstance(known.gtid, Gtid):
-        return abs(committed - known.committed) < _MAX_CLOCK_SKEW
-    return committed <= known.committed
-
-
-def _gtid_text(parsed: Gtid | MariadbGtidEvent) -> str:
-    if isinstance(parsed, MariadbGtidEvent):
-        return str(parsed.gtid)
-    single = GtidSet()
-    single.add(parsed.uuid, parsed.number, parsed.tag)
-    return str(single)
 
 
 def reappeared_error(gtids: GtidSet) -> Diverged:

@@ -2,26 +2,22 @@
 
 A proposal encodes its entries and writes them to the log before it returns. For a few kilobytes that is faster than a
 handoff to another thread. For megabytes it would take half the time of a reader that is catching up. So the caller
-proposes small batches itself, and the queue's thread proposes large ones, always in the order of `put`.
+proposes small batches itself, and another thread proposes each large one, always in the order of `put`.
 
-The queue holds at most `DEPTH` bytes, in addition to what Raft accepts before it blocks.
+The queue holds one batch, in addition to what Raft accepts before it blocks.
 """
 
 from __future__ import annotations
 
 import threading
-from collections import deque
 from collections.abc import Callable, Sequence
-from types import TracebackType
-from typing import Final, Protocol, Self
+from typing import Final, Protocol
 
 from kingbus_node.source.entry_builder import Batch
 from kingbus_node.store.entry import Entry
 
 INLINE: Final = 256 << 10
 """Batches with fewer bytes than this are proposed by the caller."""
-DEPTH: Final = 8 << 20
-"""The maximum number of queued bytes, unless a single batch is larger."""
 
 
 class Proposer(Protocol):
@@ -43,9 +39,9 @@ class Proposer(Protocol):
 
 
 class ProposalQueue:
-    """Proposes one dump's batches to Raft in order. As a context manager, it waits on exit until all are proposed.
+    """Proposes one dump's batches to Raft in order. Only one thread may use it.
 
-    Only one thread may call `put`. An error in the queue's thread is raised by the next `put`, `check` or `drain`.
+    An error in the queue's thread is raised by every later `put`, `check` or `drain`, so that the log gets no gap.
     """
 
     def __init__(
@@ -57,91 +53,46 @@ class ProposalQueue:
         self._consensus = consensus
         self._on_proposed = on_proposed
         self._wake = wake
-        self._changed = threading.Condition()
-        self._waiting: deque[Batch] = deque()  # a batch stays queued while it is being proposed
-        self._cost = 0
         self._failure: Exception | None = None
-        self._closing = False
         self._thread: threading.Thread | None = None
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        with self._changed:
-            self._closing = True
-            self._changed.notify_all()
-        if self._thread is not None:
-            self._thread.join()
-
-    @property
-    def empty(self) -> bool:
+        self.empty = True
         """Whether every batch has been proposed."""
-        return not self._waiting and self._failure is None
 
     def put(self, batch: Batch) -> None:
-        """Propose a batch. An error from `propose` is raised by this call or a later one."""
-        cost = _cost(batch)
-        if cost < INLINE and not self._waiting:
-            self.check()  # only after the test above: a failure also empties the queue
+        """Propose a batch, after waiting for the previous one. An error is raised by this call or a later one."""
+        self.drain()
+        if sum(entry.approx_size for entry in batch.entries) < INLINE:
             self._propose(batch)
             return
-        if self._thread is None and not self._start_thread():
-            self._propose(batch)
-            return
-        with self._changed:
-            self._changed.wait_for(lambda: self._failure or not self._cost or self._cost + cost <= DEPTH)
-            self.check()
-            self._waiting.append(batch)
-            self._cost += cost
-            self._changed.notify_all()
-
-    def _start_thread(self) -> bool:
-        thread = threading.Thread(target=self._run, name="proposal-queue", daemon=True)
+        self.empty = False
+        thread = threading.Thread(target=self._run, args=(batch,), name="proposal-queue", daemon=True)
         try:
             thread.start()
+            self._thread = thread
         except RuntimeError:  # at the thread limit, the caller proposes the batch itself
-            return False
-        self._thread = thread
-        return True
+            self._run(batch)
 
     def check(self) -> None:
         if self._failure is not None:
             raise self._failure
 
+    def join(self) -> None:
+        """Wait until no proposal is in progress."""
+        if self._thread is not None:
+            self._thread.join()
+
     def drain(self) -> None:
         """Wait until every batch has been proposed. Raises the error of the queue's thread."""
-        with self._changed:
-            self._changed.wait_for(lambda: self._failure or not self._waiting)
-            self.check()
+        self.join()
+        self.check()
 
     def _propose(self, batch: Batch) -> None:
         self._on_proposed(batch, self._consensus.propose(batch.entries))
 
-    def _run(self) -> None:
-        while True:
-            with self._changed:
-                self._changed.wait_for(lambda: self._waiting or self._closing)
-                if not self._waiting:
-                    return
-                batch = self._waiting[0]
-            try:
-                self._propose(batch)
-            except Exception as error:  # noqa: BLE001 - raised again in the caller's thread
-                with self._changed:
-                    self._failure = error
-                    self._waiting.clear()
-                    self._changed.notify_all()
-                self._wake()
-                return
-            with self._changed:
-                self._waiting.popleft()
-                self._cost -= _cost(batch)
-                self._changed.notify_all()
-            self._wake()
-
-
-def _cost(batch: Batch) -> int:
-    return sum(entry.approx_size for entry in batch.entries)
+    def _run(self, batch: Batch) -> None:
+        try:
+            self._propose(batch)
+            self.empty = True
+        except Exception as error:  # noqa: BLE001 - raised again in the caller's thread
+            self._failure = error
+        self._wake()

@@ -1,6 +1,6 @@
 """Runs the real reader without threads, sockets or disks, from an `SourceModel` into an in-memory log.
 
-`resume`, `framing`, `batch` and `reader` are real; only the socket and Raft are fakes. `MemoryLog` applies each entry
+`resume`, `framing`, `batch` and `dump` are real; only the socket and Raft are fakes. `MemoryLog` applies each entry
 to a real `LogState`, which rejects invalid sequences.
 """
 
@@ -18,10 +18,13 @@ from kingbus_node.cluster.leader_term import CommitListener
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo
+from kingbus_node.source.dump import Dump, OpenedDump
 from kingbus_node.source.errors import Disconnected, DumpError, PositionGone, SourceError
 from kingbus_node.source.live import LiveIngest
+from kingbus_node.source.metadata_changes import metadata_changes
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.resume import Plan, make_plan
+from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import HEADER_SIZE, OFFSET_MASK, Entry, Flag, Kind, encode
 from kingbus_node.store.state import LogState
 
@@ -193,6 +196,7 @@ class Harness:
         self.reader = SourceReader(settings, self.log, self.log, replica, entry_bytes=entry_bytes, lend=lend)
         self.log.add_commit_listener(self.reader.committed)
         self.start = start
+        self.switch: Switch | None = None
         self.gone: tuple[str, int] | None = None
         self.acks: list[bytes] = []
         self.commands: list[bytes] = []
@@ -254,13 +258,15 @@ class Harness:
             corrupted = corrupt(data)
             link = FakeSocket(corrupted, chunks, end if len(corrupted) == len(data) else None)
             try:
-                self.reader._info = info
-                self.reader._dump(link, info, plan)  # type: ignore[arg-type]
+                changes = metadata_changes(self.log.state, info, plan, self._pending_switch())
+                Dump(self.reader._context, OpenedDump(link, info, plan, changes)).run()  # type: ignore[arg-type]
             finally:
                 self.acks += link.sent
         except SourceError as error:
             return error
-        raise AssertionError("a session ends with an error")
+
+    def _pending_switch(self) -> Switch | None:
+        return None if self.switch is None or self.switch.is_committed(self.log.state.metadata) else self.switch
 
     def _plan(self, origin: SourceModel, info: SourceInfo) -> Plan:
         gone = self.gone == (info.identity, self.log.state.file_id)
@@ -271,7 +277,7 @@ class Harness:
             self.start,
             file_is_gone=gone,
             gtid_position=origin.gtid_position,
-            switch=self.reader._pending_switch(),
+            switch=self._pending_switch(),
         )
 
     def length(self, origin: SourceModel) -> int:

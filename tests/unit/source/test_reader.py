@@ -26,14 +26,16 @@ from kingbus_node.raft.errors import (
     NoSpaceError,
     NotLeaderError,
 )
-from kingbus_node.source import reader as reader_module
+from kingbus_node.source import dump
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.connection import SourceConnection
+from kingbus_node.source.dump import BULK, LINGER, MAX_COLLECT_TIME, MISSED_HEARTBEATS, receive_available
 from kingbus_node.source.errors import Refused
 from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.reader import BULK, LINGER, MAX_COLLECT_TIME, MISSED_HEARTBEATS, SourceReader, SourceState
+from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.requests import semi_sync_ack
+from kingbus_node.source.status import SourceState, StatusTracker
 from kingbus_node.util.addresses import Address
 
 OUR_UUID = "77777777-e697-11f1-8268-02fc00000001"
@@ -201,14 +203,14 @@ def test_status_state_and_error_change_atomically(setup: Setup, monkeypatch: pyt
     """Users must never see REFUSED without a reason, or CONNECTED with an error."""
     seen: set[tuple[SourceState, str | None]] = set()
 
-    def set_and_record(reader: SourceReader, name: str, value: object) -> None:
-        object.__setattr__(reader, name, value)
-        status = reader.status()
+    def set_and_record(tracker: StatusTracker, name: str, value: object) -> None:
+        object.__setattr__(tracker, name, value)
+        status = tracker.snapshot()
         seen.add((status.state, status.error))
 
     setup.source.variables = {"gtid_mode": "OFF"}
     reader = setup.started()
-    monkeypatch.setattr(SourceReader, "__setattr__", set_and_record, raising=False)
+    monkeypatch.setattr(StatusTracker, "__setattr__", set_and_record, raising=False)
     wait_until(lambda: reader.status().state is SourceState.REFUSED, 60, "a refusal", interval=0.002)
     reason = reader.status().error
     setup.source.variables = {}
@@ -376,7 +378,7 @@ def test_endpoint_with_missing_gtids_is_skipped(setup: Setup) -> None:
 
 
 @FLAVORS
-def test_restarted_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) -> None:
+def test_next_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) -> None:
     for setup in _setup(tmp_path, flavor):
         reader = setup.started()
         wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
@@ -384,7 +386,7 @@ def test_restarted_reader_resumes_at_end_of_log(flavor: Flavor, tmp_path: Path) 
         entries = len(setup.log.entries)
         setup.source.origin.rotate()
         setup.source.origin.write(b"two")
-        reader.start()
+        setup.started()
         wait_until(caught_up(setup), 60, "the log to hold the files", interval=0.002)
         assert len(setup.log.entries) > entries
 
@@ -478,7 +480,7 @@ class Trickle:
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.clock = 100.0
         self.arrived = BULK
-        monkeypatch.setattr(reader_module, "time", SimpleNamespace(monotonic=lambda: self.clock))
+        monkeypatch.setattr(dump, "time", SimpleNamespace(monotonic=lambda: self.clock))
 
     def receive_into(self, buffer: memoryview) -> int:
         count, self.arrived = min(self.arrived, len(buffer)), 0
@@ -493,7 +495,7 @@ class Trickle:
 def test_trickle_after_burst_does_not_delay_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     link, framer = Trickle(monkeypatch), Framer(semi_sync=False)
     start = link.clock
-    taken = SourceReader._read(cast("DumpSocket", link), framer)
+    taken = receive_available(cast("DumpSocket", link), framer)
     assert BULK < taken < framer.read_size
     assert link.clock - start < MAX_COLLECT_TIME + LINGER
 

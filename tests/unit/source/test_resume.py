@@ -688,7 +688,7 @@ def test_crash_after_recording_gap_still_skips_next_file_name() -> None:
         second.rotate()
     second.purge(len(second.files) - 1)
     endpoint = Address("db2", 3306)
-    harness.reader._switch = Switch({"endpoints": [str(endpoint)]}, endpoint, accept_purged=True)
+    harness.switch = Switch({"endpoints": [str(endpoint)]}, endpoint, accept_purged=True)
     assert isinstance(harness.session(second), Disconnected)
     assert announced not in harness.log.files()
     entries = harness.log.entries

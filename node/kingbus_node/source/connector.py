@@ -1,0 +1,126 @@
+"""Opens a dump: logs in to one endpoint, checks the source, and requests the events that continue the log."""
+
+from __future__ import annotations
+
+import logging
+import random
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.config.schema import SourceSettings
+from kingbus_node.source.checks import (
+    ReplicaIdentity,
+    SourceInfo,
+    check_and_register,
+    flavor_of,
+    gtid_position,
+    start_dump,
+)
+from kingbus_node.source.connection import QueryError, SourceConnection
+from kingbus_node.source.dump import DumpContext, OpenedDump
+from kingbus_node.source.errors import (
+    Refused,
+)
+from kingbus_node.source.extra_dump import ExtraDumps, with_purged
+from kingbus_node.source.gtid_reuse import refuse_reused_gtid
+from kingbus_node.source.metadata import source_identity, source_metadata
+from kingbus_node.source.metadata_changes import metadata_changes
+from kingbus_node.source.resume import make_plan
+from kingbus_node.source.settings import Switch
+from kingbus_node.source.variables import list_globals, read_variables
+from kingbus_node.store.source_variables import SourceVariables, stored_variables
+from kingbus_node.store.state import (
+    KEY_SOURCE,
+    KEY_VARIABLES,
+)
+from kingbus_node.util.addresses import Address
+
+logger = logging.getLogger(__name__)
+
+STRIDE: Final = 1_000_000
+"""Each MariaDB connection uses the configured server_id plus a random multiple of this number."""
+_STRIDES: Final = 4_000
+_IDS: Final = 1 << 32
+"""The number of possible server_ids. With id 0, a dump stops at the binlog's end."""
+
+
+class Connector:
+    """Opens one reader's dumps. `switch`: the source switch that `settings` come from, if the log has others."""
+
+    def __init__(
+        self, context: DumpContext, settings: SourceSettings, replica: ReplicaIdentity, switch: Switch | None
+    ) -> None:
+        self._context = context
+        self._log = context.log
+        self._settings = settings
+        self._replica = replica
+        self._switch = switch
+        self._purged_file: tuple[str, int] | None = None  # the source's identity, and the file's id in the log
+        self._skip_variables = False
+
+    def open(self, endpoint: Address) -> OpenedDump:
+        """Request a dump. The log must have no open transaction and no uncommitted entry. Raises SourceError."""
+        context, settings, log, interrupter = self._context, self._settings, self._log, self._context.interrupter
+        with closing(SourceConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track)) as connection:
+            replica = self._replica_identity(flavor_of(connection.server_version)[0])
+            info = check_and_register(connection, settings, replica, context.heartbeat, log.state.flavor)
+            switch = None if self._switch is None or self._switch.is_committed(log.state.metadata) else self._switch
+            same = source_identity(log.state) == info.identity and switch is None
+            extra = ExtraDumps(endpoint, settings, self._replica_identity(info.flavor), info.flavor, interrupter)
+            if not same:
+                info = with_purged(connection, info, extra)
+            context.status.record_source(info)
+            plan = make_plan(
+                log,
+                info,
+                replica.server_id,
+                settings.start,
+                file_is_gone=self._purged_file == (info.identity, log.state.file_id),
+                gtid_position=partial(gtid_position, connection),
+                switch=switch,
+            )
+            if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
+                info = with_purged(connection, info, extra)
+            if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
+                refuse_reused_gtid(log, plan.last_file.format, info, extra)  # a dump by GTID alone would not notice
+            variables = self._new_variables(connection, info, same=same)
+            changes = metadata_changes(log.state, info, plan, switch)
+            if variables is not None and (KEY_SOURCE in changes or variables != stored_variables(log.state.metadata)):
+                changes[KEY_VARIABLES] = variables.to_metadata(info.identity)
+            link = start_dump(connection, plan.command, plan.connect_state, context.wakeup)
+            return OpenedDump(link, info, plan, changes)
+
+    def record_purged_file(self) -> None:
+        """Record that the source has purged the log's last file, so that the next dump resumes by GTID."""
+        info = self._context.status.info
+        self._purged_file = None if info is None else (info.identity, self._log.state.file_id)
+
+    def _new_variables(self, connection: SourceConnection, info: SourceInfo, *, same: bool) -> SourceVariables | None:
+        """Read the variables of a new or changed source, so that the log has them before that source's first event."""
+        state = self._log.state
+        if same and state.metadata.get(KEY_SOURCE) == source_metadata(info, state):
+            return None
+        # Replication must not depend on them: if reading them breaks this connection, the next one does without.
+        self._skip_variables = not self._skip_variables
+        if not self._skip_variables:
+            return None
+        variables = None
+        try:
+            variables = read_variables(connection, list_globals(connection))
+        except (QueryError, Refused) as error:
+            logger.warning("source %s: cannot read its variables: %s", connection.endpoint, error)
+        self._skip_variables = False
+        return variables
+
+    def _replica_identity(self, flavor: Flavor) -> ReplicaIdentity:
+        """Return the replica identity to present to the source.
+        MariaDB first ends any dump with the same server_id, and blocks logins until it has ended. A hung leader or a
+        half-open connection could block them for a long time, so each MariaDB connection uses a new server_id.
+        """
+        if flavor is Flavor.MYSQL:
+            return self._replica
+        server_id = self._replica.server_id + STRIDE * random.randrange(1, _STRIDES)
+        return replace(self._replica, server_id=server_id % _IDS or STRIDE)

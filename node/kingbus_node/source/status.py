@@ -1,0 +1,213 @@
+"""What a source reader reports: the state of its connection, its lag, and whether the source waits for it."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from typing import Final
+
+from kingbus_node.source.batch import Batcher
+from kingbus_node.source.checks import (
+    SourceInfo,
+)
+from kingbus_node.source.compression import UNCOMPRESSED
+from kingbus_node.source.entry_builder import IngestCounters
+from kingbus_node.util.addresses import Address
+
+logger = logging.getLogger(__name__)
+
+_LAG_GRACE: Final = 5.0
+"""Seconds after the start of a dump before a nonzero lag is reported."""
+_ASYNC_AFTER: Final = 10.0
+"""Seconds of transactions without an acknowledgement request, after which the source counts as asynchronous."""
+
+
+class SourceState(StrEnum):
+    """The state of the source connection. REFUSED also retries, but needs an administrator's action to succeed."""
+
+    CONNECTED = "connected"
+    CONNECTING = "connecting"
+    STOPPED = "stopped"
+    REFUSED = "refused"
+
+
+@dataclass(frozen=True, slots=True)
+class SourceStatus:
+    """A snapshot of the reader's state. The counters are totals since the reader was created."""
+
+    state: SourceState  # REFUSED if any endpoint is refused
+    endpoint: Address
+    error: str | None = None  # the last error of each endpoint; None while connected
+    missing: str | None = None  # the GTIDs that caused a refusal
+    version: str | None = None
+    identity: str | None = None
+    tls: str | None = None
+    compression: str | None = None
+    semi_sync: bool = False
+    warnings: tuple[str, ...] = ()
+    login_warnings: tuple[str, ...] = ()  # see `SourceInfo`
+    file: str | None = None  # with `position`: the end of the received events, under the source's file name
+    position: int | None = None
+    # The newest event's age while catching up, and 0 once caught up. While disconnected, the seconds since the last
+    # contact. None if unknown.
+    lag_seconds: float | None = None
+    clock: float | None = None  # the source's current time; None until it has been queried
+    events: int = 0
+    bytes: int = 0
+    transactions: int = 0
+    reconnects: int = 0
+    acks: int = 0
+    source_waits: bool = True
+    """Whether the source requests acknowledgements. False once transactions have come without any for a while."""
+    commit_wait_seconds: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Health:
+    """The fields of `SourceStatus` that change together, in one object so that other threads see them atomically."""
+
+    state: SourceState
+    error: str | None = None
+    missing: str | None = None
+
+
+class StatusTracker:
+    """Records a reader's progress and failures. Only the thread that has the connection writes; any may read."""
+
+    def __init__(self, endpoints: tuple[Address, ...], heartbeat: float, on_connect: Callable[[], None]) -> None:
+        self._endpoints = endpoints
+        self._heartbeat = heartbeat
+        self._on_connect = on_connect
+        self._health = _Health(SourceState.STOPPED)
+        self._failures: dict[Address, _Health] = {}  # each endpoint's last one since any of them was connected
+        self.endpoint = endpoints[0]
+        self.connections = 0
+        self.info: SourceInfo | None = None
+        self.clock_offset = 0.0
+        """See `checks.clock_offset_of`. Measured at login, and updated by later queries."""
+        self.batcher: Batcher | None = None
+        self.counters = IngestCounters()
+        self._at_start = IngestCounters()  # the counters when the current dump started
+        self._seen = (0, 0, 0)  # transactions, timestamp and ack_requests, as `record_progress` last saw them
+        self.drained = False
+        """Whether the last read found nothing more to receive."""
+        self.last_contact = self._started_at = self._last_event_at = self._last_commit_at = 0.0
+        self._async_since: float | None = None
+
+    def set_state(self, state: SourceState, error: str | None = None) -> None:
+        self._health = _Health(state, error)
+
+    def record_failure(self, state: SourceState, text: str, missing: str | None = None) -> None:
+        """Record why the current endpoint failed, and log it unless it failed in the same way before."""
+        failure = _Health(state, text, missing)
+        if failure != self._failures.get(self.endpoint):
+            level = logging.WARNING if state is SourceState.CONNECTING else logging.ERROR
+            logger.log(level, "source %s: %s", self.endpoint, text)
+        self._failures[self.endpoint] = failure
+        known = [(item, self._failures[item]) for item in self._endpoints if item in self._failures]
+        refused = [item for _, item in known if item.state is SourceState.REFUSED]
+        self._health = _Health(
+            SourceState.REFUSED if refused else state,
+            "; ".join(f"{item}: {failed.error}" for item, failed in known) if len(known) > 1 else text,
+            next((item.missing for item in refused if item.missing), None),
+        )
+
+    def record_source(self, info: SourceInfo) -> None:
+        if self.info is None or info.warnings != self.info.warnings:  # log them once, not on every connection
+            for warning in info.warnings:
+                logger.warning("%s", warning)
+        self.info, self.clock_offset = info, info.clock_offset
+
+    def record_dump(self, batcher: Batcher) -> None:
+        self.last_contact = self._started_at = time.monotonic()
+        self.batcher, self._at_start = batcher, replace(self.counters)
+
+    def record_connected(self, info: SourceInfo, position: tuple[str, int]) -> None:
+        """Record that the dump has reached a binlog file. Only a dump's first call has an effect."""
+        if self._health.state is SourceState.CONNECTED:
+            return
+        self.connections += 1
+        self._failures.clear()
+        self._health = _Health(SourceState.CONNECTED)
+        self._on_connect()
+        logger.info(
+            "source %s: connected to %s, %s, %s, semi-sync %s, reading %s from %d",
+            self.endpoint,
+            f"{info.flavor} {info.version} ({info.identity})",
+            info.tls or "no TLS",
+            info.compression or UNCOMPRESSED,
+            "on" if self._uses_semi_sync(info) else "off",
+            *position,
+        )
+
+    def record_progress(self) -> None:
+        """Update what the status says about lag and semi-sync, after the batcher has taken events."""
+        counters, (transactions, timestamp, ack_requests) = self.counters, self._seen
+        if counters.transactions != transactions:  # only the end of a transaction is ever acknowledged
+            self._last_commit_at = self._last_event_at = self.last_contact = time.monotonic()
+            if counters.ack_requests > ack_requests:
+                self._async_since = None
+            elif self._async_since is None and self._is_fresh():  # a source never asks for old transactions
+                self._async_since = self._last_event_at
+        elif counters.timestamp != timestamp:
+            self._last_event_at = time.monotonic()
+        self._seen = counters.transactions, counters.timestamp, counters.ack_requests
+
+    def snapshot(self) -> SourceStatus:
+        health, info, batcher, counters = self._health, self.info, self.batcher, self.counters
+        file, position = batcher.position if batcher is not None else (None, None)
+        connected = health.state is SourceState.CONNECTED
+        return SourceStatus(
+            state=health.state,
+            error=health.error,
+            missing=health.missing,
+            endpoint=self.endpoint,
+            version=None if info is None else info.version,
+            identity=None if info is None else info.identity,
+            tls=info.tls if info is not None and connected else None,
+            compression=info.compression if info is not None and connected else None,
+            semi_sync=info is not None and connected and self._uses_semi_sync(info),
+            source_waits=self._async_since is None or self._last_commit_at - self._async_since < _ASYNC_AFTER,
+            warnings=() if info is None else info.warnings,
+            login_warnings=() if info is None else info.login_warnings,
+            file=file or None,
+            position=position if file else None,
+            lag_seconds=self._lag(connected),
+            clock=None if info is None else time.monotonic() + self.clock_offset,
+            events=counters.events,
+            bytes=counters.bytes,
+            transactions=counters.transactions,
+            reconnects=max(0, self.connections - 1),
+            acks=counters.acks,
+        )
+
+    def _uses_semi_sync(self, info: SourceInfo) -> bool:
+        """Return whether the source has had semi-sync enabled at some time during this connection."""
+        return info.semi_sync and (
+            not info.semi_sync_dormant or self.counters.ack_requests > self._at_start.ack_requests
+        )
+
+    def _lag(self, connected: bool) -> float | None:
+        if self.batcher is None:
+            return None
+        if not connected:
+            return time.monotonic() - self.last_contact
+        if not self.batcher.positioned:
+            return None  # the source is still searching for the start position, and the backlog may be hours
+        if not self.counters.timestamp:
+            return 0.0
+        now = time.monotonic()
+        # On a slow link the socket may be empty although hours of backlog remain. So an event that was old on arrival
+        # counts as the last one only after a period of silence.
+        if self.drained and (self._is_fresh() or now - self._last_event_at > self._heartbeat):
+            return 0.0
+        if self.counters.transactions == self._at_start.transactions or now - self._started_at < _LAG_GRACE:
+            return None  # the first events may be old even though there is no backlog
+        return max(0.0, now + self.clock_offset - self.counters.timestamp)
+
+    def _is_fresh(self) -> bool:
+        """Return whether the newest event arrived within a heartbeat period of being written."""
+        return self._last_event_at + self.clock_offset - self.counters.timestamp <= self._heartbeat
