@@ -7,7 +7,6 @@ COM_BINLOG_DUMP and COM_BINLOG_DUMP_GTID as captured from MySQL 9.7.4 and MariaD
 
 from __future__ import annotations
 
-import struct
 from dataclasses import dataclass
 from enum import IntEnum, IntFlag, StrEnum
 from typing import Final
@@ -99,65 +98,33 @@ class Registration:
     source_id: int
 
 
-_GTID_DUMP: Final = struct.Struct("<HII")
-_FILE_DUMP: Final = struct.Struct("<IHI")
-_U32: Final = struct.Struct("<I")
-_U64: Final = struct.Struct("<Q")
-_REGISTRATION_TAIL: Final = struct.Struct("<HII")
-
-
 def _decode_name(raw: bytes) -> str:
     return raw.split(b"\0", 1)[0].decode("utf-8", "replace")
 
 
 def parse_binlog_dump(arguments: bytes) -> DumpRequest:
     """Parse COM_BINLOG_DUMP: position u32, flags u16, server_id u32, then the file name to the end of the packet."""
-    if len(arguments) < _FILE_DUMP.size:
-        raise malformed(
-            f"COM_BINLOG_DUMP has {len(arguments)} bytes of arguments, at least {_FILE_DUMP.size} are needed"
-        )
-    position, flags, server_id = _FILE_DUMP.unpack_from(arguments)
-    file = arguments[_FILE_DUMP.size : _FILE_DUMP.size + limits.FILE_NAME]
-    return DumpRequest(DumpKind.FILE, flags, server_id, _decode_name(file), position)
+    reader = FieldReader(arguments, "COM_BINLOG_DUMP")
+    position, flags, server_id = reader.integer(4), reader.integer(2), reader.integer(4)
+    return DumpRequest(DumpKind.FILE, flags, server_id, _decode_name(reader.rest()[: limits.FILE_NAME]), position)
 
 
 def parse_binlog_dump_gtid(arguments: bytes) -> DumpRequest:
     """Parse COM_BINLOG_DUMP_GTID: flags u16, server_id u32, name length u32, name, position u64, length u32, set."""
-    fixed = _GTID_DUMP.size
-    if len(arguments) < fixed:
-        raise malformed(f"COM_BINLOG_DUMP_GTID has {len(arguments)} bytes of arguments, at least {fixed} are needed")
-    flags, server_id, name_length = _GTID_DUMP.unpack_from(arguments)
-    at = fixed + name_length
+    reader = FieldReader(arguments, "COM_BINLOG_DUMP_GTID")
+    flags, server_id, name_length = reader.integer(2), reader.integer(4), reader.integer(4)
     if name_length > limits.FILE_NAME:
         raise malformed(f"COM_BINLOG_DUMP_GTID has a file name of {name_length} bytes; the limit is {limits.FILE_NAME}")
-    if at + _U64.size + _U32.size > len(arguments):
-        raise malformed(f"COM_BINLOG_DUMP_GTID is too short ({len(arguments)} bytes) for a {name_length}-byte name")
-    name = _decode_name(arguments[fixed:at])
-    (position,) = _U64.unpack_from(arguments, at)
-    (length,) = _U32.unpack_from(arguments, at + _U64.size)
-    start = at + _U64.size + _U32.size
-    if start + length > len(arguments):
-        raise malformed(f"COM_BINLOG_DUMP_GTID announces a GTID set of {length} bytes, {len(arguments) - start} follow")
-    return DumpRequest(DumpKind.GTID, flags, server_id, name, position, bytes(arguments[start : start + length]))
+    name, position = _decode_name(reader.fixed(name_length)), reader.integer(8)
+    return DumpRequest(DumpKind.GTID, flags, server_id, name, position, reader.fixed(reader.integer(4)))
 
 
 def parse_register_slave(arguments: bytes) -> Registration:
     """Parse COM_REGISTER_SLAVE: server_id u32; host, user, password (length byte each); port u16, rank u32, id u32."""
-    if len(arguments) < _U32.size:
-        raise malformed("COM_REGISTER_SLAVE without a server id")
-    (server_id,) = _U32.unpack_from(arguments)
-    at = _U32.size
-    texts: list[str] = []
-    for what in ("host", "user", "password"):
-        end = at + 1 + (arguments[at] if at < len(arguments) else 0)
-        if end > len(arguments):
-            raise malformed(f"COM_REGISTER_SLAVE ends in the middle of the {what}")
-        texts.append(arguments[at + 1 : end].decode("utf-8", "replace"))
-        at = end
-    if at + _REGISTRATION_TAIL.size > len(arguments):
-        raise malformed("COM_REGISTER_SLAVE ends before port, rank and source id")
-    port, rank, source_id = _REGISTRATION_TAIL.unpack_from(arguments, at)
-    return Registration(server_id, texts[0], texts[1], port, rank, source_id)
+    reader = FieldReader(arguments, "COM_REGISTER_SLAVE")
+    server_id = reader.integer(4)
+    host, user, _ = (reader.fixed(reader.integer(1)).decode("utf-8", "replace") for _ in range(3))
+    return Registration(server_id, host, user, reader.integer(2), reader.integer(4), reader.integer(4))
 
 
 # Value sizes by parameter type, for query attributes ("Binary Protocol Value"). Dates and times have a length byte, and

@@ -79,17 +79,12 @@ def advertised_version(version: str, *, mariadb: bool) -> str:
 class TlsRequest:
     """A request to start TLS. The handshake response follows over the encrypted connection."""
 
-    capabilities: Capability
-    max_packet: int
-    charset: int
-
 
 @dataclass(frozen=True, slots=True)
 class HandshakeResponse:
     """The client's identity and first authentication data.
 
     capabilities: as sent; only those that were also offered apply.
-    max_packet: in bytes.
     charset: a collation id. `user` and `database` are in its character set.
     plugin: the plugin that produced `auth_data`; None if the client does not support plugins.
     attributes: connection attributes, such as `_client_name`.
@@ -97,7 +92,6 @@ class HandshakeResponse:
     """
 
     capabilities: Capability
-    max_packet: int
     charset: int
     user: bytes
     auth_data: bytes
@@ -122,12 +116,12 @@ def parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | Handsha
 def _parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | HandshakeResponse:
     reader = FieldReader(payload, "the handshake response")
     head = reader.fixed(_SSL_REQUEST.size)
-    flags, max_packet, charset = _SSL_REQUEST.unpack(head)
+    flags, _, charset = _SSL_REQUEST.unpack(head)
     client = Capability(flags & 0x1FFFFFFF)  # the higher bits are internal to the client library
     if not client & Capability.PROTOCOL_41:
         raise bad_handshake()
     if reader.remaining == 0 and client & offered & Capability.SSL:
-        return TlsRequest(client, max_packet, charset)
+        return TlsRequest()
     agreed = client & offered
     user = reader.nul_terminated()
     if agreed & Capability.PLUGIN_AUTH_LENENC_CLIENT_DATA:
@@ -146,7 +140,7 @@ def _parse_handshake(payload: bytes, offered: Capability) -> TlsRequest | Handsh
     if agreed & Capability.CONNECT_ATTRS and reader.remaining:
         attributes = _parse_attributes(reader.lenenc_bytes())
     level = reader.integer(1) if agreed & Capability.ZSTD_COMPRESSION and reader.remaining else 0
-    return HandshakeResponse(client, max_packet, charset, user, auth_data, database, plugin, attributes, level)
+    return HandshakeResponse(client, charset, user, auth_data, database, plugin, attributes, level)
 
 
 def _parse_attributes(block: bytes) -> dict[str, str]:

@@ -84,7 +84,7 @@ def test_parse_register_slave(raw: str, registration: Registration) -> None:
 def test_a_gtid_set_longer_than_the_packet_is_malformed() -> None:
     raw = bytearray(bytes.fromhex("020002000000000000000400000000000000080000000000000000000000"))
     raw[18] = 9
-    with pytest.raises(MalformedError, match="GTID set of 9 bytes, 8 follow") as caught:
+    with pytest.raises(MalformedError, match="COM_BINLOG_DUMP_GTID ends 1 bytes early") as caught:
         parse_binlog_dump_gtid(bytes(raw))
     assert caught.value.code == ErrorCode.MALFORMED_PACKET
 

@@ -95,7 +95,7 @@ def test_parse_mysql_replica_handshake() -> None:
     assert (parsed.user, parsed.plugin, parsed.database) == (b"repl", "caching_sha2_password", None)
     assert parsed.auth_data == b"a" * 32
     assert parsed.attributes == ATTRIBUTES
-    assert (parsed.charset, parsed.max_packet) == (255, 1073746023)
+    assert parsed.charset == 255
 
 
 def test_parse_mariadb_replica_handshake() -> None:
