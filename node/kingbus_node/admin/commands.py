@@ -28,7 +28,7 @@ from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.retention.controller import RetentionController
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source import settings
-from kingbus_node.source.reader import SourceState
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.readable import ReadableLog

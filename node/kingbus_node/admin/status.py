@@ -17,7 +17,7 @@ from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import Config
 from kingbus_node.ingest.status import Source, source_view
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.source.reader import SourceState, SourceStatus
+from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader

@@ -26,7 +26,7 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.raft.errors import ConsensusError
-from kingbus_node.source.reader import SourceState, SourceStatus
+from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import RetryLaterError, StoreError

@@ -17,7 +17,6 @@ from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source.connection import Interrupter, QueryError
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
@@ -64,16 +63,12 @@ class _Poller:
         self._endpoint = endpoint
         self._settings = settings
         self._uuid = uuid
-        self._closing = Wakeup()
-        self._closed = False
         self._interrupter = Interrupter()
         self._thread = threading.Thread(target=self._run, name=f"poll-{endpoint}", daemon=True)
         self._thread.start()
 
     def close(self) -> None:
         """Stop polling without blocking, even if the server hangs."""
-        self._closed = True
-        self._closing.set()
         self._interrupter.stop()
 
     def _run(self) -> None:
@@ -81,11 +76,11 @@ class _Poller:
         problem: str | None = None
         filters: tuple[str, ...] | None = None
         check_at = 0.0  # when the replication account is next checked
-        while not self._closed:
+        while not self._interrupter.stopped.is_set():
             try:
                 if server is None:
                     server = connect_admin(
-                        self._endpoint, self._settings, self._uuid, self._closing, self._interrupter.track
+                        self._endpoint, self._settings, self._uuid, self._interrupter.wakeup, self._interrupter.track
                     )
                     check_at, filters = 0.0, None
                 started = time.monotonic()
@@ -119,8 +114,7 @@ class _Poller:
                 self._fail(str(error))
             else:
                 self.last_poll = LastPoll(status, None, started)
-            if not self._closed:
-                self._closing.wait(_INTERVAL)
+            self._interrupter.stopped.wait(_INTERVAL)
         if server is not None:
             server.close()
         self._interrupter.close()
@@ -135,7 +129,7 @@ class _Poller:
 
     def _fail(self, error: str, *, refused: bool = False) -> None:
         poll = self.last_poll
-        if error != poll.error and not self._closed:
+        if error != poll.error and not self._interrupter.stopped.is_set():
             logger.info("cannot poll %s: %s", self._endpoint, error)
         self.last_poll = replace(poll, error=error, refused=refused)
 

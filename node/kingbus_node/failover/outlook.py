@@ -11,7 +11,7 @@ from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.protection import why_not_replica
 from kingbus_node.failover.topology import Topology
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.reader import SourceState, SourceStatus
+from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.util.addresses import Address
 
 _OVERDUE: Final = 3.0

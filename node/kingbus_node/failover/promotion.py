@@ -23,7 +23,7 @@ from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, SourceError, StillStopping
-from kingbus_node.source.reader import SourceState
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import FinishedPromotion, Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected

@@ -26,7 +26,7 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.reader import SourceState
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata, Promotion, Writable
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected

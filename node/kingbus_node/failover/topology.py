@@ -28,8 +28,8 @@ from kingbus_node.failover.server.status import FILTERED, Receiver, ServerStatus
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, upstream_changes, usable
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
-from kingbus_node.source.reader import SourceState
 from kingbus_node.source.settings import first_endpoint, managed_settings
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Changes, KnownSource, Metadata, Promotion
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState

@@ -48,7 +48,7 @@ from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
+from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.settings import (
     Switch,
     effective_settings,
@@ -58,6 +58,7 @@ from kingbus_node.source.settings import (
     override_warnings,
     seed,
 )
+from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.metadata import Changes, Metadata
@@ -93,7 +94,7 @@ class _Totals:
             self.events + status.events,
             self.bytes + status.bytes,
             self.transactions + status.transactions,
-            self.connections + reader.connections,
+            self.connections + reader.tracker.connections,
             self.acks + status.acks,
         )
 
@@ -291,7 +292,7 @@ class IngestManager:
             events=totals.events + status.events,
             bytes=totals.bytes + status.bytes,
             transactions=totals.transactions + status.transactions,
-            reconnects=max(0, totals.connections + reader.connections - 1),
+            reconnects=max(0, totals.connections + reader.tracker.connections - 1),
             acks=totals.acks + status.acks,
             warnings=self._current_warnings(status),
             commit_wait_seconds=self._monitor.waiting_seconds,
@@ -370,7 +371,7 @@ class IngestManager:
             on_ack=self._on_ack,
             on_connect=poll.poll_now,
         )
-        probe = SourceProbe(settings, reader, self._log)
+        probe = SourceProbe(settings, reader.tracker, self._log)
         recorder = UnloggedRecorder(self._log, probe, propose)
         with self._changed:
             if self._reader is not None:

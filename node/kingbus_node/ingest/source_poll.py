@@ -15,13 +15,13 @@ from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused
 from kingbus_node.source.history import binlog_end, check_identity, reaches
-from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
+from kingbus_node.source.reader import SourceReader
+from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
 from kingbus_node.store.state import KEY_VARIABLES
-from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.errors import ErrorCode
 
 logger = logging.getLogger(__name__)
@@ -59,8 +59,6 @@ class SourcePoll:
         self._log = log
         self._propose = propose
         self._due = threading.Event()
-        self._stopping = False
-        self._stop_signal = Wakeup()
         self._interrupter = Interrupter()
         self._detector = ChangeDetector()
         self._latest: SourceVariables | None = None
@@ -74,10 +72,8 @@ class SourcePoll:
 
     def stop(self) -> None:
         """Stop polling. Does not wait for a source that hangs."""
-        self._stopping = True
-        self._due.set()
-        self._stop_signal.set()
         self._interrupter.stop()
+        self._due.set()
 
     def _run(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
         pause, failing = INTERVAL, False
@@ -99,7 +95,7 @@ class SourcePoll:
             except ConsensusError as error:
                 logger.debug("cannot store the source's variables now: %s", error)
             except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
-                if not failing and not self._stopping:
+                if not failing and not self._interrupter.stopped.is_set():
                     logger.warning("cannot poll the source; clients get its last known variables: %s", error)
                 failing = True
                 if isinstance(error, Refused) and error.code == ErrorCode.ACCESS_DENIED:
@@ -107,17 +103,17 @@ class SourcePoll:
 
     def _sleep(self, seconds: float) -> bool:
         """Wait until the next poll is due. Return False once stopped."""
-        if not self._stopping:
+        if not self._interrupter.stopped.is_set():
             self._due.wait(seconds)
             self._due.clear()
-        return not self._stopping
+        return not self._interrupter.stopped.is_set()
 
     @contextmanager
     def _connect(self, status: SourceStatus) -> Iterator[SourceConnection]:
         """Open a brief connection, so as not to block the slot that the source keeps for administrators."""
         try:
             opened = SourceConnection.open(
-                status.endpoint, self._settings, self._stop_signal, self._interrupter.track, _TIMEOUT
+                status.endpoint, self._settings, self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
             )
             with closing(opened) as connection:
                 connection.set_timeout(_TIMEOUT)
@@ -136,7 +132,11 @@ class SourcePoll:
 
     def _store(self, identity: str, variables: SourceVariables) -> None:
         def change(metadata: Metadata) -> Changes:
-            if self._stopping or metadata.source.identity != identity or stored_variables(metadata) == variables:
+            if (
+                self._interrupter.stopped.is_set()
+                or metadata.source.identity != identity
+                or stored_variables(metadata) == variables
+            ):
                 return {}
             return {KEY_VARIABLES: variables.to_metadata(identity)}
 

@@ -32,12 +32,11 @@ from kingbus_node.source.connection import Interrupter, SourceConnection
 from kingbus_node.source.errors import SourceError
 from kingbus_node.source.history import BinlogPosition, binlog_end, check_identity, reaches
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
+from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
 from kingbus_node.store.metadata import ForgottenDomain
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
-from kingbus_node.util.wakeup import Wakeup
 
 T = TypeVar("T")
 
@@ -50,14 +49,12 @@ _POLL_INTERVAL: Final = 0.01
 class SourceProbe:
     """A second connection to the source of a `SourceReader`, for queries. Thread-safe; call `close` once."""
 
-    def __init__(self, settings: SourceSettings, reader: SourceReader, log: ReadableLog) -> None:
-        """`reader` replicates into `log` with `settings`. No connection is made before the first query."""
+    def __init__(self, settings: SourceSettings, tracker: StatusTracker, log: ReadableLog) -> None:
+        """`tracker`: that of the reader that replicates into `log` with `settings`. The first query connects."""
         self._settings = settings
-        self._reader = reader
+        self._tracker = tracker
         self._log = log
         self._lock = threading.Lock()
-        self._closing = Wakeup()
-        self._closed = False
         self._interrupter = Interrupter()
         self._connection: SourceConnection | None = None
         self._server: tuple[Address, str | None] | None = None  # the connected server's address and identity
@@ -66,14 +63,12 @@ class SourceProbe:
 
     def close(self) -> None:
         """Stop answering queries. Does not block, even if the source hangs."""
-        self._closed = True
-        self._closing.set()
         self._interrupter.stop()
         self._disconnect_if_closed()
 
     def _disconnect_if_closed(self) -> None:
         """Disconnect after `close`. If another thread is using the connection, that thread does so when it finishes."""
-        if self._closed and self._lock.acquire(blocking=False):
+        if self._interrupter.stopped.is_set() and self._lock.acquire(blocking=False):
             try:
                 self._disconnect()
             finally:
@@ -82,15 +77,15 @@ class SourceProbe:
     def source_catch_up_index(self, seconds: float) -> int | None:
         """Wait up to `seconds` for the log to reach the source's current binlog end. Return that index, or None."""
         deadline = time.monotonic() + seconds
-        reader = self._reader
-        status, connection = reader.status(), reader.connections
+        tracker = self._tracker
+        status, connection = tracker.snapshot(), tracker.connections
         end = self._query(status, binlog_end, seconds)
         if end is None:
             return None
         received: BinlogPosition | None = None
-        while time.monotonic() < deadline and reader.connections == connection:
-            if received is None and reaches(reader.skipped_to, end):
-                received = reader.position
+        while time.monotonic() < deadline and tracker.connections == connection:
+            if received is None and (batcher := tracker.batcher) is not None and reaches(batcher.skipped_to, end):
+                received = batcher.position
             state = self._log.state
             if state.file is not None and received is not None and source_identity(state) == status.identity:
                 log_end = state.file.source_name, state.end_pos
@@ -118,14 +113,14 @@ class SourceProbe:
 
     def clock(self, seconds: float) -> float | None:
         """Return the source's current time in Unix seconds, or None if it does not respond."""
-        offset = self._query(self._reader.status(), clock_offset_of, seconds)
+        offset = self._query(self._tracker.snapshot(), clock_offset_of, seconds)
         if offset is None:
             return None
-        self._reader.clock_offset = offset
+        self._tracker.clock_offset = offset
         return time.monotonic() + offset
 
     def _query_unlogged(self, deadline: float) -> _Unlogged:
-        state, status = self._log.state, self._reader.status()
+        state, status = self._log.state, self._tracker.snapshot()
         if source_identity(state) != status.identity:
             return None  # the log has nothing from this source yet
         if isinstance(state.executed, MariadbState):
@@ -174,7 +169,7 @@ class SourceProbe:
         if self._connection is None or self._server != server:
             self._disconnect()
             self._connection = SourceConnection.open(
-                status.endpoint, self._settings, self._closing, self._interrupter.track
+                status.endpoint, self._settings, self._interrupter.wakeup, self._interrupter.track
             )
             check_identity(self._connection, str(status.identity))
             self._server = server

@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import wants_semi_sync
+from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Json
 from kingbus_node.store.source_variables import stored_variables

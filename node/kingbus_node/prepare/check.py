@@ -13,8 +13,8 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
 from kingbus_node.source.connection import QueryError, SourceConnection
+from kingbus_node.source.connector import STRIDE
 from kingbus_node.source.errors import Refused
-from kingbus_node.source.reader import STRIDE
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 

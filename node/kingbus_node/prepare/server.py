@@ -15,7 +15,7 @@ from kingbus_node.failover.server.status import MARIADB_START_FENCED
 from kingbus_node.provision.channel import Channel
 from kingbus_node.provision.plugins import install_plugin
 from kingbus_node.provision.session import Session, variable_name
-from kingbus_node.source.reader import STRIDE
+from kingbus_node.source.connector import STRIDE
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
 _NET_TIMEOUT: Final = 10

@@ -20,7 +20,7 @@ from kingbus_node.source.batch import TARGET
 from kingbus_node.source.checks import (
     ReplicaIdentity,
 )
-from kingbus_node.source.connector import STRIDE, Connector
+from kingbus_node.source.connector import Connector
 from kingbus_node.source.dump import Dump, DumpContext
 from kingbus_node.source.errors import (
     Diverged,
@@ -42,8 +42,6 @@ from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.wire.errors import ErrorCode
-
-__all__ = ["STRIDE", "SourceReader", "SourceState", "SourceStatus"]
 
 logger = logging.getLogger(__name__)
 
@@ -95,8 +93,8 @@ class SourceReader:
         self._settings = settings
         self._on_end = on_end
         self._first = 0 if switch is None else settings.endpoints.index(switch.endpoint)
-        self._status = StatusTracker(settings.endpoints, heartbeat, on_connect)
-        self._context = DumpContext(log, consensus, self._status, heartbeat, entry_bytes, lend, on_ack)
+        self.tracker = StatusTracker(settings.endpoints, heartbeat, on_connect)
+        self._context = DumpContext(log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack)
         self._stopped = self._context.interrupter.stopped
         self._connector = Connector(self._context, settings, replica, switch)
         self._thread = threading.Thread(target=self._run, name="source-reader", daemon=True)
@@ -107,7 +105,7 @@ class SourceReader:
     # From other threads
 
     def start(self) -> None:
-        self._status.set_state(SourceState.CONNECTING)
+        self.tracker.set_state(SourceState.CONNECTING)
         self._thread.start()
 
     def stop(self, timeout: float = 30.0) -> bool:
@@ -128,27 +126,7 @@ class SourceReader:
         self._context.wakeup.set()
 
     def status(self) -> SourceStatus:
-        return self._status.snapshot()
-
-    @property
-    def connections(self) -> int:
-        return self._status.connections
-
-    @property
-    def position(self) -> tuple[str, int]:
-        return ("", 0) if self._status.batcher is None else self._status.batcher.position
-
-    @property
-    def skipped_to(self) -> tuple[str, int]:
-        return ("", 0) if self._status.batcher is None else self._status.batcher.skipped_to
-
-    @property
-    def clock_offset(self) -> float:
-        return self._status.clock_offset
-
-    @clock_offset.setter
-    def clock_offset(self, offset: float) -> None:
-        self._status.clock_offset = offset
+        return self.tracker.snapshot()
 
     # The thread
 
@@ -162,12 +140,12 @@ class SourceReader:
             logger.info("replication from the source stopped: %s", failure)
             error = str(failure)
         finally:
-            self._status.set_state(SourceState.STOPPED, error)
+            self.tracker.set_state(SourceState.STOPPED, error)
             self._on_end()
 
     def _try_endpoints(self) -> None:
         """Try the endpoints in turn until the reader is stopped. After a useful connection, start with the first."""
-        endpoints, retry, status = self._settings.endpoints, self._settings.retry, self._status
+        endpoints, retry, status = self._settings.endpoints, self._settings.retry, self.tracker
         backoff, index = Backoff(retry.initial, retry.max), self._first
         while not self._stopped.is_set():
             status.endpoint = endpoints[index]
@@ -220,7 +198,7 @@ class SourceReader:
 
     def _fail(self, state: SourceState, reason: Exception | str, missing: str | None = None) -> None:
         if not self._stopped.is_set():  # otherwise `stop` is the cause
-            self._status.record_failure(state, str(reason) or type(reason).__name__, missing)
+            self.tracker.record_failure(state, str(reason) or type(reason).__name__, missing)
 
     def _commit_pending(self) -> None:
         """Wait for all proposals to commit and cancel any open transaction, so that the end of the log is known."""

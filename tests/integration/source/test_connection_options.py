@@ -15,7 +15,7 @@ from support.servers.workload import PACKET_LIMIT, Workload
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import Options
-from kingbus_node.source.reader import SourceState
+from kingbus_node.source.status import SourceState
 
 RELEASES = ("mysql-8.4", "mariadb-10.11", "mariadb-11.8")
 BEST = ["zstd", "zlib", "uncompressed"]

@@ -19,7 +19,7 @@ from kingbus_node.binlog.constants import FIRST_POSITION, HEADER_LENGTH, Flavor
 from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, Server
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.source.reader import SourceState
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Flag
 from kingbus_node.store.reader import LogReader
 

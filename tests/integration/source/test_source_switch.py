@@ -27,7 +27,7 @@ from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.names import comes_after
-from kingbus_node.source.reader import SourceState
+from kingbus_node.source.status import SourceState
 from kingbus_node.util.addresses import Address
 
 

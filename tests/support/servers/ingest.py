@@ -13,7 +13,8 @@ from kingbus_node.config.schema import SourceSettings
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.source.checks import ReplicaIdentity
-from kingbus_node.source.reader import SourceReader, SourceState, SourceStatus
+from kingbus_node.source.reader import SourceReader
+from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.entry import CONTINUATION, OFFSET_MASK, Flag, Kind
 from kingbus_node.store.log import Log
 from kingbus_node.util.addresses import Address

@@ -17,7 +17,7 @@ from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health
 from kingbus_node.failover.protection import Candidate, Protection, candidate_problems
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
-from kingbus_node.source.reader import SourceState
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address
 

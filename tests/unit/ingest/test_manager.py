@@ -28,8 +28,9 @@ from kingbus_node.raft.errors import (
     ConsensusError,
     NotLeaderError,
 )
-from kingbus_node.source.reader import SourceReader, SourceState
+from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.settings import Switch, after_switch, seed, with_changes, with_stopped
+from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
 from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS
 from kingbus_node.util.addresses import Address

@@ -79,7 +79,7 @@ def test_both_parsers_make_the_same_entries(flavor: Flavor, semi_sync: bool, dat
     assert_holds(live, origin)
     assert stored(live) == stored(bulk)
     assert live.acks == bulk.acks
-    assert live.reader._status.counters == bulk.reader._status.counters
+    assert live.reader.tracker.counters == bulk.reader.tracker.counters
 
 
 @FLAVORS

@@ -14,7 +14,7 @@ from kingbus_node.failover.server.base import ManagedServer, Session, is_read_on
 from kingbus_node.failover.server.channel import TLS_FILES, Row, assignments, quote, read_options
 from kingbus_node.failover.server.status import FENCE_INIT_CONNECT, AccessMode, Options, Upstream
 from kingbus_node.source.checks import version_number
-from kingbus_node.source.reader import STRIDE
+from kingbus_node.source.connector import STRIDE
 from kingbus_node.util.addresses import Address
 
 _IGNORED_KILL_ERRORS: Final = "1094, 1095"
