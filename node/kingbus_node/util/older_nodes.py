@@ -1,4 +1,4 @@
-"""Recognizes what nodes of older releases say only in English. No other code may decide by the text of our messages.
+"""Recognizes what nodes of older releases say only in English.
 
 The phrases are those that the releases send, so they must not change.
 """
