@@ -107,7 +107,7 @@ def _half(everything: GtidSet) -> GtidSet:
     rng = random.Random(1)
     out = GtidSet()
     for (uuid, tag), intervals in everything.sources():
-        last = intervals.last or 0
+        last = max((end - 1 for _, end in intervals), default=0)
         out.add_range(uuid, 1, last // 2, tag)
         at = last // 2 + 1
         while at < last:

@@ -66,7 +66,7 @@ def _random_subset(random: Random, everything: GtidSet, purged: GtidSet) -> Gtid
     """Return a random set: usually all of `purged`, some ranges of `everything`, and sometimes unknown GTIDs."""
     out = GtidSet() if random.random() < 0.1 else purged.copy()
     for (uuid, tag), intervals in everything.sources():
-        last = intervals.last or 1
+        last = max((end - 1 for _, end in intervals), default=1)
         at = random.choice([1, last // 2, last])
         out.add_range(uuid, 1, at + 1, tag)
         while at < last and random.random() < 0.8:
