@@ -47,7 +47,6 @@ from kingbus_node.retention.controller import RetentionController, policy_of
 from kingbus_node.retention.disks import ClusterDisks
 from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
-from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
@@ -145,18 +144,8 @@ class Node:
         self._metrics = Metrics(__version__)
         self._users_file = UsersFileCheck(config.serve.users_file)
         self._archive = self._create_archive(config)
-        fetch = (lambda _entry, _seconds: None) if self._archive is None else self._archive.fetch
-        self._supervisor = Supervisor(
-            self._serve_options(),
-            lambda: self._serve_backend.source_status(),
-            lambda to_file, before: self._serve_backend.purge(to_file, before),
-            lambda what, seconds: self._serve_backend.ask_source(what, seconds),
-            self._await_repair,
-            fetch,
-            self._query_route,
-        )
+        self._supervisor = Supervisor(self._serve_options())
         self.backend: NodeBackend
-        self._serve_backend: ServeBackend
         self._log: Log
         self._cluster: Cluster
         self._bootstrap: Bootstrap | None = None
@@ -187,7 +176,7 @@ class Node:
             self._log.set_remote(self._archive)
         reader = LogReader(
             directory,
-            on_corruption=lambda error: self._await_repair(error.segment or 0, _REPAIR_TIMEOUT),
+            on_corruption=lambda error: self.wait_repaired(error.segment or 0, _REPAIR_TIMEOUT),
             remote=self._archive,
         )
         self._log.on_drop = reader.close_purged
@@ -208,7 +197,7 @@ class Node:
             cluster.attach_feed,
             self._metrics.observe_ack,
         )
-        known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor)
+        known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor.connections)
         disks = ClusterDisks(cluster, self._log, config.storage.min_free_bytes, has_archive=self._archive is not None)
         retention = RetentionController(
             self._log, cluster, policy_of(config.storage), clock=self._ingest, readers=known, disks=disks, archive=self
@@ -228,12 +217,12 @@ class Node:
             self._archiver = ArchiveController(self._log, cluster, metadata, self._archive, purge, interval, source)
             self._cleanup.callback(self._archiver.stop)
             self._archiver.start()
-        switcher = SourceSwitcher(config, self._log, cluster, self._ingest, self._supervisor.replicas)
+        switcher = SourceSwitcher(config, self._log, cluster, self._ingest, self._supervisor.connections.replicas)
         failover = FailoverController(config, self._log, cluster, self._ingest, switcher)
         commands = AdminCommands(
             config, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings
         )
-        self._serve_backend = ServeBackend(config, self._log, cluster, self._ingest, commands)
+        serve_backend = ServeBackend(config, self._log, cluster, self._ingest, commands, self._lease)
         scrub = Scrub(directory, config.storage.scrub, lambda corruptions: self.backend.report_corruption(corruptions))
         self.backend = NodeBackend(
             config=config,
@@ -268,7 +257,7 @@ class Node:
         cluster.add_commit_listener(self._on_commit)
         self._start_kube_services()
         known.file.start()
-        self._start_serving()
+        self._start_serving(serve_backend)
         self._metrics.attach(self.backend)
         admin.start()
         self._lease.start()
@@ -337,16 +326,10 @@ class Node:
         server = first_endpoint(self._config, self._log.state.metadata)
         return server if is_primary(self._config, self._log.state.metadata, str(server)) else None
 
-    def _query_route(self) -> Route:
-        """Return where pass-through sessions connect. Raises UnavailableError if a promotion may have been missed."""
-        if (reason := self._lease.unready_reason()) is not None:
-            raise UnavailableError(reason)
-        return current_route(self._config, self._log.state.metadata, writable=self._writable_server() is not None)
-
-    def _start_serving(self) -> None:
+    def _start_serving(self, backend: ServeBackend) -> None:
         listen = self._config.serve.listen
         try:
-            self._supervisor.start()
+            self._supervisor.start(backend, self)
         except UsersError as error:
             raise FatalError(f"serve.users_file: {error}") from error
         except TlsError as error:
@@ -390,8 +373,7 @@ class Node:
             return None
         from kingbus_node.archive.client import ArchiveClient
 
-        log, min_free = config.node.data_dir / "log", config.storage.min_free_bytes
-        return ArchiveClient(log, config.archive, min_free, config.log.level, config.log.format)
+        return ArchiveClient(config)
 
     def archived_index(self) -> int | None:
         """Return the last archived log index, None if unknown, or `NO_ARCHIVE`. If binlogs are only in an archive but
@@ -411,7 +393,11 @@ class Node:
         else:
             self._archiver.record_gap(message)
 
-    def _await_repair(self, entry: int, seconds: float) -> bool:
+    def fetch(self, index: int, seconds: float) -> None:
+        assert self._archive is not None  # workers fetch only if they were given an archive cache
+        self._archive.fetch(index, seconds)
+
+    def wait_repaired(self, entry: int, seconds: float) -> bool:
         if self._archive is not None and entry < self._log.first_index:
             self._archive.evict(entry)
             return True

@@ -43,6 +43,7 @@ from kingbus_node.retention.controller import RetentionController
 from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
 from kingbus_node.serve.read_lease import ReadLease
+from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.users import UsersFileCheck, replication_user
 from kingbus_node.source.settings import first_endpoint, override_warnings
@@ -162,7 +163,7 @@ class NodeBackend:
             last_failover=last_failover(state.metadata, endpoint),
             later_promotion=later_promotion(state.metadata, endpoint),
             query_connections=QueryConnections(
-                self.supervisor.query_connection_count(), config.serve.max_query_connections
+                len(self.supervisor.connections.query_routes), config.serve.max_query_connections
             ),
         )
 
@@ -191,7 +192,7 @@ class NodeBackend:
         return self.lease.unready_reason() is None and is_primary(self.config, self.log.state.metadata, server)
 
     def replicas(self) -> list[Replica]:
-        return admin_status.replicas(self.supervisor.replicas(), self.reader, self.config.node.name)
+        return admin_status.replicas(self.supervisor.connections.replicas(), self.reader, self.config.node.name)
 
     def stale_reason(self) -> str | None:
         return self.lease.unready_reason()
@@ -208,7 +209,7 @@ class NodeBackend:
         return admin_status.replicas(self.known_replicas.disconnected_replicas(), self.reader, self.config.node.name)
 
     def counters(self) -> Counters:
-        source, supervisor = self.ingest.status(), self.supervisor
+        source, connections = self.ingest.status(), self.supervisor.connections
         return Counters(
             leader_changes=self.cluster.leader_changes,
             source_events=source.events,
@@ -217,9 +218,9 @@ class NodeBackend:
             source_reconnects=source.reconnects,
             semisync_acks=source.acks,
             clock_ahead=None if source.clock is None else time.time() - source.clock,
-            replica_errors=supervisor.dump_errors(),
-            sent_bytes=supervisor.sent_bytes(),
-            send_latency=supervisor.send_latency(),
+            replica_errors=connections.dump_errors,
+            sent_bytes=connections.sent_bytes(),
+            send_latency=connections.send_latency,
         )
 
     def binlogs(self) -> Sequence[Binlog]:
@@ -244,10 +245,10 @@ class NodeBackend:
 
     def kill_replica(self, replica_id: str) -> bool:
         connections = [replica.connection for replica in self.replicas() if replica.id == replica_id]
-        return sum(self.supervisor.kill(connection) for connection in connections) > 0
+        return KillOutcome.ENDED in [self.supervisor.kill(connection, None) for connection in connections]
 
     def forget_replica(self, replica_id: str) -> bool:
-        return self.supervisor.forget(replica_id)
+        return self.supervisor.connections.forget(replica_id)
 
     def report_corruption(self, corruptions: Corruptions) -> None:
         """Count and log corruption that a scrub or verification found, and repair it if another node has a copy."""

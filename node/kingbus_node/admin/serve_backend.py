@@ -1,4 +1,4 @@
-"""Answers the requests of the serve processes that need the leader, on any node."""
+"""Answers the requests of the serve processes, on any node."""
 
 from __future__ import annotations
 
@@ -9,12 +9,16 @@ from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.config.schema import Config
+from kingbus_node.failover.state import is_primary
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
+from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.sql.view import PurgeOutcome
-from kingbus_node.store.errors import UnknownFileNameError
+from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.log import Log
+from kingbus_node.util.control import CallError
 from kingbus_node.util.errors import CommandRejected, Rejection
+from kingbus_node.wire.errors import ErrorCode
 
 logger = logging.getLogger(__name__)
 
@@ -26,27 +30,45 @@ _MAX_NAME = 512  # of a binlog, including its directory
 
 
 class ServeBackend:
-    """Passes the serve processes' requests (purge, source query, source status) to the leader. Thread-safe."""
+    """A node's `serve.calls.Backend`, which asks the leader where needed. Thread-safe."""
 
     def __init__(
-        self, config: Config, log: Log, cluster: Cluster, ingest: IngestManager, commands: AdminCommands
+        self,
+        config: Config,
+        log: Log,
+        cluster: Cluster,
+        ingest: IngestManager,
+        commands: AdminCommands,
+        lease: ReadLease,
     ) -> None:
         self._config = config
         self._log = log
         self._cluster = cluster
         self._ingest = ingest
         self._commands = commands
+        self._lease = lease
         rpc.register(cluster, _STATUS_RPC, lambda _: admin_status.leader_fields(self._local_status()))
         rpc.register(cluster, _QUERY_RPC, self._handle_query)
 
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
+        unknown = CallError("Target log not found in binlog index", ErrorCode.UNKNOWN_TARGET_BINLOG)
         if to_file is not None and len(to_file) > _MAX_NAME:
-            raise UnknownFileNameError(f"no binlog has a name of {len(to_file)} characters")
+            raise unknown
         try:
             return self._commands.purge_for_client(to_file, before)
         except CommandRejected as error:
-            kind = UnknownFileNameError if error.kind is Rejection.NOT_FOUND else ConsensusError
-            raise kind(str(error)) from error
+            if error.kind is Rejection.NOT_FOUND:
+                raise unknown from error
+            logger.warning("cannot purge binary logs: %s", error)
+            raise CallError(str(error)) from error
+
+    def query_route(self) -> Route:
+        """Return where pass-through sessions connect. Raises UnavailableError if a promotion may have been missed."""
+        if (reason := self._lease.unready_reason()) is not None:
+            raise UnavailableError(reason)
+        metadata = self._log.state.metadata
+        writable = is_primary(self._config, metadata, str(first_endpoint(self._config, metadata)))
+        return current_route(self._config, metadata, writable=writable)
 
     def ask_source(self, what: str, seconds: float) -> int | None:
         """Run `IngestManager.ask_source` on the leader, the only node that is connected to the source."""

@@ -1,45 +1,35 @@
-"""The archive process. All object store traffic runs here, so that it never delays a semi-sync acknowledgement.
-
-Started as ``python -m kingbus_node.archive.worker`` with `Task` as JSON on standard input. Its main thread serves the
-core process, and exits with it. Core to process: ``parts`` (see `ArchiveCatalog`; ``writes`` is true on the leader) and
-``ask`` (fetch, forget, oldest, files, start). Process to core: ``state`` and ``answer``.
-"""
+"""The archive process. All object store traffic runs here, so that it never delays a semi-sync acknowledgement."""
 
 from __future__ import annotations
 
 import contextlib
-import json
 import logging
-import os
-import signal
-import socket
-import sys
+import select
 import threading
 import time
-from dataclasses import asdict, astuple, dataclass
+from collections.abc import Sequence
+from dataclasses import astuple, replace
 from itertools import islice
-from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 from kingbus_node.archive.backups import Backup, BackupStore
 from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError, NoObjectError
 from kingbus_node.archive.cache import ArchiveCache
+from kingbus_node.archive.calls import ArchiveCommands, ArchiveReports, ArchiveState, Task
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.existing import archive_names
 from kingbus_node.archive.format import Keys, ObjectError
-from kingbus_node.archive.timeline import file_start, oldest_file_object
+from kingbus_node.archive.timeline import FileStart, file_start, oldest_file_object
 from kingbus_node.archive.uploader import CHECK_INTERVALS, CommitTimes, ConflictError, GapError, Uploader
-from kingbus_node.config.schema import ArchiveSettings
-from kingbus_node.store.entry import Json
+from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
 from kingbus_node.store.watermark import Watermark
-from kingbus_node.util import logging_setup
 from kingbus_node.util.backoff import Backoff
-from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, int_field, str_field
+from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
+from kingbus_node.util.control import ControlClosedError, ControlSocket
 
 logger = logging.getLogger("kingbus_node.archive.worker")
 
-CACHE_DIRECTORY: Final = "archived"  # the cache of downloaded objects, inside the log's directory
 _IDLE_PAUSE: Final = 0.1
 _REPORT_INTERVAL: Final = 1.0
 _MAX_RETRY_PAUSE: Final = 10.0
@@ -48,95 +38,51 @@ _BACKUP_INTERVALS: Final = 6  # how often the leader lists the backups, in ``arc
 _MAX_FILES: Final = 100  # per response; each may cost a request to the store
 
 
-@dataclass(frozen=True, slots=True)
-class Task:
-    """The archive process's startup parameters."""
-
-    log: Path
-    settings: ArchiveSettings
-    min_free: int  # ``storage.min_free_bytes``; the cache leaves twice as much free
-    control_fd: int
-    log_level: Literal["debug", "info", "warning", "error"]
-    log_format: Literal["text", "json"]
-
-    def encode(self) -> bytes:
-        """Serialize the task as JSON. It contains the paths of secret files, but no secrets."""
-        fields = asdict(self) | {"settings": self.settings.model_dump(mode="json")}
-        return json.dumps(fields, default=str).encode()
-
-    @classmethod
-    def decode(cls, data: bytes) -> Task:
-        fields = json.loads(data)
-        settings = ArchiveSettings.model_validate(fields.pop("settings"))
-        return cls(**{**fields, "log": Path(fields["log"]), "settings": settings})
-
-
-@dataclass(slots=True)
-class _UploadState:
-    """The upload state, discarded when the leadership or the parts change. `ArchiveState` describes the fields."""
-
-    stored: int | None = None
-    stored_at: float | None = None  # when the cluster committed the last archived entry
-    error: str = ""
-    corrupt: int | None = None
-    conflict: str = ""
-    skipped: int | None = None
-    objects: int = 0
-    bytes: int = 0
-    earliest: int | None = None
-    earliest_file: str = ""
-    cold: bool = False
-    last_backup: float | None = None
-    last_backup_id: str = ""
-
-
 class ArchiveWorker:
-    def __init__(self, task: Task) -> None:
+    """The archive process. It implements `Child` and `ArchiveCommands`."""
+
+    def __init__(self, task: Task, core: ControlSocket) -> None:
         self._task = task
-        self._control = ControlSocket(socket.socket(fileno=task.control_fd))
-        self._send_lock = threading.Lock()
+        self._core = core
+        core.serve({Child: self, ArchiveCommands: self}, (StoreError, OSError))
         self._watermark = Watermark.open(task.log)
         self._times = CommitTimes(self._watermark)
         self._changed = threading.Condition()
-        self._parts: list[Part] = []
+        self._parts: Sequence[Part] = []
         self._writes = False
         self._cache: ArchiveCache | None = None
-        self._upload_state = _UploadState()
+        self._upload_state = ArchiveState()  # replaced when the leadership or the parts change
         self._keys_error = ""
 
     def run(self) -> int:
-        for number in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then closes the control socket
-            signal.signal(number, signal.SIG_IGN)
         threading.Thread(target=self._times.sample_forever, name="commit-times", daemon=True).start()
         threading.Thread(target=self._upload_loop, name="upload", daemon=True).start()
         threading.Thread(target=self._report_loop, name="report", daemon=True).start()
         threading.Thread(target=self._check_loop, name="find-earliest", daemon=True).start()
         threading.Thread(target=self._backup_loop, name="find-backup", daemon=True).start()
-        try:
+        poll = select.poll()
+        poll.register(self._core, select.POLLIN)
+        with contextlib.suppress(ControlClosedError):
             while True:
-                received = self._control.receive()
-                if received is not None:
-                    self._handle(received[0])
-        except ControlClosedError:
-            return 0
+                if poll.poll(1000 * HEARTBEAT_SECONDS):
+                    self._core.receive()
+                else:
+                    self._core.heartbeat()
+        return 0
 
-    def _handle(self, message: Message) -> None:
-        match str_field(message, "op"):
-            case "parts":
-                parts = Part.parse_list(message.get("parts"))
-                with self._changed:
-                    if parts != self._parts:
-                        self._parts = parts
-                        if self._cache is not None:
-                            self._cache.close()
-                        self._cache = None
-                    self._writes = message.get("writes") is True
-                    self._upload_state = _UploadState()
-                    self._changed.notify_all()
-            case "ask":
-                threading.Thread(target=self._respond, args=(message,), name="request", daemon=True).start()
-            case other:
-                raise AssertionError(f"the archive process received the unknown operation {other!r}")
+    def stop(self) -> None:
+        self._core.shutdown()
+
+    def set_parts(self, parts: Sequence[Part], writes: bool) -> None:
+        with self._changed:
+            if parts != self._parts:
+                self._parts = parts
+                if self._cache is not None:
+                    self._cache.close()
+                self._cache = None
+            self._writes = writes
+            self._upload_state = ArchiveState()
+            self._changed.notify_all()
 
     def _open_cache(self) -> ArchiveCache:
         """Return the cache, opening it on first use once the parts are known. Raises RetryLaterError, BucketError."""
@@ -147,45 +93,33 @@ class ArchiveWorker:
                 settings = self._task.settings
                 keys = Keys.read(settings.encryption.key_file)
                 catalog = ArchiveCatalog(Bucket(settings), keys, self._parts)
-                self._cache = ArchiveCache(
-                    self._task.log / CACHE_DIRECTORY, catalog, settings.cache, 2 * self._task.min_free
-                )
+                self._cache = ArchiveCache(self._task.cache_directory, catalog, settings.cache, 2 * self._task.min_free)
             return self._cache
 
     # Requests
 
-    def _respond(self, message: Message) -> None:
-        index, within = int_field(message, "index"), message.get("within")
-        response: Message = {}
-        try:
-            match str_field(message, "what"):
-                case "fetch":
-                    self._open_cache().fetch(index, within if isinstance(within, int | float) else 0.0)
-                case "forget":
-                    self._open_cache().evict(index)
-                case "oldest":
-                    cache = self._open_cache()
-                    response["oldest"] = cache.catalog.oldest(index)
-                    if response["oldest"] == index == cache.missing:
-                        cache.missing = None
-                case "files":
-                    response["files"] = self._files(index, int_field(message, "oldest"))
-                case "start":
-                    if (start := file_start(self._open_cache().catalog, index)) is not None:
-                        response["start"] = [start.name, start.time, start.before.to_json()]
-        except (StoreError, OSError) as error:
-            response = {"later": str(error)}
-        except Exception as error:
-            logger.exception("unexpected error while reading the archive")
-            response = {"later": repr(error)}
-        self._send({"op": "answer", "n": int_field(message, "n"), **response})
+    def fetch(self, index: int, seconds: float) -> None:
+        self._open_cache().fetch(index, seconds)
 
-    def _files(self, index: int, oldest: int) -> list[Json]:
+    def evict(self, index: int) -> None:
+        self._open_cache().evict(index)
+
+    def oldest(self, index: int) -> int | None:
+        cache = self._open_cache()
+        found = cache.catalog.oldest(index)
+        if found == index == cache.missing:
+            cache.missing = None
+        return found
+
+    def file_start(self, index: int) -> FileStart | None:
+        return file_start(self._open_cache().catalog, index)
+
+    def files_before(self, index: int, oldest: int) -> list[FileInfo]:
         """Return a batch of `ArchiveCatalog.files_before`, as far back as the objects are readable."""
-        found: list[Json] = []
+        found: list[FileInfo] = []
         with contextlib.suppress(ObjectError, ColdObjectError):
             for file in islice(self._open_cache().catalog.files_before(index, oldest), _MAX_FILES):
-                found.append([*file.to_row()])  # noqa: PERF401 - keeps the files found before an error
+                found.append(file)  # noqa: PERF402 - keeps the files found before an error
         return found
 
     # Writing
@@ -197,7 +131,7 @@ class ArchiveWorker:
                 state, part = self._upload_state, self._parts[-1].name
             self._upload(state, part)
 
-    def _upload(self, state: _UploadState, part: str) -> None:
+    def _upload(self, state: ArchiveState, part: str) -> None:
         """Upload objects and record the progress in `state`, until the leadership or the archive's parts change."""
         backoff = Backoff(0.5, 30.0)
         uploader: Uploader | None = None
@@ -218,7 +152,7 @@ class ArchiveWorker:
                     state.error, state.corrupt = "", None
                     backoff.reset()
                 if (newest := uploader.newest) is not None:
-                    state.stored_at = max((at / 1000 for _, at in newest.times if at), default=None)
+                    state.recoverable = max((at / 1000 for _, at in newest.times if at), default=None)
                     try:
                         state.objects, state.bytes = astuple(catalog.sizes(newest))
                     except StoreError as error:
@@ -290,7 +224,7 @@ class ArchiveWorker:
             if (cache := self._cache) is not None:
                 with contextlib.suppress(OSError):
                     cache.evict_for_log()
-            self._send(self._state())
+            self._core.notify(ArchiveReports.report, self._state())
 
     def _reload_keys(self) -> None:
         """Reload the encryption key file. If it is missing or invalid, keep the current keys."""
@@ -301,27 +235,21 @@ class ArchiveWorker:
             except (StoreError, OSError) as error:
                 self._keys_error = f"{error}; still using the previous keys"
 
-    def _state(self) -> Message:
-        cache, fields = self._cache, asdict(self._upload_state)
-        stored, since = fields["stored"], self._times.oldest or fields["stored_at"]
-        if stored is not None and stored >= self._watermark.visible_index:
-            since = time.time()
-        return fields | {
-            "op": "state",
-            "recoverable": None if stored is None else since,
-            "missing": None if cache is None else cache.missing,
-            "unreadable": "" if cache is None else self._keys_error or cache.last_error(),
-        }
-
-    def _send(self, message: Message) -> None:
-        try:
-            with self._send_lock:
-                self._control.send(message)
-        except ControlClosedError:
-            logger.debug("cannot send %s: the core process has exited", message.get("op"))
+    def _state(self) -> ArchiveState:
+        """Return the report. In the upload state, `recoverable` is only the commit time of the last archived entry."""
+        cache, state = self._cache, replace(self._upload_state)
+        if state.stored is None:
+            state.recoverable = None
+        elif state.stored >= self._watermark.visible_index:
+            state.recoverable = time.time()
+        else:
+            state.recoverable = self._times.oldest or state.recoverable
+        if cache is not None:
+            state.missing, state.unreadable = cache.missing, self._keys_error or cache.last_error()
+        return state
 
 
-def _record_earliest(state: _UploadState, catalog: ArchiveCatalog, known: int | None) -> int | None:
+def _record_earliest(state: ArchiveState, catalog: ArchiveCatalog, known: int | None) -> int | None:
     """Record the oldest restorable binlog file in `state`. Return its object's first index, the next `known`."""
     index, state.cold = oldest_file_object(catalog)
     if index != known:
@@ -358,13 +286,5 @@ def _warn_of_second_archive(catalog: ArchiveCatalog) -> None:
         )
 
 
-def main() -> None:
-    task = Task.decode(sys.stdin.buffer.read())
-    logging_setup.configure(task.log_level, task.log_format)
-    code = ArchiveWorker(task).run()
-    logging.shutdown()
-    os._exit(code)  # do not wait for requests in flight
-
-
 if __name__ == "__main__":
-    main()
+    run_child(ArchiveWorker)

@@ -29,7 +29,7 @@ from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPositio
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writer_uuids
 from kingbus_node.serve.settings import ServeOptions
-from kingbus_node.serve.supervisor import Supervisor
+from kingbus_node.serve.supervisor import NoSource, Supervisor
 from kingbus_node.source.gtid_gaps import gtid_list
 from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
@@ -89,8 +89,8 @@ class Restore:
         options = replace(
             options, log_dir=self._log.directory, archive_cache=self._cache.directory, read_lease=None, finite=True
         )
-        self._supervisor = Supervisor(options, fetch=self._fetch)
-        self._supervisor.start()
+        self._supervisor = Supervisor(options)
+        self._supervisor.start(NoSource(), self)
         return self._supervisor
 
     def describe_end(self) -> str:
@@ -110,8 +110,8 @@ class Restore:
         return contextlib.closing(LogReader(self._log.directory, remote=self._cache))
 
     def readers(self) -> list[ReplicaReport]:
-        supervisor = self._supervisor
-        return [] if supervisor is None else [*supervisor.replicas(), *supervisor.disconnected_replicas()]
+        table = None if self._supervisor is None else self._supervisor.connections
+        return [] if table is None else [*table.replicas(), *table.disconnected_replicas()]
 
     def deleted_domains(self) -> Iterator[tuple[MariadbGtid, MariadbState]]:
         """Yield, for each domain that MariaDB had deleted by the end, its last GTID and the GTID state before the first
@@ -170,7 +170,11 @@ class Restore:
             last -= 1
         return last
 
-    def _fetch(self, index: int, seconds: float) -> None:
+    def wait_repaired(self, _entry: int, _seconds: float, /) -> bool:
+        """Return False: a restore has no other node to repair its log from."""
+        return False
+
+    def fetch(self, index: int, seconds: float) -> None:
         """Fetch an entry from the archive. If its object is missing or corrupt, purge the log up to there: a replica
         that needs the entry is then refused instead of waiting forever, and other replicas are still served.
         """

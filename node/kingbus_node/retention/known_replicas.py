@@ -11,9 +11,8 @@ from kingbus_node.cluster import rpc
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.retention.connected_replicas import RequiredIndexes
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader, resumable_readers
-from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
 from kingbus_node.serve.replica_history import ReplicaHistory
-from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.log import Log
 
@@ -24,12 +23,12 @@ _RPC_TIMEOUT = 3.0
 class KnownReplicas:
     """The `Readers` of a cluster, as far as this node knows them. The caller starts and stops `file`."""
 
-    def __init__(self, path: Path, log: Log, cluster: Cluster, supervisor: Supervisor) -> None:
+    def __init__(self, path: Path, log: Log, cluster: Cluster, connections: ConnectionTable) -> None:
         self._log = log
         self._cluster = cluster
-        self._supervisor = supervisor
-        self.file = ReplicaHistory(path, supervisor, self._fetch_from_peers)
-        self._required = RequiredIndexes(cluster, lambda: [report.index for report in supervisor.replicas()])
+        self._connections = connections
+        self.file = ReplicaHistory(path, connections, self._fetch_from_peers)
+        self._required = RequiredIndexes(cluster, lambda: [report.index for report in connections.replicas()])
         rpc.register(cluster, _RPC, lambda _: self.file.export())
 
     def required_indexes(self) -> list[int]:
@@ -41,12 +40,12 @@ class KnownReplicas:
     def disconnected_replicas(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""
         source = (source_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
-        return [replica for replica in self._supervisor.disconnected_replicas() if replica.identity != source]
+        return [replica for replica in self._connections.disconnected_replicas() if replica.identity != source]
 
     def resumable_readers(self) -> list[DisconnectedReader]:
         """Return the disconnected readers that could resume from this log."""
         return resumable_readers(
-            self.disconnected_replicas(), self._supervisor.replicas(), self._log.state.first_index, time.time()
+            self.disconnected_replicas(), self._connections.replicas(), self._log.state.first_index, time.time()
         )
 
     def _fetch_from_peers(self) -> Iterator[object]:

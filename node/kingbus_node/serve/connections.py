@@ -1,19 +1,20 @@
 """The supervisor's table of client connections, their dump progress, and disconnected replicas.
 
-It does no I/O and is updated from the workers' messages. Not thread-safe: the supervisor holds a lock.
+It does no I/O. The workers update it through `util.control`.
 """
 
 from __future__ import annotations
 
+import threading
 import time
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from typing import Final
 
+from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.sql.view import ConnectedReplica, Process
-from kingbus_node.util.control import Json, Message, int_field, str_field
 from kingbus_node.util.eviction import choose_eviction
 from kingbus_node.wire import limits
 
@@ -70,12 +71,7 @@ class ReplicaReport:
     @property
     def identity(self) -> str:
         """The key that survives a reconnect: the replica's UUID, otherwise its server id, otherwise ''."""
-        return identity_of(self.uuid, self.server_id)
-
-
-def identity_of(uuid: str, server_id: int) -> str:
-    """Return the key that identifies a replica across reconnects: its UUID, otherwise its server id, otherwise ''."""
-    return uuid or (f"server-{server_id}" if server_id else "")
+        return self.uuid or (f"server-{self.server_id}" if self.server_id else "")
 
 
 _MAX_DISCONNECTED: Final = 1000  # the most disconnected replicas to keep
@@ -84,36 +80,44 @@ _MAX_GTID_TEXT: Final = 2048  # characters kept of a GTID set
 
 
 @dataclass(slots=True)
-class _Connection:
+class Connection:
     id: int
     worker: int
     host: str
     port: int
     since: float
-    user: str = ""
+    user: str = ""  # '' until it has logged in
     database: str | None = None
-    dump: Message | None = None
-    progress: Message = field(default_factory=dict)
+    dump: ReplicaReport | None = None
+    cell: int | None = None  # the dump's slot in its worker's `ProgressTable`
 
 
 class ConnectionTable:
-    """All client connections of a node. Workers are identified by their slot in the supervisor."""
+    """All client connections of a node. Workers are identified by their slot in the supervisor. Thread-safe."""
 
     def __init__(self, first_id: int = 1) -> None:
-        self._connections: dict[int, _Connection] = {}
-        self._unauthenticated: dict[int, str] = {}  # host by unauthenticated connection, oldest first
-        self._evicted: dict[int, str] = {}  # the same, for evicted connections that have not closed yet
-        self._last_id = first_id - 1
+        self.lock = threading.RLock()
+        self.progress: list[ProgressTable] = []  # by worker
         self.query_routes: dict[int, object] = {}
         """The `Route.destination` of each connection that has a pass-through connection to the source."""
         self.dump_errors: Counter[int] = Counter()
-        """Errors that ended dumps, by number."""
-        self.sent_bytes_ended = 0
-        """Bytes sent by dumps that have ended."""
+        """Errors that ended dumps, by number. It is replaced, never changed, so readers need no lock."""
+        self.send_latency = LatencyHistogram()
+        """The times from a commit until it was sent to all caught-up replicas; a second old, and replaced likewise."""
+        self._connections: dict[int, Connection] = {}
+        self._unauthenticated: dict[int, str] = {}  # host by unauthenticated connection, oldest first
+        self._evicted: dict[int, str] = {}  # the same, for evicted connections that have not closed yet
+        self._last_id = first_id - 1
+        self._sent_bytes_ended = 0  # by dumps that have ended
         self._disconnected: dict[str, ReplicaReport] = {}  # disconnected replicas by identity, most recent last
 
     def __len__(self) -> int:
         return len(self._connections)
+
+    def get(self, conn_id: int) -> Connection | None:
+        return self._connections.get(conn_id)
+
+    # -- for the supervisor, which holds `lock`
 
     def open(self, worker: int, host: str, port: int) -> int:
         """Add a connection that is assigned to `worker`, and return its new 32-bit id."""
@@ -121,7 +125,7 @@ class ConnectionTable:
             self._last_id = self._last_id % 0xFFFFFFFF + 1
             if self._last_id not in self._connections:
                 break
-        self._connections[self._last_id] = _Connection(self._last_id, worker, host, port, time.time())
+        self._connections[self._last_id] = Connection(self._last_id, worker, host, port, time.time())
         self._unauthenticated[self._last_id] = host
         return self._last_id
 
@@ -151,66 +155,140 @@ class ConnectionTable:
             dumps[connection.worker] += connection.dump is not None
         return min(workers, key=lambda worker: (dumps[worker], connections[worker], worker))
 
-    def worker_of(self, connection_id: int) -> int | None:
-        """Return the worker that has the connection, or None if the id is unknown."""
-        connection = self._connections.get(connection_id)
-        return None if connection is None else connection.worker
-
-    def user_of(self, connection_id: int) -> str:
-        """Return the connection's user, or '' if it is unauthenticated or unknown."""
-        connection = self._connections.get(connection_id)
-        return "" if connection is None else connection.user
-
     def remove_worker(self, worker: int) -> None:
         for connection in [conn for conn in self._connections.values() if conn.worker == worker]:
-            self._close(connection.id)
+            self.close(connection.id)
 
-    def apply_message(self, worker: int, message: Message) -> None:
-        """Apply a worker's message about one of its connections."""
-        conn_id = int_field(message, "id")
-        connection = self._connections.get(conn_id)
-        if connection is None or connection.worker != worker:
-            return
-        match str_field(message, "op"):
-            case "login":
-                self._unauthenticated.pop(conn_id, None)
-                connection.user = str_field(message, "user")
-                connection.database = str_field(message, "database") or None
-            case "dump":
-                connection.dump = message
-                connection.progress = {}
-            case "progress":
-                connection.progress |= message
-            case "dump_ended":
-                code = int_field(message, "code")
-                if code:
-                    self.dump_errors[code] += 1
-                if connection.dump is None:
-                    self.sent_bytes_ended += int_field(message, "sent")
-                else:
-                    self._end_dump(connection, connection.dump, int_field(message, "sent"), str_field(message, "error"))
-                connection.dump = None
-            case "query_closed":
-                self.query_routes.pop(conn_id, None)
-            case "closed":
-                self._close(conn_id)
+    def start_dump(self, report: ReplicaReport, cell: int | None) -> set[int]:
+        """Record a dump. Return the other workers that have a dump of the same replica."""
+        connection = self._connections[report.connection_id]
+        connection.dump, connection.cell = report, cell
+        return {
+            other.worker
+            for other in self._connections.values()
+            if other.dump is not None and other.dump.identity == report.identity != ""
+        } - {connection.worker}
 
-    def _close(self, conn_id: int) -> None:
-        connection = self._connections.pop(conn_id)
-        self._unauthenticated.pop(conn_id, None)
-        self._evicted.pop(conn_id, None)
-        self.query_routes.pop(conn_id, None)
-        if connection.dump is not None:
-            self._end_dump(connection, connection.dump, int_field(connection.progress, "sent"))
+    # -- for a worker, about its open connections
 
-    def _end_dump(self, connection: _Connection, dump: Message, sent: int, error: str = "") -> None:
-        self.sent_bytes_ended += sent
-        report = _build_report(connection, dump, self._disconnected)
-        self.record_disconnected(
-            replace(report, sent_bytes=sent, last_seen=time.time(), error=error[: limits.ERROR_TEXT])
+    def log_in(self, conn_id: int, user: str, database: str | None) -> None:
+        with self.lock:
+            self._unauthenticated.pop(conn_id, None)
+            connection = self._connections[conn_id]
+            connection.user, connection.database = user, database or None
+
+    def update_dump(self, report: ReplicaReport) -> None:
+        """Record a dump's progress, unless it has ended meanwhile. Without a GTID set, the last one is kept."""
+        with self.lock:
+            connection = self._connections.get(report.connection_id)
+            if connection is not None and (old := connection.dump) is not None and old.started == report.started:
+                connection.dump = report if report.gtid_sent else replace(report, gtid_sent=old.gtid_sent)
+
+    def end_dump(self, conn_id: int, sent: int, code: int = 0, error: str = "") -> None:
+        """Record the end of a dump, or the refusal to start one. `error` is a message that concerns the replica."""
+        with self.lock:
+            connection = self._connections[conn_id]
+            self._sent_bytes_ended += sent
+            if code:
+                self.dump_errors = self.dump_errors + Counter([code])
+            if connection.dump is not None:
+                report, connection.dump = self._complete(connection, connection.dump), None
+                error = error[: limits.ERROR_TEXT]
+                self._record(replace(report, sent_bytes=sent, current_index=0, last_seen=time.time(), error=error))
+
+    def end_query(self, conn_id: int) -> None:
+        """Free a connection's place in `query_routes`."""
+        with self.lock:
+            self.query_routes.pop(conn_id, None)
+
+    def add_latency(self, samples: LatencyHistogram) -> None:
+        with self.lock:
+            self.send_latency += samples
+
+    def close(self, conn_id: int) -> None:
+        with self.lock:
+            if (connection := self.get(conn_id)) is not None and connection.dump is not None:
+                self.end_dump(conn_id, connection.dump.sent_bytes)
+            for table in (self._connections, self._unauthenticated, self._evicted, self.query_routes):
+                table.pop(conn_id, None)
+
+    def registered_replicas(self) -> list[ConnectedReplica]:
+        """Return the rows of SHOW REPLICAS."""
+        return [
+            ConnectedReplica(one.connection_id, one.server_id, one.report_host, one.report_port, one.uuid)
+            for one in self.replicas()
+            if one.registered
+        ]
+
+    def processes(self) -> list[Process]:
+        """Return approximate SHOW PROCESSLIST rows for all connections. Only a connection's worker has the details."""
+        now = time.time()
+        return [
+            Process(
+                connection.id,
+                connection.user or "unauthenticated user",
+                f"{connection.host}:{connection.port}",
+                connection.database,
+                "Binlog Dump" if connection.dump is not None else "Sleep" if connection.user else "Connect",
+                int(now - connection.since),
+                "",
+                None,
+            )
+            for connection in self._connections.copy().values()
+        ]
+
+    # -- for the rest of the node
+
+    def replicas(self) -> list[ReplicaReport]:
+        """Return a report for each dump, oldest connection first. All but `current_index` is up to a second old."""
+        with self.lock:
+            return [self._complete(one, one.dump) for one in self._connections.values() if one.dump is not None]
+
+    def sent_bytes(self) -> int:
+        """Return the bytes sent by all dumps, including those that have ended."""
+        with self.lock:
+            return self._sent_bytes_ended + sum(report.sent_bytes for report in self._dumps())
+
+    def disconnected_replicas(self, *, forgotten: bool = False) -> list[ReplicaReport]:
+        """Return the disconnected replicas, most recent last. With `forgotten`, include those hidden by `forget`."""
+        with self.lock:
+            connected, since = {report.identity for report in self._dumps()}, time.time() - _DISCONNECTED_TTL
+            return [
+                report
+                for report in self._disconnected.values()
+                if report.identity not in connected and report.last_seen > since and (forgotten or not report.forgotten)
+            ]
+
+    def merge_disconnected(self, replicas: Iterable[ReplicaReport]) -> None:
+        """Merge records from a file or another node, except for replicas that are connected or were seen later."""
+        with self.lock:
+            connected = {report.identity for report in self._dumps()}
+            for report in replicas:
+                known = self._disconnected.get(report.identity)
+                if report.identity not in connected and (known is None or known.last_seen < report.last_seen):
+                    self._record(report)
+
+    def forget(self, identity: str) -> bool:
+        """Hide a disconnected replica from the status, at an administrator's request. Return False if it is unknown."""
+        with self.lock:
+            known = next((report for report in self.disconnected_replicas() if report.identity == identity), None)
+            if known is not None:
+                self._disconnected[identity] = replace(known, forgotten=True, last_seen=time.time())
+            return known is not None
+
+    def _dumps(self) -> list[ReplicaReport]:
+        return [connection.dump for connection in self._connections.values() if connection.dump is not None]
+
+    def _complete(self, connection: Connection, report: ReplicaReport) -> ReplicaReport:
+        """Add to a worker's report what only the core process knows."""
+        previous = self._disconnected.get(report.identity)
+        return replace(
+            report,
+            sent_before=0 if previous is None else previous.sent_before + previous.sent_bytes,
+            current_index=0 if connection.cell is None else self.progress[connection.worker][connection.cell],
         )
 
-    def record_disconnected(self, report: ReplicaReport) -> None:
+    def _record(self, report: ReplicaReport) -> None:
         """Record a replica that disconnected or was rejected. Ignore anonymous and non-blocking readers.
 
         If the table is full, drop the oldest record of the address that has the most, so that a client that keeps
@@ -233,145 +311,3 @@ class ConnectionTable:
             del self._disconnected[
                 choose_eviction({identity: old.host for identity, old in self._disconnected.items()})
             ]
-
-    def merge_disconnected(self, replicas: Iterable[ReplicaReport]) -> None:
-        """Merge records from a file or another node, except for replicas that are connected or were seen later."""
-        connected = {report.identity for report in self.reports()}
-        for report in replicas:
-            known = self._disconnected.get(report.identity)
-            if report.identity not in connected and (known is None or known.last_seen < report.last_seen):
-                self.record_disconnected(report)
-
-    def disconnected_replicas(self, *, forgotten: bool = False) -> list[ReplicaReport]:
-        """Return the disconnected replicas, most recent last. With `forgotten`, include those hidden by `forget`."""
-        connected, since = {report.identity for report in self.reports()}, time.time() - _DISCONNECTED_TTL
-        recent = (
-            report
-            for report in self._disconnected.values()
-            if report.identity not in connected and report.last_seen > since
-        )
-        return [report for report in recent if forgotten or not report.forgotten]
-
-    def forget(self, identity: str) -> bool:
-        """Hide a disconnected replica from the status, at an administrator's request. Return False if it is unknown."""
-        known = next((report for report in self.disconnected_replicas() if report.identity == identity), None)
-        if known is not None:
-            self._disconnected[identity] = replace(known, forgotten=True, last_seen=time.time())
-        return known is not None
-
-    def sent_bytes(self) -> int:
-        """Return the bytes sent by all dumps, including those that have ended."""
-        streaming = (conn.progress for conn in self._connections.values() if conn.dump is not None)
-        return self.sent_bytes_ended + sum(int_field(progress, "sent") for progress in streaming)
-
-    def workers_with_replica(self, uuid: str, server_id: int, except_id: int) -> set[int]:
-        """Return the workers that have a dump for this replica on a connection other than `except_id`."""
-        workers: set[int] = set()
-        for connection in self._connections.values():
-            dump = connection.dump
-            if dump is None or connection.id == except_id:
-                continue
-            other = str_field(dump, "uuid")
-            if (uuid and other == uuid) or (
-                not uuid and server_id and not other and int_field(dump, "server_id") == server_id
-            ):
-                workers.add(connection.worker)
-        return workers
-
-    def reports(self, progress: Sequence[ProgressTable] = ()) -> list[ReplicaReport]:
-        """Return a report for each dump, oldest connection first. The `progress` tables give `current_index`."""
-        return [
-            _build_report(
-                connection, connection.dump, self._disconnected, progress[connection.worker] if progress else None
-            )
-            for connection in self._connections.values()
-            if connection.dump is not None
-        ]
-
-    def processes(self) -> list[Process]:
-        """Return approximate SHOW PROCESSLIST rows for all connections. Only a connection's worker has the details."""
-        now = time.time()
-        return [
-            Process(
-                connection.id,
-                connection.user or "unauthenticated user",
-                f"{connection.host}:{connection.port}",
-                connection.database,
-                "Binlog Dump" if connection.dump is not None else "Sleep" if connection.user else "Connect",
-                int(now - connection.since),
-                "",
-                None,
-            )
-            for connection in self._connections.values()
-        ]
-
-
-def _build_report(
-    connection: _Connection,
-    dump: Message,
-    disconnected: Mapping[str, ReplicaReport],
-    table: ProgressTable | None = None,
-) -> ReplicaReport:
-    progress = connection.progress
-    previous = disconnected.get(identity_of(str_field(dump, "uuid"), int_field(dump, "server_id")))
-    started, slot = dump.get("started"), dump.get("slot")
-    return ReplicaReport(
-        connection_id=connection.id,
-        server_id=int_field(dump, "server_id"),
-        uuid=str_field(dump, "uuid"),
-        host=connection.host,
-        port=connection.port,
-        user=connection.user,
-        version=str_field(dump, "version"),
-        registered=bool(dump.get("registered")),
-        report_host=str_field(dump, "report_host"),
-        report_port=int_field(dump, "report_port"),
-        file=str_field(progress, "file"),
-        position=int_field(progress, "position"),
-        index=int_field(progress, "index"),
-        timestamp=int_field(progress, "timestamp"),
-        gtid_sent=str_field(progress, "gtid_sent"),
-        sent_bytes=int_field(progress, "sent"),
-        semi_sync=bool(progress.get("semi_sync")),
-        acks=int_field(progress, "acks"),
-        acked_file=str_field(progress, "acked_file"),
-        acked_position=int_field(progress, "acked_position"),
-        once=bool(dump.get("once")),
-        by_gtid=bool(dump.get("by_gtid", True)),
-        started=float(started) if isinstance(started, int | float) else connection.since,
-        sent_before=0 if previous is None else previous.sent_before + previous.sent_bytes,
-        current_index=table[slot] if table is not None and isinstance(slot, int) else 0,
-    )
-
-
-def replica_to_json(replica: ConnectedReplica) -> Json:
-    return [replica.connection_id, replica.server_id, replica.host, replica.port, replica.uuid]
-
-
-def replica_from_json(value: Json) -> ConnectedReplica | None:
-    """Decode the result of `replica_to_json`; None if it is malformed."""
-    match value:
-        case [int(conn_id), int(server_id), str(host), int(port), str(uuid)]:
-            return ConnectedReplica(conn_id, server_id, host, port, uuid)
-    return None
-
-
-def process_to_json(process: Process) -> Json:
-    return [
-        process.connection_id,
-        process.user,
-        process.host,
-        process.database,
-        process.command,
-        process.seconds,
-        process.state,
-        process.info,
-    ]
-
-
-def process_from_json(value: Json) -> Process | None:
-    """Decode the result of `process_to_json`; None if it is malformed."""
-    match value:
-        case [int(conn_id), str(user), str(host), str() | None as database, str(command), int(seconds), str(state), _]:
-            return Process(conn_id, user, host, database, command, seconds, state, None)
-    return None

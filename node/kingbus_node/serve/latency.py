@@ -6,8 +6,6 @@ from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import Final
 
-from kingbus_node.util.control import Message
-
 BUCKETS: Final = (
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
 )  # fmt: skip
@@ -28,16 +26,6 @@ class LatencyHistogram:
         seconds = max(seconds, 0.0)
         self.counts[bisect_left(BUCKETS, seconds)] += 1
         self.seconds += seconds
-
-    def to_message(self) -> Message:
-        return {"counts": [*self.counts], "seconds": self.seconds}
-
-    @classmethod
-    def from_message(cls, message: Message) -> LatencyHistogram:
-        match message:
-            case {"counts": list(counts), "seconds": float(seconds)}:
-                return cls([count for count in counts if isinstance(count, int)], seconds)
-        raise ValueError(f"expected a latency histogram, found {message!r}")
 
     def __add__(self, other: LatencyHistogram) -> LatencyHistogram:
         counts = [ours + theirs for ours, theirs in zip(self.counts, other.counts, strict=True)]

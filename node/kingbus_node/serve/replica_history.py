@@ -28,7 +28,7 @@ _Reports = list[ReplicaReport]
 
 
 class Replicas(Protocol):
-    """The methods of `Supervisor` that this module uses."""
+    """The methods of `ConnectionTable` that this module uses."""
 
     def replicas(self) -> list[ReplicaReport]:
         """Return the connected replicas."""

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import json
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Literal
 
+from kingbus_node.util import logging_setup
 from kingbus_node.wire.compression import ALL_ALGORITHMS
 
 
@@ -44,31 +43,24 @@ class ServeOptions:
     read_lease: float | None = None
     archive_cache: Path | None = None
     finite: bool = False
-    log_level: Literal["debug", "info", "warning", "error"] = "info"
-    log_format: Literal["text", "json"] = "text"
+    log_level: logging_setup.Level = "info"
+    log_format: logging_setup.Format = "text"
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """The startup settings that the supervisor writes to a worker's standard input."""
+    """A worker's `ChildSettings`."""
 
     options: ServeOptions
-    control_fd: int
     wake_fd: int
+    progress_fd: int
     port: int
     started: float
-    progress_fd: int | None = None
 
-    def encode(self) -> bytes:
-        """Encode as JSON, which contains paths of secret files but no secrets."""
-        return json.dumps(asdict(self), default=str).encode()
+    @property
+    def log_level(self) -> logging_setup.Level:
+        return self.options.log_level
 
-    @classmethod
-    def decode(cls, data: bytes) -> WorkerSettings:
-        value = json.loads(data)
-        options = value["options"]
-        for name in ("log_dir", "keys_dir", "users_file", "tls_certificate", "tls_key", "tls_ca", "archive_cache"):
-            if options[name] is not None:
-                options[name] = Path(options[name])
-        options["compression_algorithms"] = tuple(options["compression_algorithms"])
-        return cls(**{**value, "options": ServeOptions(**options)})
+    @property
+    def log_format(self) -> logging_setup.Format:
+        return self.options.log_format

@@ -1,8 +1,7 @@
 """A serve process, which runs one thread for each connection that the core process passes to it.
 
-It is started as ``python -m kingbus_node.serve.worker`` with `WorkerSettings` as JSON on standard input. The main
-thread receives connections over the control socket. When an eventfd signals that the log has grown, it sends the new
-events to all dumps that have caught up (`dump.live`). The worker exits as soon as the core process does.
+`util.children` runs it. The main thread receives connections over the control socket. When an eventfd signals that the
+log has grown, it sends the new events to all dumps that have caught up (`dump.live`).
 
 A node without a quorum may be stale without knowing it. So a worker serves under a read lease, which the core renews
 in the watermark file while the node is caught up with a quorum. When the lease expires, dumps end and logins fail with
@@ -18,22 +17,20 @@ import logging
 import math
 import os
 import select
-import signal
 import socket
-import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kingbus_node.serve.calls import Backend, Dispatcher, SourceQuery, Storage, WorkerCommands
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
-from kingbus_node.serve.connections import process_from_json, replica_from_json
+from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
 from kingbus_node.serve.dump.dump import Dump, StopReason
-from kingbus_node.serve.dump.refusals import archive_unavailable
 from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.stream import DumpSettings, run_dump
 from kingbus_node.serve.keys import RsaPair
@@ -48,20 +45,10 @@ from kingbus_node.serve.users import Users
 from kingbus_node.store.errors import CorruptLogError, RetryLaterError, StoreError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
-from kingbus_node.util import logging_setup
-from kingbus_node.util.control import (
-    ControlClosedError,
-    ControlSocket,
-    Json,
-    Message,
-    PendingRequests,
-    int_field,
-    owner_in,
-    str_field,
-)
-from kingbus_node.util.limits import raise_open_file_limit
+from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
+from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket, NoReplyError
 from kingbus_node.wire.commands import DumpRequest
-from kingbus_node.wire.errors import ErrorCode, MySQLError, error, shutting_down
+from kingbus_node.wire.errors import ErrorCode, MySQLError, NotServingError, error, shutting_down
 
 if TYPE_CHECKING:
     from kingbus_node.serve.passthrough.session import PassThrough
@@ -69,7 +56,6 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _REPORT_SECONDS: Final = 1.0
-_HEARTBEAT_SECONDS: Final = 1.0
 _REQUEST_SECONDS: Final = 10.0
 _PURGE_SECONDS: Final = 40.0
 _REPAIR_SECONDS: Final = 5.0  # how long a reader waits for a corrupt part of the log to be repaired from another node
@@ -96,16 +82,16 @@ def _dump_settings(options: ServeOptions) -> DumpSettings:
 
 
 class Worker:
-    """A serve process. It implements `replica_ahead.SourceQueries` for its dumps."""
+    """A serve process. It implements `Child` and `WorkerCommands`, and `replica_ahead.SourceQueries` for its dumps."""
 
-    def __init__(self, settings: WorkerSettings) -> None:
+    def __init__(self, settings: WorkerSettings, core: ControlSocket) -> None:
         options = settings.options
-        self._control = ControlSocket(socket.socket(fileno=settings.control_fd))
+        self._core = core
+        core.serve({Child: self, WorkerCommands: self})
         self._wake_fd = settings.wake_fd
-        self._progress = None if settings.progress_fd is None else ProgressTable(settings.progress_fd)
+        self._progress = ProgressTable(settings.progress_fd)
         self._progress_slots: dict[int, int] = {}  # by connection
-        self._send_lock = threading.Lock()
-        fetcher = None if options.archive_cache is None else _ArchiveFetcher(options.archive_cache, self)
+        fetcher = None if options.archive_cache is None else _ArchiveFetcher(options.archive_cache, core)
         self._reader = LogReader(options.log_dir, on_corruption=self._repair, remote=fetcher)
         self._view = LogView(
             self._reader,
@@ -128,16 +114,14 @@ class Worker:
         self._sessions: dict[int, Session] = {}
         self._sessions_lock = threading.Lock()
         self._unserved: deque[int] = deque()  # connections that could not be started; sent with the next report
-        self._not_serving: str | None = "starting"
         self._stop_deadline: float | None = None
-        self._requests = PendingRequests(self._try_send)
         self._server = WorkerContext(
             view=self._view,
             users=Users(options.users_file),
             rsa=RsaPair(options.keys_dir),
             tls=self._tls.get,
             require_tls=options.tls_require,
-            node=_NodeServices(self),
+            node=_NodeServices(self, core),
             unready_reason=self._unready_reason,
             dump=self._dump,
             timeouts=Timeouts(options.connect_timeout, options.idle_timeout, options.write_timeout),
@@ -149,14 +133,11 @@ class Worker:
 
     def run(self) -> int:
         """Handle the core's messages. Return 0 when it requests a stop, or 1 if it has exited."""
-        for signum in (signal.SIGINT, signal.SIGTERM):  # the core gets them too, and then sends "stop"
-            signal.signal(signum, signal.SIG_IGN)
         poll = select.poll()
-        poll.register(self._control.fileno(), select.POLLIN)
+        poll.register(self._core.fileno(), select.POLLIN)
         poll.register(self._wake_fd, select.POLLIN)
         threading.Thread(target=self._report_loop, name="reports", daemon=True).start()
         try:
-            self._send({"op": "ready"})
             last_heartbeat = time.monotonic()
             while True:
                 for fd, _ in poll.poll(self._poll_timeout() if self._stop_deadline is None else _DRAIN_STEP_MS):
@@ -164,9 +145,9 @@ class Worker:
                         os.eventfd_read(fd)
                         self._registry.wake_all()
                     else:
-                        self._handle_message()
-                if time.monotonic() >= last_heartbeat + _HEARTBEAT_SECONDS:
-                    self._send({"op": "alive"})
+                        self._core.receive()
+                if time.monotonic() >= last_heartbeat + HEARTBEAT_SECONDS:
+                    self._core.heartbeat()
                     self._reader.close_purged()
                     last_heartbeat = time.monotonic()
                 self._enforce_lease()
@@ -176,36 +157,10 @@ class Worker:
             logger.warning("the core process is gone; this serve process is exiting: %s", exc)
             return 1
 
-    def _handle_message(self) -> None:
-        received = self._control.receive()
-        if received is None:
-            return
-        message, sock = received
-        match str_field(message, "op"):
-            case "accept":
-                self._accept(int_field(message, "id"), str_field(message, "host"), int_field(message, "port"), sock)
-            case "evict":
-                except_id = int_field(message, "besides")
-                uuid, server_id = str_field(message, "uuid"), int_field(message, "server_id")
-                for dump in self._registry.dumps():
-                    if dump.id != except_id and dump.is_same_replica(uuid or None, server_id):
-                        dump.request_stop(StopReason.DUPLICATE)
-            case "kill":
-                self.kill_local(int_field(message, "id"), owner_in(message), query_only=bool(message.get("query")))
-            case "serving":
-                self._not_serving = None
-            case "answer":
-                self._requests.deliver(message)
-            case "stop":
-                self._stop()
-            case other:
-                raise AssertionError(f"unknown message from the core process: {other!r}")
-
-    def _stop(self) -> None:
+    def stop(self) -> None:
         """Start shutting down: ask the dumps to end. The main loop then closes all other connections."""
         if self._stop_deadline is None:
             self._stop_deadline = time.monotonic() + _DRAIN_SECONDS
-            self._not_serving = "stopping"
             self._registry.stop_all(StopReason.SHUTDOWN, closing=True)
 
     def _drain_sessions(self, deadline: float) -> bool:
@@ -219,7 +174,7 @@ class Worker:
 
     # -- connections
 
-    def _accept(self, conn_id: int, host: str, port: int, sock: socket.socket | None) -> None:
+    def accept(self, conn_id: int, host: str, port: int, sock: socket.socket | None) -> None:
         """Start a connection's thread, or close it if resources run out. `sock` is None if no descriptor was free."""
         try:
             if sock is None:
@@ -243,10 +198,10 @@ class Worker:
         finally:
             with self._sessions_lock:
                 self._sessions.pop(session.info.connection_id, None)
-            self._try_send({"op": "closed", "id": session.info.connection_id})
+            self._core.notify(ConnectionTable.close, session.info.connection_id)
 
     def _unready_reason(self) -> str | None:
-        return self._not_serving or self._lease_error() or self._view.unready_reason()
+        return "stopping" if self._stop_deadline is not None else self._lease_error() or self._view.unready_reason()
 
     def _lease_error(self) -> str | None:
         """Return the reason for not serving if the read lease has expired, otherwise None."""
@@ -274,7 +229,7 @@ class Worker:
             self._registry.stop_all(StopReason.NOT_SERVING)
 
     def _on_login(self, info: ConnectionInfo, database: str | None) -> None:
-        self._try_send({"op": "login", "id": info.connection_id, "user": info.user, "database": database})
+        self._core.notify(ConnectionTable.log_in, info.connection_id, info.user, database)
 
     def _pass_through(self, sql: SqlSession, channel: Channel) -> PassThrough:
         from kingbus_node.serve.passthrough.session import PassThrough, Services  # slow to import, and often unused
@@ -283,13 +238,12 @@ class Worker:
         services = Services(
             self._reader,
             self._view,
-            admit=lambda: self.request("query", id=conn_id),
-            release=lambda: self._try_send({"op": "query_closed", "id": conn_id}),
+            admit=lambda: self._core.call(_REQUEST_SECONDS, Dispatcher.admit_query, conn_id),
+            release=lambda: self._core.notify(ConnectionTable.end_query, conn_id),
         )
         return PassThrough(sql, channel, services)
 
-    def kill_local(self, conn_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
-        """End a connection of this process, or its statement; see `view.NodeServices.kill`."""
+    def kill(self, conn_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
         with self._sessions_lock:
             session = self._sessions.get(conn_id)
         if session is None:
@@ -313,23 +267,22 @@ class Worker:
 
     # -- dumps
 
+    def evict(self, uuid: str, server_id: int) -> None:
+        for dump in self._registry.dumps():
+            if dump.is_same_replica(uuid, server_id):
+                dump.request_stop(StopReason.DUPLICATE)
+
     def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
         code, reason = 0, ""
         try:
-            if self._not_serving is not None or self._lease_error() is not None:
+            if self._stop_deadline is not None or self._lease_error() is not None:
                 raise shutting_down()
             run_dump(request, info, channel, self._reader, self._dump_settings, self._registry, self)
         except MySQLError as exc:
-            code = exc.code
-            node_errors = (
-                shutting_down().message,
-                archive_unavailable().message,
-            )  # these concern the node, not the replica
-            reason = "" if exc.message in node_errors else exc.message
+            code, reason = exc.code, "" if isinstance(exc, NotServingError) else exc.message
             raise
         finally:
-            ended: Message = {"op": "dump_ended", "id": info.connection_id, "code": code, "error": reason}
-            self._try_send({**ended, "sent": channel.sent_bytes})
+            self._core.notify(ConnectionTable.end_dump, info.connection_id, channel.sent_bytes, code, reason)
 
     def source_catch_up_index(self, seconds: float) -> int | None:
         return self._ask_source("level", seconds)
@@ -337,48 +290,29 @@ class Worker:
     def unlogged_changes(self, seconds: float) -> int | None:
         return self._ask_source("untold", seconds)
 
-    def _ask_source(self, kind: str, seconds: float) -> int | None:
+    def _ask_source(self, query: SourceQuery, seconds: float) -> int | None:
         try:
-            index = self.request(kind, seconds, within=seconds).get("index")
-        except MySQLError:  # no answer in time
+            return self._core.call(seconds, Backend.ask_source, query, seconds)
+        except CallError:
             return None
-        return index if isinstance(index, int) else None
 
     def _repair(self, corruption: CorruptLogError) -> bool:
         """Ask the core to repair a corrupt segment, and return whether it did. Implements `retry.CorruptionHandler`."""
         try:
-            response = self.request("repair", _REPAIR_SECONDS, entry=corruption.segment or 0, within=_REPAIR_SECONDS)
-        except MySQLError:  # no answer in time
+            return self._core.call(_REPAIR_SECONDS, Storage.wait_repaired, corruption.segment or 0, _REPAIR_SECONDS)
+        except CallError:
             return False
-        return response.get("repaired") is True
 
     def _on_dump_start(self, dump: Dump) -> None:
-        info, registration = dump.info, dump.info.registration
-        slot = None
-        if self._progress is not None and (slot := self._progress.allocate()) is not None:
+        if (slot := self._progress.allocate()) is not None:
             self._progress_slots[dump.id] = slot
             dump.index_cell = self._progress.cell(slot)
-        self._try_send(
-            {
-                "op": "dump",
-                "id": dump.id,
-                "server_id": dump.request.server_id,
-                "uuid": info.replica_uuid or "",
-                "version": info.client_version,
-                "registered": registration is not None,
-                "report_host": registration.host if registration else "",
-                "report_port": registration.port if registration else 0,
-                "started": dump.started,
-                "once": dump.request.non_block,
-                "by_gtid": dump.by_gtid,
-                "slot": slot,
-            }
-        )
+        self._core.notify(Dispatcher.dump_started, _report_of(dump), slot)
 
     def _on_dump_end(self, dump: Dump) -> None:
         """Send a dump's final position, from its own thread. Only the report thread may compute its GTID set."""
-        self._try_send(_progress_message(dump))
-        if self._progress is not None and (slot := self._progress_slots.pop(dump.id, None)) is not None:
+        self._core.notify(ConnectionTable.update_dump, _report_of(dump))
+        if (slot := self._progress_slots.pop(dump.id, None)) is not None:
             dump.index_cell = private_cell(dump.index)
             self._progress.release(slot)
 
@@ -392,14 +326,15 @@ class Worker:
     def _report(self, reported: _Positions) -> _Positions:
         """Send the core the progress of dumps that have moved since `reported`, and return the new positions."""
         while self._unserved:
-            self._try_send({"op": "closed", "id": self._unserved.popleft()})
+            self._core.notify(ConnectionTable.close, self._unserved.popleft())
         # Reload even without logins, so that an invalid edit falls back to the last valid users, not older ones.
         self._server.users.problem()
         with self._sessions_lock:
             sessions = list(self._sessions.values())
         for session in sessions:
             session.check_source_connection()
-        self._report_latency()
+        if any((latency := self._registry.live.take_latency()).counts):
+            self._core.notify(ConnectionTable.add_latency, latency)
         dumps = self._registry.dumps()
         if not dumps:
             return {}
@@ -408,11 +343,6 @@ class Worker:
             state = self._reader.state()
         with self._registry.reported.pin(state):
             return self._report_dumps(dumps, reported, state)
-
-    def _report_latency(self) -> None:
-        latency = self._registry.live.take_latency()
-        if any(latency.counts):
-            self._try_send({"op": "latency", **latency.to_message()})
 
     def _report_dumps(self, dumps: Sequence[Dump], reported: _Positions, state: LogState | None) -> _Positions:
         end = self._reader.visible_index if state is None else state.index
@@ -430,132 +360,100 @@ class Worker:
             except Exception as exc:  # noqa: BLE001 - this and the other dumps' positions must still be reported
                 failure = exc
                 del current[dump.id]  # retry at the next report
-            self._try_send({**_progress_message(dump), "gtid_sent": gtid_sent})
+            self._core.notify(ConnectionTable.update_dump, _report_of(dump, gtid_sent))
         if failure is not None:
             logger.warning("cannot compute a replica's GTID set for the status; will retry", exc_info=failure)
         return current
 
-    # -- the core
 
-    def _send(self, message: Message) -> None:
-        with self._send_lock:
-            self._control.send(message)
-
-    def _try_send(self, message: Message) -> None:
-        """Send a message unless the core is gone, which the main thread handles."""
-        try:
-            self._send(message)
-        except ControlClosedError:
-            logger.debug("the core process is gone: message %s not sent", message.get("op"))
-
-    def request(
-        self, kind: str, timeout: float = _REQUEST_SECONDS, *, advice: str = "try again", **fields: Json
-    ) -> Message:
-        """Send a request to the core and return its response.
-
-        :param advice: advice to add to the timeout error
-        :raises MySQLError: on timeout, which must not be mistaken for an empty result
-        """
-        response = self._requests.request(kind, timeout, **fields)
-        if response is None:
-            raise error(
-                ErrorCode.UNKNOWN_ERROR, f"The node's core process did not answer within {timeout:g} s: {advice}"
-            )
-        return response
-
-
-def _progress_message(dump: Dump) -> Message:
-    return {
-        "op": "progress",
-        "id": dump.id,
-        "file": dump.file,
-        "position": dump.position,
-        "index": dump.index,
-        "timestamp": dump.timestamp,
-        "sent": dump.channel.sent_bytes,
-        "semi_sync": dump.semi_sync,
-        "acks": dump.acknowledged.count,
-        "acked_file": dump.acknowledged.file,
-        "acked_position": dump.acknowledged.position,
-    }
+def _report_of(dump: Dump, gtid_sent: str = "") -> ReplicaReport:
+    info, registration = dump.info, dump.info.registration
+    return ReplicaReport(
+        connection_id=dump.id,
+        server_id=dump.request.server_id,
+        uuid=info.replica_uuid or "",
+        host=info.host,
+        port=info.port,
+        user=info.user,
+        version=info.client_version,
+        registered=registration is not None,
+        report_host=registration.host if registration else "",
+        report_port=registration.port if registration else 0,
+        file=dump.file,
+        position=dump.position,
+        index=dump.index,
+        timestamp=dump.timestamp,
+        gtid_sent=gtid_sent,
+        sent_bytes=dump.channel.sent_bytes,
+        started=dump.started,
+        semi_sync=dump.semi_sync,
+        acks=dump.acknowledged.count,
+        acked_file=dump.acknowledged.file,
+        acked_position=dump.acknowledged.position,
+        once=dump.request.non_block,
+        by_gtid=dump.by_gtid,
+    )
 
 
 class _ArchiveFetcher:
     """Asks the core process to download archived binlogs for this worker's log reader. A `RemoteSegments`."""
 
-    def __init__(self, directory: Path, worker: Worker) -> None:
+    def __init__(self, directory: Path, core: ControlSocket) -> None:
         self.directory = directory
-        self._worker = worker
+        self._core = core
 
     def fetch(self, index: int) -> None:
         try:
-            response = self._worker.request("fetch", _FETCH_SECONDS, entry=index, within=_FETCH_SECONDS)
-        except MySQLError as exc:
+            self._core.call(_FETCH_SECONDS, Storage.fetch, index, _FETCH_SECONDS)
+        except CallError as exc:
             raise RetryLaterError(str(exc)) from exc
-        if text := str_field(response, "later"):
-            raise RetryLaterError(text)
+
+
+@contextlib.contextmanager
+def _client_errors(advice: str = "try again") -> Iterator[None]:
+    """Turn a failed call into a `MySQLError`, so that it is not mistaken for an empty result."""
+    try:
+        yield
+    except NoReplyError as exc:
+        raise error(ErrorCode.UNKNOWN_ERROR, f"{exc}: {advice}") from exc
+    except CallError as exc:
+        raise error(exc.code or ErrorCode.UNKNOWN_ERROR, str(exc)) from exc
 
 
 class _NodeServices:
     """Answers node-wide statements such as SHOW PROCESSLIST, KILL and PURGE through the core process."""
 
-    def __init__(self, worker: Worker) -> None:
+    def __init__(self, worker: Worker, core: ControlSocket) -> None:
         self._worker = worker
+        self._core = core
 
+    @_client_errors()
     def replicas(self) -> Sequence[ConnectedReplica]:
-        rows = self._worker.request("replicas").get("rows")
-        found = [replica_from_json(row) for row in rows] if isinstance(rows, list) else []
-        return [replica for replica in found if replica is not None]
+        return self._core.call(_REQUEST_SECONDS, ConnectionTable.registered_replicas)
 
+    @_client_errors()
     def processes(self) -> Sequence[Process]:
-        local = self._worker.local_processes()
-        rows = self._worker.request("processes").get("rows")
-        for row in rows if isinstance(rows, list) else []:
-            process = process_from_json(row)
-            if process is not None:
-                local.setdefault(process.connection_id, process)
-        return [local[conn_id] for conn_id in sorted(local)]
+        found = self._worker.local_processes()
+        for process in self._core.call(_REQUEST_SECONDS, ConnectionTable.processes):
+            found.setdefault(process.connection_id, process)
+        return [found[conn_id] for conn_id in sorted(found)]
 
+    @_client_errors("the connection may still be ended")
     def kill(self, connection_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
-        outcome = self._worker.kill_local(connection_id, owner, query_only=query_only)
+        outcome = self._worker.kill(connection_id, owner, query_only=query_only)
         if outcome is KillOutcome.UNKNOWN:
-            advice = "the connection may still be ended"
-            response = self._worker.request("kill", advice=advice, id=connection_id, owner=owner, query=query_only)
-            outcome = KillOutcome(str_field(response, "end"))
+            return self._core.call(_REQUEST_SECONDS, Dispatcher.kill, connection_id, owner, query_only=query_only)
         return outcome
 
+    @_client_errors("the purge continues, but has not been committed yet")
     def purge(self, to_file: str | None, before: float | None) -> PurgeOutcome | None:
-        advice = "the purge continues, but has not been committed yet"
-        response = self._worker.request("purge", _PURGE_SECONDS, advice=advice, to=to_file, before=before)
-        if response.get("unknown"):
-            raise error(ErrorCode.UNKNOWN_TARGET_BINLOG, "Target log not found in binlog index")
-        if problem := str_field(response, "problem"):
-            raise error(ErrorCode.UNKNOWN_ERROR, problem)
-        match response.get("done"):
-            case [str(oldest), int(purged), int(held), int(readers)]:
-                return PurgeOutcome(oldest, purged, held, readers)
-            case _:
-                return None
+        return self._core.call(_PURGE_SECONDS, Backend.purge, to_file, before)
 
+    @_client_errors()
     def source_status(self) -> dict[str, str | int | None]:
-        response = self._worker.request("source")
-        if problem := str_field(response, "problem"):
-            raise error(ErrorCode.UNKNOWN_ERROR, problem)
-        status = response.get("status")
-        if not isinstance(status, dict):
-            return {}
-        return {key: value for key, value in status.items() if value is None or isinstance(value, str | int)}
-
-
-def main() -> None:
-    settings = WorkerSettings.decode(sys.stdin.buffer.read())
-    logging_setup.configure(settings.options.log_level, settings.options.log_format)
-    raise_open_file_limit()
-    threading.stack_size(_STACK_BYTES)
-    code = Worker(settings).run()
-    logging.shutdown()
-    os._exit(code)  # threads blocked on a dead client must not delay the exit
+        return self._core.call(_REQUEST_SECONDS, Backend.source_status)
 
 
 if __name__ == "__main__":
-    main()
+    threading.stack_size(_STACK_BYTES)
+    run_child(Worker)

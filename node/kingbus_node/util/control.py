@@ -1,13 +1,8 @@
-"""The control channel between the core process and a child: JSON messages over a packet-oriented Unix socket.
+"""The channel between the core process and a child. A message is a call of a method in the other process.
 
-A message of any size is split into packets, each prefixed with a byte that says whether more follow. The channel
-carries no secrets and is not reachable from the network. `archive.worker` defines its own messages.
-
-Core to a serve process: ``accept`` (with a connected socket), ``evict`` (a replica has reconnected elsewhere),
-``kill``, ``serving`` (``reason``: why not, or null), ``answer`` (to an ``ask``), ``stop``.
-Serve process to core: ``ready``, ``alive`` (every second, from its main thread), ``login``, ``closed``, ``dump``,
-``progress``, ``dump_ended``, ``latency``, ``query_closed`` (a pass-through connection has ended), ``ask`` (replicas,
-processes, kill, query, purge, source, level, untold, repair, fetch).
+The sender names the method by its class or protocol, as in ``notify(ConnectionTable.close, conn_id)``, so the type
+checker sees the arguments and the result. Messages are pickled: both ends are of one release and one user, and the
+socket pair is reachable by nothing else. Each packet starts with a byte that says whether more of its message follow.
 """
 
 from __future__ import annotations
@@ -15,33 +10,70 @@ from __future__ import annotations
 import array
 import contextlib
 import itertools
-import json
+import logging
+import pickle
+import queue
 import socket
 import threading
 from collections import deque
-from collections.abc import Callable
-from typing import Final, TypeAlias
+from collections.abc import Callable, Mapping
+from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 
-Json: TypeAlias = "str | int | float | bool | list[Json] | dict[str, Json] | None"
-Message: TypeAlias = "dict[str, Json]"
+logger = logging.getLogger(__name__)
 
 _MAX_PACKET: Final = 128 * 1024  # fits in a socket's default buffer
 _LAST: Final = b"\0"
 _MORE: Final = b"\1"
 _FD_SIZE: Final = array.array("i").itemsize
 
+P = ParamSpec("P")
+R = TypeVar("R")
+
 
 class ControlClosedError(Exception):
     """The other process has exited or closed the channel."""
 
 
-class ControlSocket:
-    """One end of the channel. Only one thread may send at a time. A non-blocking end queues what does not fit."""
+class CallError(Exception):
+    """A call failed. A method may raise it to give the caller a `code` of their own choice."""
 
-    def __init__(self, sock: socket.socket) -> None:
+    def __init__(self, message: str, code: int = 0) -> None:
+        super().__init__(message)
+        self.code = code
+
+
+class NoReplyError(CallError):
+    """The other process did not reply in time. The method may still run."""
+
+
+class _Call(NamedTuple):
+    number: int  # 0 if the caller wants no reply
+    method: str  # the qualified name
+    args: tuple[object, ...]
+    kwargs: dict[str, object]
+
+
+class _Reply(NamedTuple):
+    number: int
+    result: object = None
+    error: tuple[str, int] | None = None  # the arguments of a `CallError`
+
+
+class ControlSocket:
+    """One end of the channel. Thread-safe. A non-blocking end queues what does not fit, until `flush`."""
+
+    def __init__(self, sock: socket.socket, peer: str) -> None:
+        """`peer` names the kind of process at the other end, for messages."""
         self._socket = sock
+        self._peer = f"The node's {peer} process"
+        self._services: dict[str, object] = {}
+        self._errors: tuple[type[Exception], ...] = ()
+        self._send_lock = threading.Lock()
         self._queue: deque[tuple[bytes, socket.socket | None]] = deque()
+        self._receive_lock = threading.Lock()
         self._parts: list[bytes] = []
+        self._numbers = itertools.count(1)
+        self._waiting: dict[int, queue.SimpleQueue[_Reply]] = {}
 
     def fileno(self) -> int:
         return self._socket.fileno()
@@ -51,112 +83,129 @@ class ControlSocket:
         """The number of packets that wait for buffer space."""
         return len(self._queue)
 
-    def send(self, message: Message, passed: socket.socket | None = None) -> None:
-        """Send a message. `passed` is handed over with it, and then closed here. Raises `ControlClosedError`."""
-        data = json.dumps(message, separators=(",", ":")).encode()
+    def serve(self, services: Mapping[type, object], errors: tuple[type[Exception], ...] = ()) -> None:
+        """Set the objects that the other end may call, by their class or protocol. Their methods may raise `CallError`
+        or `errors`; any other exception is logged as a bug.
+        """
+        self._services = {kind.__name__: service for kind, service in services.items()}
+        self._errors = errors
+
+    # -- sending
+
+    def notify(self, method: Callable[Concatenate[Any, P], object], /, *args: P.args, **kwargs: P.kwargs) -> None:
+        """Have the other process run `method` in its receiving thread, in order; nothing happens if it has exited.
+
+        A socket as the last argument is handed over, and closed here. It arrives as None if no descriptor is free.
+        """
+        passed = args[-1] if args and isinstance(args[-1], socket.socket) else None
+        self._send(_Call(0, method.__qualname__, args if passed is None else (*args[:-1], None), kwargs), passed)
+
+    def call(self, seconds: float, method: Callable[Concatenate[Any, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Have the other process run `method` in a new thread, and return its result. Raises `CallError`."""
+        number = next(self._numbers)
+        replies = self._waiting[number] = queue.SimpleQueue()
+        try:
+            self._send(_Call(number, method.__qualname__, args, kwargs))
+            reply = replies.get(timeout=max(seconds, 0))
+        except queue.Empty:
+            raise NoReplyError(f"{self._peer} did not answer within {seconds:g} s") from None
+        finally:
+            del self._waiting[number]
+        if reply.error is not None:
+            raise CallError(*reply.error)
+        return cast("R", reply.result)
+
+    def heartbeat(self) -> None:
+        """Send a message that means nothing, except that this process is alive."""
+        self._send(None)
+
+    def _send(self, message: _Call | _Reply | None, passed: socket.socket | None = None) -> None:
+        data = pickle.dumps(message)
         *begin, end = range(0, len(data), _MAX_PACKET - 1)
-        self._queue.extend((_MORE + data[at : at + _MAX_PACKET - 1], None) for at in begin)
-        self._queue.append((_LAST + data[end:], passed))
+        with self._send_lock:
+            self._queue.extend((_MORE + data[at : at + _MAX_PACKET - 1], None) for at in begin)
+            self._queue.append((_LAST + data[end:], passed))
         self.flush()
 
     def flush(self) -> None:
-        """Send queued packets until the socket's buffer is full."""
-        while self._queue:
-            data, passed = self._queue[0]
-            ancillary = []
-            if passed is not None:
-                ancillary = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [passed.fileno()]))]
+        """Send queued packets until the socket's buffer is full. After an error, drop them and end the channel."""
+        with self._send_lock:
+            while self._queue:
+                data, passed = self._queue[0]
+                ancillary = []
+                if passed is not None:
+                    ancillary = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [passed.fileno()]))]
+                try:
+                    self._socket.sendmsg([data], ancillary)
+                except BlockingIOError:
+                    return
+                except OSError:
+                    self.shutdown()
+                self._queue.popleft()
+                if passed is not None:
+                    passed.close()
+
+    # -- receiving
+
+    def receive(self) -> bool:
+        """Read one packet, and handle the message that it completes. Return False if a non-blocking end has nothing
+        to read. Raises `ControlClosedError` at EOF.
+        """
+        with self._receive_lock:
             try:
-                self._socket.sendmsg([data], ancillary)
+                data, ancillary, _, _ = self._socket.recvmsg(
+                    _MAX_PACKET, socket.CMSG_SPACE(_FD_SIZE), socket.MSG_CMSG_CLOEXEC
+                )
             except BlockingIOError:
-                return
+                return False
             except OSError as error:
                 raise ControlClosedError(str(error)) from error
-            self._queue.popleft()
-            if passed is not None:
-                passed.close()
+            if not data:
+                raise ControlClosedError("the other process has closed the connection")
+            self._parts.append(data[1:])
+            if data[:1] == _LAST:
+                whole, self._parts = b"".join(self._parts), []
+                passed = [socket.socket(fileno=fd) for _, _, content in ancillary for fd in array.array("i", content)]
+                self._handle(pickle.loads(whole), passed)  # noqa: S301 - see the module's docstring
+            return True
 
-    def receive(self) -> tuple[Message, socket.socket | None] | None:
-        """Read one packet. If it completes a message, return the message and the socket that was passed with it.
+    def _handle(self, message: _Call | _Reply | None, passed: list[socket.socket]) -> None:
+        match message:
+            case _Reply(number) if (replies := self._waiting.get(number)) is not None:
+                replies.put(message)
+            case _Call(number=0):
+                self._run(message._replace(args=(*message.args[:-1], *passed)) if passed else message)
+            case _Call(number, method):
+                try:
+                    threading.Thread(target=self._reply, args=(message,), name=method, daemon=True).start()
+                except RuntimeError as error:  # thread limit: fail the call, not the process
+                    logger.warning("cannot run %s for another process: %s", method, error)
+                    self._send(_Reply(number, error=(str(error), 0)))
 
-        Return None otherwise, or if a non-blocking end has nothing to read. Raises `ControlClosedError` at EOF.
-        """
+    def _run(self, call: _Call) -> object:
+        service, _, name = call.method.partition(".")
+        return getattr(self._services[service], name)(*call.args, **call.kwargs)
+
+    def _reply(self, call: _Call) -> None:
         try:
-            data, ancillary, _, _ = self._socket.recvmsg(
-                _MAX_PACKET, socket.CMSG_SPACE(_FD_SIZE), socket.MSG_CMSG_CLOEXEC
-            )
-        except BlockingIOError:
-            return None
-        except OSError as error:
-            raise ControlClosedError(str(error)) from error
-        if not data:
-            raise ControlClosedError("the other process has closed the connection")
-        passed: socket.socket | None = None
-        for level, kind, content in ancillary:
-            if level == socket.SOL_SOCKET and kind == socket.SCM_RIGHTS:
-                (fd,) = array.array("i", content[:_FD_SIZE])
-                passed = socket.socket(fileno=fd)
-        self._parts.append(data[1:])
-        if data[:1] == _MORE:
-            return None
-        whole = b"".join(self._parts)
-        self._parts.clear()
-        return json.loads(whole), passed
+            self._send(_Reply(call.number, self._run(call)))
+        except CallError as error:
+            self._send(_Reply(call.number, error=(str(error), error.code)))
+        except self._errors as error:
+            self._send(_Reply(call.number, error=(str(error), 0)))
+        except Exception as error:
+            logger.exception("unexpected error in %s", call.method)
+            self._send(_Reply(call.number, error=(repr(error), 0)))
 
     def shutdown(self) -> None:
-        """Shut the socket down, so that receivers at both ends see EOF. Thread-safe."""
+        """Shut the socket down, so that receivers at both ends see EOF."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close this end, and the sockets that were not sent."""
-        for _, passed in self._queue:
-            if passed is not None:
-                passed.close()
-        self._queue.clear()
-        with contextlib.suppress(OSError):
+        """Close this end and the sockets that were not sent, and fail the calls that wait for a reply."""
+        with self._receive_lock, self._send_lock:
             self._socket.close()
-
-
-class PendingRequests:
-    """Requests to the other process that are waiting for a response. Thread-safe."""
-
-    def __init__(self, send: Callable[[Message], None]) -> None:
-        self._send = send
-        self._numbers = itertools.count(1)
-        self._waiting: dict[int, tuple[threading.Event, list[Message]]] = {}
-
-    def request(self, what: str, timeout: float, **more: Json) -> Message | None:
-        """Send a request and return the response, or None after `timeout`."""
-        number, event, responses = next(self._numbers), threading.Event(), list[Message]()
-        self._waiting[number] = event, responses
-        try:
-            self._send({"op": "ask", "n": number, "what": what, **more})
-            event.wait(timeout)
-        finally:
-            del self._waiting[number]
-        return responses[0] if responses else None
-
-    def deliver(self, response: Message) -> None:
-        """Deliver a response to the thread that is waiting for it."""
-        waiting = self._waiting.get(int_field(response, "n"))
-        if waiting is not None:
-            waiting[1].append(response)
-            waiting[0].set()
-
-
-def str_field(message: Message, key: str) -> str:
-    """Return a string field of a message, or '' if it is missing."""
-    value = message.get(key)
-    return value if isinstance(value, str) else ""
-
-
-def int_field(message: Message, key: str) -> int:
-    """Return an integer field of a message, or 0 if it is missing."""
-    value = message.get(key)
-    return value if isinstance(value, int) else 0
-
-
-def owner_in(message: Message) -> str | None:
-    """Return the user whose connections a ``kill`` message is limited to, or None if it may kill any user's."""
-    return None if message["owner"] is None else str_field(message, "owner")
+        self.flush()
+        for number, replies in self._waiting.copy().items():
+            replies.put(_Reply(number, error=(f"{self._peer} has exited", 0)))

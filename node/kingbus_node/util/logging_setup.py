@@ -13,13 +13,14 @@ import sys
 import time
 from typing import Literal, TextIO
 
+Level = Literal["debug", "info", "warning", "error"]
+Format = Literal["text", "json"]
+
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _PACKAGE = "kingbus_node."
 
 
-def configure(
-    level: Literal["debug", "info", "warning", "error"], form: Literal["text", "json"], stream: TextIO | None = None
-) -> None:
+def configure(level: Level, form: Format, stream: TextIO | None = None) -> None:
     """Send this process's log records to ``stream`` (default: standard error), replacing any earlier setup."""
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.setFormatter(JsonFormatter() if form == "json" else TextFormatter())

@@ -145,6 +145,13 @@ class MalformedError(MySQLError):
     """A protocol violation. The error is sent if possible, and the connection is closed."""
 
 
+class NotServingError(MySQLError):
+    """ER_SERVER_SHUTDOWN for a cause that concerns the node as a whole, not the replica that gets the error."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(ErrorCode.SERVER_SHUTDOWN, sqlstate_of(ErrorCode.SERVER_SHUTDOWN), message)
+
+
 def sqlstate_of(code: int) -> str:
     return _SQLSTATES.get(code, GENERAL_SQLSTATE)
 
@@ -183,7 +190,7 @@ def access_denied(user: str, host: str, *, using_password: bool) -> MySQLError:
 
 def shutting_down() -> MySQLError:
     """Return ER_SERVER_SHUTDOWN, which replicas treat as a lost connection: they reconnect."""
-    return error(ErrorCode.SERVER_SHUTDOWN, "Server shutdown in progress")
+    return NotServingError("Server shutdown in progress")
 
 
 def too_many_connections() -> MySQLError:

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 from unit.cluster.fake_leader_term import FakeLeaderTerm
+from unit.serve.test_connections import open_dump
 from unit.source.harness import MemoryLog
 
 from kingbus_node.admin.commands import AdminCommands
@@ -222,7 +223,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     cluster, ingest = Cluster(log), FakeIngest(Metadata(log))
     readers = ConnectionTable()
     parts: tuple[Any, Any] = cluster, ingest
-    switching = SourceSwitcher(config(), log, *parts, readers.reports)
+    switching = SourceSwitcher(config(), log, *parts, readers.replicas)
     retention: Any = FakeRetention()
     commands = AdminCommands(
         config(), log, *parts, retention, switching, FailoverController(config(), log, *parts, switching)
@@ -299,9 +300,7 @@ def test_forced_switch_records_the_missing_gtids(bench: Bench) -> None:
 
 def test_switch_to_possible_own_mariadb_replica_needs_force(bench: Bench) -> None:
     """Finding its server_id among the readers proves nothing, because readers choose their own ids."""
-    reader = bench.readers.open(0, "10.0.0.9", 4711)
-    bench.readers.apply_message(0, {"op": "login", "id": reader, "user": "cdc"})
-    bench.readers.apply_message(0, {"op": "dump", "id": reader, "server_id": PREFLIGHT.info.server_id})
+    open_dump(bench.readers, 0, host="10.0.0.9", user="cdc", server_id=PREFLIGHT.info.server_id)
     mariadb = replace(PREFLIGHT.info, flavor=Flavor.MARIADB, replicates=True)
     bench.results = [replace(PREFLIGHT, info=mariadb)]
     with pytest.raises(CommandRejected, match=r"If cdc from 10\.0\.0\.9.* `kingbus replicas kill server-2`"):

@@ -107,7 +107,7 @@ def test_send_latency_buckets_are_cumulative_over_workers() -> None:
     first, second = LatencyHistogram(), LatencyHistogram()
     for histogram, seconds in ((first, -1.0), (first, 0.001), (second, 0.002), (second, 60.0)):
         histogram.observe(seconds)
-    counters = Counters(send_latency=first + LatencyHistogram.from_message(second.to_message()))
+    counters = Counters(send_latency=first + second)
     (family,) = (one for one in snapshot(STATUS, counters, "1") if one.name == "kingbus_replica_send_latency_seconds")
     found = {sample.labels.get("le", sample.name.rpartition("_")[2]): sample.value for sample in family.samples}
     assert [found[key] for key in ("0.0001", "0.001", "0.0025", "5.0", "+Inf", "count")] == [1, 2, 3, 3, 4, 4]

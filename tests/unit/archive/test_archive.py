@@ -21,15 +21,17 @@ from unit.store.samples import examples, executed, new_log, write
 from kingbus_node.archive import uploader
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.cache import ArchiveCache
+from kingbus_node.archive.calls import Task
 from kingbus_node.archive.catalog import ArchiveCatalog, Part, Sizes
 from kingbus_node.archive.format import Keys, ObjectError
 from kingbus_node.archive.uploader import CommitTimes, ConflictError, GapError, Uploader
-from kingbus_node.archive.worker import ArchiveWorker, Task
+from kingbus_node.archive.worker import ArchiveWorker
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import ArchiveSettings, Encryption
 from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.watermark import Watermark
+from kingbus_node.util.control import ControlSocket
 
 
 @contextmanager
@@ -166,14 +168,14 @@ def test_key_file_is_reloaded_and_the_newest_key_encrypts(tmp_path: Path) -> Non
     file.write_text(KEY.hex())
     settings = ArchiveSettings(url=f"file://{tmp_path}/bucket", encryption=Encryption(key_file=file))
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    process = ArchiveWorker(Task(log.directory, settings, 0, theirs.detach(), "info", "text"))
-    process._handle({"op": "parts", "parts": [["a", 1]], "writes": False})
+    process = ArchiveWorker(Task(log.directory, settings, 0, "info", "text"), ControlSocket(theirs, "core"))
+    process.set_parts([Part("a", 1)], False)
     catalog = process._open_cache().catalog
     for text, newest in ((f"{KEY.hex()}\n{bytes(32).hex()}", bytes(32)), ("no key", bytes(32)), (KEY.hex(), KEY)):
         file.write_text(text)
         process._reload_keys()
         assert catalog.keys.newest == Keys([newest]).newest
-    process._control.close()
+    theirs.close()
     ours.close()
     log.close()
 

@@ -14,12 +14,19 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.settings import ServeOptions
-from kingbus_node.serve.supervisor import Supervisor
+from kingbus_node.serve.supervisor import NoSource, Supervisor
 from kingbus_node.store.log import Log
 
 UUID = "11111111-2222-3333-4444-555555555555"
 REPLICA = "aaaaaaaa-2222-3333-4444-555555555555"
 TIMEOUT = 90.0
+
+
+class Backend(NoSource):
+    """A source with a fixed status, and a log that needs neither repairs nor an archive."""
+
+    def source_status(self) -> dict[str, str | int | None]:
+        return {"io_running": "Yes", "lag_seconds": None, "position": 7}
 
 
 class Node:
@@ -37,10 +44,11 @@ class Node:
         self.options = ServeOptions(
             directory / "log", directory / "keys", directory / "users.yaml", "127.0.0.1", 0, workers=2, server_id=101
         )
-        self.supervisor = Supervisor(self.options, lambda: {"io_running": "Yes", "lag_seconds": None, "position": 7})
+        self.supervisor = Supervisor(self.options)
+        self.backend = Backend()
 
     def start(self) -> Node:
-        self.supervisor.start()
+        self.supervisor.start(self.backend, self.backend)
         wait_until(lambda: self.supervisor.workers_ready() == 2, TIMEOUT, "the workers", interval=0.01)
         return self
 
@@ -68,7 +76,7 @@ class Node:
         return client
 
     def replicas(self) -> list[ReplicaReport]:
-        return self.supervisor.replicas()
+        return self.supervisor.connections.replicas()
 
 
 def workers(parent: int | None = None) -> list[int]:

@@ -1,32 +1,32 @@
-"""The supervisor's connection table, and the control messages that update it."""
+"""The supervisor's connection table."""
 
 from __future__ import annotations
 
-import os
-import socket
+from dataclasses import replace
+from typing import Any
 
 import pytest
 
-from kingbus_node.serve.connections import (
-    ConnectionTable,
-    process_from_json,
-    process_to_json,
-    replica_from_json,
-    replica_to_json,
-)
-from kingbus_node.serve.sql.view import (
-    ConnectedReplica,
-    Process,
-)
-from kingbus_node.util.control import ControlClosedError, ControlSocket, Message, int_field, str_field
+from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
+
+NEW_DUMP = ReplicaReport(0, 0, "", "10.0.0.1", 5000, "repl", "", True, "", 0, "", 0, 0, 0, "", 0, 1.0)
 
 
-def open_dump(table: ConnectionTable, worker: int, *, uuid: str = "", server_id: int = 0) -> int:
-    """Open a connection on `worker`, start a dump on it and return its ID."""
-    number = table.open(worker, "10.0.0.1", 5000)
-    table.apply_message(worker, {"op": "login", "id": number, "user": "repl"})
-    table.apply_message(worker, {"op": "dump", "id": number, "uuid": uuid, "server_id": server_id, "registered": True})
-    return number
+def start_dump(table: ConnectionTable, worker: int, **fields: Any) -> tuple[int, set[int]]:
+    """Open a connection on `worker` and start a dump on it. Return its ID, and the workers with the same replica."""
+    report = replace(NEW_DUMP, **fields)
+    number = table.open(worker, report.host, report.port)
+    table.log_in(number, report.user, None)
+    return number, table.start_dump(replace(report, connection_id=number), None)
+
+
+def open_dump(table: ConnectionTable, worker: int, **fields: Any) -> int:
+    return start_dump(table, worker, **fields)[0]
+
+
+def progress(table: ConnectionTable, number: int, **fields: Any) -> None:
+    (report,) = (report for report in table.replicas() if report.connection_id == number)
+    table.update_dump(replace(report, **fields))
 
 
 def test_least_loaded_worker_has_the_fewest_dumps() -> None:
@@ -53,7 +53,7 @@ def test_eviction_prefers_host_with_most_unauthenticated_connections() -> None:
     table = ConnectionTable()
     replica = table.open(0, "10.0.0.2", 5000)
     flood = [table.open(0, "10.0.0.1", port) for port in range(3)]
-    table.apply_message(0, {"op": "login", "id": flood.pop(), "user": "repl"})
+    table.log_in(flood.pop(), "repl", None)
     assert [table.choose_eviction("10.0.0.3", 4) for _ in range(4)] == [flood[0], replica, flood[1], None]
 
 
@@ -75,54 +75,46 @@ def test_connection_flood_does_not_lock_out_other_hosts(addresses: int) -> None:
 def test_a_dump_is_reported_with_its_progress() -> None:
     table = ConnectionTable()
     number = open_dump(table, 1, uuid="u", server_id=7)
-    progress: Message = {
-        "op": "progress",
-        "id": number,
-        "file": "binlog.000002",
-        "position": 99,
-        "index": 5,
-        "sent": 10,
-    }
-    table.apply_message(1, progress)
-    (report,) = table.reports()
+    progress(table, number, file="binlog.000002", position=99, index=5, sent_bytes=10)
+    (report,) = table.replicas()
     assert (report.connection_id, report.uuid, report.server_id, report.user) == (number, "u", 7, "repl")
     assert (report.file, report.position, report.index, report.sent_bytes) == ("binlog.000002", 99, 5, 10)
-    table.apply_message(1, {"op": "dump_ended", "id": number, "code": 1236, "sent": 12})
-    assert table.reports() == []
+    table.end_dump(number, 12, 1236)
+    assert table.replicas() == []
     assert table.dump_errors == {1236: 1}
-    assert table.sent_bytes_ended == 12
+    assert table.sent_bytes() == 12
 
 
 def test_duplicate_replica_is_found_in_other_workers() -> None:
     table = ConnectionTable()
-    first, second = open_dump(table, 0, uuid="u"), open_dump(table, 1, uuid="u")
-    assert table.workers_with_replica("u", 0, second) == {0}
-    assert table.workers_with_replica("u", 0, first) == {1}
-    third = open_dump(table, 0, server_id=5)
-    assert table.workers_with_replica("", 5, 0) == {0}
-    assert table.workers_with_replica("", 5, third) == set()
-    assert table.workers_with_replica("", 0, 0) == set()
+    assert [start_dump(table, worker, uuid="u", server_id=5)[1] for worker in (0, 0, 1)] == [set(), set(), {0}]
+    assert [start_dump(table, worker, server_id=5)[1] for worker in (2, 0)] == [set(), {2}]
+    assert [start_dump(table, worker)[1] for worker in (0, 1)] == [set(), set()]
 
 
 def test_removing_a_worker_removes_its_connections() -> None:
     table = ConnectionTable()
     gone, stays = open_dump(table, 0), open_dump(table, 1)
-    table.apply_message(0, {"op": "progress", "id": gone, "sent": 50})
+    progress(table, gone, sent_bytes=50)
     table.remove_worker(0)
-    assert [report.connection_id for report in table.reports()] == [stays]
-    assert table.sent_bytes_ended == 50
-    assert table.worker_of(gone) is None
+    assert [report.connection_id for report in table.replicas()] == [stays]
+    assert table.sent_bytes() == 50
+    assert table.get(gone) is None
     assert len(table) == 1
 
 
-def test_foreign_and_unknown_messages_are_ignored() -> None:
+def test_late_progress_of_an_ended_dump_is_ignored() -> None:
     table = ConnectionTable()
     number = open_dump(table, 0)
-    table.apply_message(1, {"op": "closed", "id": number})
-    table.apply_message(0, {"op": "closed", "id": 4711})
-    table.apply_message(0, {"op": "what is this", "id": number})
-    assert len(table) == 1
-    table.apply_message(0, {"op": "closed", "id": number})
+    late = replace(table.replicas()[0], position=99)
+    table.end_dump(number, 0)
+    table.update_dump(late)
+    assert table.replicas() == []
+    table.start_dump(replace(late, position=4, started=2.0), None)
+    table.update_dump(late)
+    assert [report.position for report in table.replicas()] == [4]
+    table.close(number)
+    table.update_dump(late)
     assert len(table) == 0
 
 
@@ -133,98 +125,14 @@ def test_process_list_shows_each_connections_command() -> None:
     assert [process.command for process in table.processes()] == ["Connect", "Binlog Dump"]
 
 
-def test_replica_and_process_json_round_trip() -> None:
-    replica = ConnectedReplica(1, 2, "h", 3, "u")
-    assert replica_from_json(replica_to_json(replica)) == replica
-    assert replica_from_json([1, 2]) is None
-    process = Process(1, "u", "h:1", None, "Sleep", 4, "", None)
-    assert process_from_json(process_to_json(process)) == process
-    assert process_from_json("x") is None
-
-
-# -- the control socket
-
-
-def pair() -> tuple[ControlSocket, ControlSocket]:
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    ours.setblocking(False)
-    return ControlSocket(ours), ControlSocket(theirs)
-
-
-def test_control_socket_keeps_message_boundaries_and_passes_sockets() -> None:
-    ours, theirs = pair()
-    read, write = socket.socketpair()
-    ours.send({"op": "a", "n": 1})
-    ours.send({"op": "b"}, write)
-    assert write.fileno() == -1, "what was handed over is closed here"
-    first, second = theirs.receive(), theirs.receive()
-    assert first == ({"op": "a", "n": 1}, None)
-    assert second is not None
-    message, passed = second
-    assert passed is not None
-    passed.sendall(b"hello")
-    assert read.recv(10) == b"hello"
-    for sock in (passed, read):
-        sock.close()
-    ours.close()
-    with pytest.raises(ControlClosedError):
-        theirs.receive()
-    with pytest.raises(ControlClosedError):
-        theirs.send({"op": "c"})
-    theirs.close()
-    assert (str_field(message, "op"), str_field(message, "n"), int_field(message, "op")) == ("b", "", 0)
-
-
-def test_control_socket_queues_in_order_when_full() -> None:
-    ours, theirs = pair()
-    assert ours.receive() is None
-    count = 0
-    while not ours.queued:
-        ours.send({"n": count, "text": "x" * 10_000})
-        count += 1
-    read, write = socket.socketpair()
-    ours.send({"n": count}, write)
-    for number in range(count):
-        received = theirs.receive()
-        assert received is not None
-        assert received[0]["n"] == number
-        ours.flush()
-    last = theirs.receive()
-    assert last is not None
-    assert last[1] is not None
-    last[1].close()
-    assert ours.queued == 0
-    read.close()
-    ours.close()
-    theirs.close()
-
-
-def test_closing_control_socket_closes_queued_sockets() -> None:
-    ours, theirs = pair()
-    while not ours.queued:
-        ours.send({"text": "x" * 10_000})
-    read, write = socket.socketpair()
-    fd = write.fileno()
-    ours.send({"op": "accept"}, write)
-    ours.close()
-    with pytest.raises(OSError, match="Bad file descriptor"):
-        os.fstat(fd)
-    read.close()
-    theirs.close()
-
-
-def progress(table: ConnectionTable, worker: int, number: int, sent: int) -> None:
-    table.apply_message(worker, {"op": "progress", "id": number, "file": "b", "position": 4, "index": 1, "sent": sent})
-
-
 def test_sent_bytes_survive_reconnect_to_another_worker() -> None:
     table = ConnectionTable()
     first = open_dump(table, 0, uuid="u", server_id=7)
-    progress(table, 0, first, 1000)
+    progress(table, first, sent_bytes=1000)
     table.remove_worker(0)
-    assert table.reports() == []
-    progress(table, 1, open_dump(table, 1, uuid="u", server_id=7), 10)
-    (report,) = table.reports()
+    assert table.replicas() == []
+    progress(table, open_dump(table, 1, uuid="u", server_id=7), sent_bytes=10)
+    (report,) = table.replicas()
     assert (report.identity, report.sent_before, report.sent_bytes) == ("u", 1000, 10)
     assert table.sent_bytes() == 1010
 
@@ -233,9 +141,9 @@ def test_replica_identity_falls_back_to_server_id_then_empty() -> None:
     table = ConnectionTable()
     for server_id in (7, 0):
         number = open_dump(table, 0, server_id=server_id)
-        table.apply_message(0, {"op": "dump_ended", "id": number, "code": 0, "sent": 5})
+        table.end_dump(number, 5, 0)
         open_dump(table, 0, server_id=server_id)
-    assert [(report.identity, report.sent_before) for report in table.reports()] == [("server-7", 5), ("", 0)]
+    assert [(report.identity, report.sent_before) for report in table.replicas()] == [("server-7", 5), ("", 0)]
     assert table.sent_bytes() == 10
 
 
@@ -243,22 +151,23 @@ def test_disconnected_replica_history_is_bounded() -> None:
     table = ConnectionTable()
     for server_id in range(1, 1102):
         number = open_dump(table, 0, server_id=server_id)
-        table.apply_message(0, {"op": "dump_ended", "id": number, "code": 1236, "sent": 1})
-        table.apply_message(0, {"op": "closed", "id": number})
+        table.end_dump(number, 1, 1236)
+        table.close(number)
     assert len(table.disconnected_replicas()) == 1000
     assert table.sent_bytes() == 1101
     assert table.dump_errors == {1236: 1101}
 
 
 def disconnect(table: ConnectionTable, number: int, error: str = "") -> None:
-    table.apply_message(0, {"op": "dump_ended", "id": number, "code": 1236 if error else 0, "error": error, "sent": 1})
-    table.apply_message(0, {"op": "closed", "id": number})
+    table.end_dump(number, 1, 1236 if error else 0, error)
+    table.close(number)
 
 
 def test_disconnected_replica_keeps_position_or_error_until_reconnect() -> None:
     table = ConnectionTable()
     first = open_dump(table, 0, uuid="u", server_id=7)
-    table.apply_message(0, {"op": "progress", "id": first, "file": "b.1", "position": 99, "gtid_sent": "u:1-5"})
+    progress(table, first, file="b.1", position=99, gtid_sent="u:1-5")
+    progress(table, first, gtid_sent="")  # the final report has none
     assert table.disconnected_replicas() == []
     disconnect(table, first)
     (left,) = table.disconnected_replicas()
@@ -280,7 +189,7 @@ def test_merged_replica_history_applies_only_if_newer() -> None:
     (reported,) = other.disconnected_replicas()
     here = open_dump(table, 0, uuid="u", server_id=7)
     table.merge_disconnected([reported])
-    assert table.reports()[0].sent_before == 0, "nothing is counted twice"
+    assert table.replicas()[0].sent_before == 0, "nothing is counted twice"
     disconnect(table, here)
     assert other.forget("u")
     assert not other.forget("u")
@@ -295,35 +204,10 @@ def test_merged_replica_history_applies_only_if_newer() -> None:
 
 def test_one_shot_and_churning_clients_evict_no_replica_history() -> None:
     table = ConnectionTable()
-    replica = table.open(0, "10.0.0.9", 5000)
-    table.apply_message(0, {"op": "dump", "id": replica, "uuid": "u", "server_id": 1})
-    disconnect(table, replica)
-    once = table.open(0, "10.0.0.1", 5000)
-    table.apply_message(0, {"op": "dump", "id": once, "uuid": "", "server_id": 2, "once": True})
-    disconnect(table, once)
+    disconnect(table, open_dump(table, 0, host="10.0.0.9", uuid="u", server_id=1))
+    disconnect(table, open_dump(table, 0, server_id=2, once=True))
     assert [left.identity for left in table.disconnected_replicas()] == ["u"]
     for server_id in range(1100):
         disconnect(table, open_dump(table, 0, server_id=server_id))
     assert [left.identity for left in table.disconnected_replicas()][:2] == ["u", "server-101"]
     assert len(table.disconnected_replicas()) == 1000
-
-
-def test_control_message_may_be_of_any_size() -> None:
-    ours, theirs = pair()
-    read, write = socket.socketpair()
-    long: Message = {"op": "a", "text": "ü" * 200_000}
-    theirs.send({"n": 1})
-    ours.send(long, write)
-    ours.send({"op": "b"})
-    assert ours.queued
-    found: list[tuple[Message, socket.socket | None]] = []
-    while len(found) < 2:
-        received = theirs.receive()
-        if received is not None:
-            found.append(received)
-        ours.flush()
-    assert (found[0][0], found[1]) == (long, ({"op": "b"}, None))
-    assert found[0][1] is not None
-    assert ours.receive() == ({"n": 1}, None)
-    for sock in (found[0][1], read, ours, theirs):
-        sock.close()

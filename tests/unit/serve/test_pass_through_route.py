@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import pickle
+
 import pytest
 
 from kingbus_node.config.loader import parse
-from kingbus_node.serve.passthrough.route import Route, UnavailableError, current_route
+from kingbus_node.serve.passthrough.route import UnavailableError, current_route
 
 METADATA = {"source": {"identity": "server_id:1", "since_file": 3}}
 
@@ -19,7 +21,7 @@ def config(tmp_path, mode):
 
 def test_route_message_keeps_the_source_tls_and_key_settings(tmp_path):
     route = current_route(config(tmp_path, "manual"), METADATA, writable=True)
-    received = Route.from_message(route.to_message())
+    received = pickle.loads(pickle.dumps(route))  # noqa: S301 - as `util.control` sends it
     assert (received.destination, received.reserved_users) == (route.destination, ("kb", "kb_admin"))
     assert (received.settings.tls.mode, received.settings.public_key_file) == ("required", tmp_path / "admin")
 

@@ -25,11 +25,12 @@ from unit.serve.clients import PASSWORD, USERS, Client
 from unit.serve.nodes import REPLICA, TIMEOUT, Node, rows, wait_closed, workers
 
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.serve.settings import ServeOptions, WorkerSettings
+from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.serve.tls import TlsError
 from kingbus_node.serve.users import UsersError
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.control import ControlSocket
 
 
 @pytest.fixture
@@ -49,7 +50,7 @@ def test_connections_on_all_workers_appear_in_the_process_list(node: Node) -> No
     assert {row[0] for row in rows(clients[3], "SHOW PROCESSLIST")} == {client.id for client in clients}
     for client in clients:
         client.close()
-    wait_until(lambda: node.supervisor.connection_count() == 0, TIMEOUT, "the connections to end", interval=0.01)
+    wait_until(lambda: len(node.supervisor.connections) == 0, TIMEOUT, "the connections to end", interval=0.01)
 
 
 def test_dump_streams_new_events_and_reports_progress(node: Node) -> None:
@@ -76,7 +77,12 @@ def test_duplicate_replica_ends_its_older_dump_in_any_worker(node: Node) -> None
         assert code == 1236
         assert text.startswith("A replica with the same server_uuid/server_id as this replica has connected")
         older = newer
-    wait_until(lambda: node.supervisor.dump_errors() == {1236: 3}, TIMEOUT, "the refusals to be counted", interval=0.01)
+    wait_until(
+        lambda: node.supervisor.connections.dump_errors == {1236: 3},
+        TIMEOUT,
+        "the refusals to be counted",
+        interval=0.01,
+    )
     wait_until(lambda: len(node.replicas()) == 1, TIMEOUT, "the older ones to be gone", interval=0.01)
 
 
@@ -108,7 +114,7 @@ def test_only_the_owner_and_an_administrator_may_kill_a_connection(node: Node) -
     for one in mine[1:]:
         mine[0].kill_connection(one.id)
         assert wait_closed(one)
-    wait_until(lambda: node.supervisor.connection_count() == 5, TIMEOUT, "only those to end", interval=0.01)
+    wait_until(lambda: len(node.supervisor.connections) == 5, TIMEOUT, "only those to end", interval=0.01)
     for other in others:
         assert rows(other, "SELECT 1") == [(1,)]
 
@@ -122,9 +128,9 @@ def test_kill_reaches_a_connection_in_another_worker(node: Node) -> None:
     assert refused.value.args[0] == ER.NO_SUCH_THREAD
     replica = node.dump()
     wait_until(node.replicas, TIMEOUT, "the dump's report", interval=0.01)
-    assert node.supervisor.kill(replica.id)
+    assert node.supervisor.kill(replica.id, None) is KillOutcome.ENDED
     assert wait_closed(replica)
-    assert not node.supervisor.kill(4711)
+    assert node.supervisor.kill(4711, None) is KillOutcome.UNKNOWN
 
 
 def test_kill_query_ends_dumps_but_not_idle_connections(node: Node) -> None:
@@ -150,7 +156,7 @@ def test_thread_exhaustion_in_the_core_fails_only_the_statement(node: Node, monk
     start = threading.Thread.start
 
     def no_more(thread: threading.Thread) -> None:
-        if thread.name in ("source", "purge"):
+        if thread.name in ("Backend.source_status", "Backend.purge"):
             raise RuntimeError("can't start new thread")
         start(thread)
 
@@ -161,14 +167,13 @@ def test_thread_exhaustion_in_the_core_fails_only_the_statement(node: Node, monk
                 with pytest.raises(pymysql.MySQLError, match="can't start new thread"):
                     rows(client, statement)
         assert len(rows(client, "SHOW REPLICA STATUS")) == 1
-    assert node.supervisor.alive
 
 
 def test_source_status_failure_is_an_error_not_an_empty_result(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     def unknown() -> dict[str, str | int | None]:
         raise StoreError("the log is closed")
 
-    monkeypatch.setattr(node.supervisor, "_source_status", unknown)
+    monkeypatch.setattr(node.backend, "source_status", unknown)
     with node.connect() as client, pytest.raises(pymysql.MySQLError, match="the log is closed"):
         rows(client, "SHOW REPLICA STATUS")
 
@@ -188,7 +193,7 @@ def test_worker_restart_is_retried_after_emfile(node: Node, monkeypatch: pytest.
     wait_until(
         lambda: len(calls) == 3 and node.supervisor.workers_ready() == 2, TIMEOUT, "another worker", interval=0.01
     )
-    assert node.supervisor.alive
+    node.connect().close()
 
 
 def test_accept_backs_off_on_emfile(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -216,7 +221,7 @@ def test_crashed_worker_loses_only_its_connections_and_restarts(node: Node) -> N
     before = workers()
     assert len(before) == 2
     os.kill(before[0], signal.SIGKILL)
-    wait_until(lambda: node.supervisor.connection_count() == 1, TIMEOUT, "its connection to be gone", interval=0.01)
+    wait_until(lambda: len(node.supervisor.connections) == 1, TIMEOUT, "its connection to be gone", interval=0.01)
     assert sorted([is_alive(first), is_alive(second)]) == [False, True]
     wait_until(lambda: node.supervisor.workers_ready() == 2, TIMEOUT, "another worker", interval=0.01)
     assert len(set(workers()) - set(before)) == 1
@@ -235,9 +240,7 @@ def test_worker_out_of_descriptors_keeps_existing_connections(node: Node) -> Non
             address = ("127.0.0.1", node.supervisor.address[1])
             client = stack.enter_context(socket.create_connection(address, timeout=TIMEOUT))
             assert not client.recv(1)
-        wait_until(
-            lambda: node.supervisor.connection_count() == 2, TIMEOUT, "the connections to be gone", interval=0.01
-        )
+        wait_until(lambda: len(node.supervisor.connections) == 2, TIMEOUT, "the connections to be gone", interval=0.01)
     for pid, limit in limits.items():
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limit)
     node.grow()
@@ -248,13 +251,7 @@ def test_worker_out_of_descriptors_keeps_existing_connections(node: Node) -> Non
 
 def test_unresponsive_core_gives_an_error_not_an_empty_result(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = [node.connect() for _ in range(3)]
-    take = Supervisor._handle_message
-
-    def deaf(supervisor: Supervisor, worker: object, message: dict[str, object]) -> None:
-        if message["op"] != "ask":
-            take(supervisor, worker, message)  # type: ignore[arg-type]
-
-    monkeypatch.setattr(Supervisor, "_handle_message", deaf)
+    monkeypatch.setattr(ControlSocket, "_reply", lambda *_: None)
 
     def told(client: Client, statement: str) -> str:
         with pytest.raises(pymysql.MySQLError) as refused:
@@ -268,7 +265,7 @@ def test_unresponsive_core_gives_an_error_not_an_empty_result(node: Node, monkey
     assert found == [
         f'(1105, "{late} {hint}")' for hint in ("try again", "try again", "the connection may still be ended")
     ]
-    monkeypatch.setattr(Supervisor, "_handle_message", take)
+    monkeypatch.undo()
     assert len(rows(clients[0], "SHOW PROCESSLIST")) == 3
 
 
@@ -282,13 +279,13 @@ def is_alive(client: Client) -> bool:
 
 def test_hung_worker_is_replaced(node: Node, monkeypatch) -> None:
     """Otherwise its replicas, and any new connection assigned to it, would wait forever."""
-    monkeypatch.setattr("kingbus_node.serve.supervisor._KILL_MISSES", 8)
+    monkeypatch.setattr("kingbus_node.util.children._KILL_MISSES", 8)
     replicas = {f"{REPLICA[:-1]}{number}": node.dump(uuid=f"{REPLICA[:-1]}{number}") for number in range(2)}
     wait_until(lambda: len(node.replicas()) == 2, TIMEOUT, "the reports of both", interval=0.01)
     before = workers()
     os.kill(before[0], signal.SIGSTOP)
     wait_until(lambda: len(node.replicas()) == 1, TIMEOUT, "its end", interval=0.01)
-    assert not Path(f"/proc/{before[0]}").exists()
+    wait_until(lambda: not Path(f"/proc/{before[0]}").exists(), TIMEOUT, "it to be reaped", interval=0.01)
     (left,) = (report.uuid for report in node.replicas())
     (gone,) = replicas.keys() - {left}
     assert wait_closed(replicas[gone])
@@ -300,7 +297,7 @@ def test_hung_worker_is_replaced(node: Node, monkeypatch) -> None:
 
 def test_briefly_paused_worker_gets_no_new_connections_and_survives(node: Node) -> None:
     before = workers()
-    (slot,) = (one for one in node.supervisor._workers if one.process and one.process.pid == before[0])
+    (slot,) = (one for one in node.supervisor._workers if one._running and one._running[0].pid == before[0])
     os.kill(before[0], signal.SIGSTOP)
     wait_until(lambda: slot.missed >= 3, TIMEOUT, "its silence to be noticed", interval=0.01)
     clients = [node.connect() for _ in range(2)]
@@ -371,7 +368,7 @@ def test_stop_ends_dumps_with_eof_and_leaves_no_process(tmp_path: Path) -> None:
     assert wait_closed(replica)
     assert wait_closed(idle)
     assert workers() == []
-    assert not node.supervisor.alive
+    assert not {"serve-supervisor", "serve-process"} & {thread.name for thread in threading.enumerate()}
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(node.supervisor.address)
     node.supervisor.stop()
@@ -393,10 +390,10 @@ def test_workers_die_with_the_core(tmp_path: Path) -> None:
 import sys, time
 from pathlib import Path
 from kingbus_node.serve.settings import ServeOptions
-from kingbus_node.serve.supervisor import Supervisor
+from kingbus_node.serve.supervisor import NoSource, Supervisor
 o = {node.options.log_dir!r}, {node.options.keys_dir!r}, {node.options.users_file!r}
 supervisor = Supervisor(ServeOptions(*map(Path, map(str, o)), "127.0.0.1", 0, 2, 101))
-supervisor.start()
+supervisor.start(NoSource(), None)
 while supervisor.workers_ready() < 2:
     time.sleep(0.01)
 print(supervisor.address[1], flush=True)
@@ -422,11 +419,11 @@ time.sleep(600)
 
 
 def test_no_secret_is_in_the_arguments_of_a_worker(node: Node) -> None:
+    assert len(workers()) == node.options.workers
     for pid in workers():
         command = Path(f"/proc/{pid}/cmdline").read_bytes()
         assert command.split(b"\0")[1:3] == [b"-m", b"kingbus_node.serve.worker"]
         assert PASSWORD.encode() not in command
-    assert node.supervisor.alive
 
 
 @pytest.mark.parametrize("tls", [False, True])
@@ -437,16 +434,16 @@ def test_configuration_errors_are_raised_before_workers_start(tmp_path: Path, tl
         (tmp_path / "bad.pem").write_text("nothing")
         bad = replace(node.options, tls_certificate=tmp_path / "bad.pem", tls_key=tmp_path / "bad.pem")
         with pytest.raises(TlsError):
-            Supervisor(bad).start()
+            Supervisor(bad).start(node.backend, node.backend)
     else:
         (tmp_path / "users.yaml").write_text("- nonsense")
         with pytest.raises(UsersError):
-            node.supervisor.start()
+            node.supervisor.start(node.backend, node.backend)
     assert workers() == []
     with socket.create_server(("127.0.0.1", 0)) as taken:
         (tmp_path / "users.yaml").write_text(USERS)
         with pytest.raises(OSError, match="in use"):
-            Supervisor(replace(node.options, port=taken.getsockname()[1])).start()
+            Supervisor(replace(node.options, port=taken.getsockname()[1])).start(node.backend, node.backend)
 
 
 def test_empty_users_file_logs_a_warning(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -454,16 +451,8 @@ def test_empty_users_file_logs_a_warning(tmp_path: Path, caplog: pytest.LogCaptu
     (tmp_path / "users.yaml").write_text("# later\n")
     with contextlib.ExitStack() as ending:
         ending.callback(node.stop)
-        node.supervisor.start()
+        node.supervisor.start(node.backend, node.backend)
     assert "no client can log in" in caplog.text
-
-
-def test_worker_settings_round_trip(tmp_path: Path) -> None:
-    options = ServeOptions(
-        tmp_path, tmp_path, tmp_path, "::", 3306, 2, 101, tls_certificate=Path("c"), tls_key=Path("k"), tls_require=True
-    )
-    settings = WorkerSettings(options, 5, 6, 3307, 12.5)
-    assert WorkerSettings.decode(settings.encode()) == settings
 
 
 def test_current_index_of_a_dump_is_shared_with_the_core(node: Node) -> None:

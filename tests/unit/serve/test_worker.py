@@ -11,22 +11,29 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
+from unittest.mock import Mock, call
 
 import pytest
 from unit.serve.clients import USERS
 
 from kingbus_node.serve import users
+from kingbus_node.serve.calls import Dispatcher, WorkerCommands
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
+from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.dump.dump import Dump
+from kingbus_node.serve.dump.refusals import archive_unavailable
 from kingbus_node.serve.keys import ensure_keys
+from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
 from kingbus_node.serve.worker import Worker
 from kingbus_node.store.errors import CorruptLogError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.control import ControlSocket, Message
+from kingbus_node.util.control import ControlSocket
 from kingbus_node.wire.commands import DumpKind, DumpRequest
+from kingbus_node.wire.errors import ErrorCode, MySQLError, error, shutting_down
 
 SECONDS = 60.0
 
@@ -40,14 +47,16 @@ class Core:
 
     def accept(self, number: int, sock: socket.socket) -> None:
         """Pass a connection to the worker and let it handle the message."""
-        self.control.send({"op": "accept", "id": number, "host": "127.0.0.1", "port": 7}, sock)
-        self.worker._handle_message()
+        self.control.notify(WorkerCommands.accept, number, "127.0.0.1", 7, sock)
+        self.worker._core.receive()
 
-    def receive(self) -> Message:
-        """Return the worker's next message."""
-        received = self.control.receive()
-        assert received is not None
-        return received[0]
+    def receive(self) -> Any:
+        """Return the worker's next call."""
+        services = Mock()
+        self.control.serve({ConnectionTable: services, Dispatcher: services})
+        self.control.receive()
+        (received,) = services.method_calls
+        return received
 
 
 @pytest.fixture
@@ -59,13 +68,15 @@ def core(tmp_path: Path) -> Iterator[Core]:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     ours.settimeout(SECONDS)
     wake = os.eventfd(0, os.EFD_NONBLOCK)
-    with contextlib.closing(ControlSocket(ours)) as control:
-        created = Worker(WorkerSettings(options, theirs.detach(), wake, 3306, 0.0))
+    progress = ProgressTable.create(4)
+    with contextlib.closing(ControlSocket(ours, "serve")) as control:
+        created = Worker(WorkerSettings(options, wake, progress.fd, 3306, 0.0), ControlSocket(theirs, "core"))
         yield Core(created, control)
         for thread in threading.enumerate():
             if thread.name.startswith("connection-"):
                 thread.join(SECONDS)
-    created._control.close()
+    created._core.close()
+    os.close(progress.fd)
     os.close(wake)
     log.close()
 
@@ -91,7 +102,7 @@ def test_thread_exhaustion_closes_only_the_new_connection(core: Core, monkeypatc
         client.settimeout(SECONDS)
         assert not client.recv(1)
     core.worker._report({})
-    assert core.receive() == {"op": "closed", "id": 5}
+    assert core.receive() == call.close(5)
     assert not core.worker.local_processes()
 
 
@@ -99,14 +110,13 @@ def test_unreadable_log_fails_only_the_connection(core: Core, monkeypatch: pytes
     def unreadable(_: LogReader) -> None:
         raise CorruptLogError(Path("a.log"), 0, "it cannot be read")
 
-    core.worker._not_serving = None
     monkeypatch.setattr(LogReader, "state", unreadable)
     ours, client = socket.socketpair()
     with client:
         core.accept(5, ours)
         client.settimeout(SECONDS)
         assert b"Internal error" in client.recv(1000)
-    assert core.receive() == {"op": "closed", "id": 5}
+    assert core.receive() == call.close(5)
 
 
 def test_poll_timeout_ends_when_the_read_lease_expires(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,13 +150,23 @@ def test_progress_is_reported_even_if_gtid_sent_fails(core: Core) -> None:
         first.gtid_sent, second.gtid_sent = unknown, lambda: "a:1"
         for dump in (first, second):
             core.worker._registry.add(dump)
-            assert core.receive()["op"] == "dump"
+            assert core.receive()[0] == "dump_started"
             dump.index = 7
         core.worker._report({})
-        messages = [core.receive() for _ in range(2)]
+        reports = [core.receive().args[0] for _ in range(2)]
         for dump in (first, second):
             core.worker._registry.remove(dump)
-    assert [(one["op"], one["id"], one["index"], one["gtid_sent"]) for one in messages] == [
-        ("progress", 1, 7, ""),
-        ("progress", 2, 7, "a:1"),
-    ]
+    assert [(one.connection_id, one.index, one.gtid_sent) for one in reports] == [(1, 7, ""), (2, 7, "a:1")]
+
+
+@pytest.mark.parametrize(
+    ("failure", "recorded"),
+    [(shutting_down(), False), (archive_unavailable(), False), (error(ErrorCode.SERVER_SHUTDOWN, "too early"), True)],
+)
+def test_only_errors_that_concern_a_replica_are_recorded_for_it(
+    core: Core, monkeypatch: pytest.MonkeyPatch, failure: MySQLError, recorded: bool
+) -> None:
+    monkeypatch.setattr("kingbus_node.serve.worker.run_dump", Mock(side_effect=failure))
+    with stream(1) as dump, pytest.raises(MySQLError):
+        core.worker._dump(dump.request, dump.info, dump.channel)
+    assert core.receive() == call.end_dump(1, 0, ErrorCode.SERVER_SHUTDOWN, failure.message if recorded else "")

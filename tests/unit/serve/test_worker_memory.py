@@ -26,7 +26,7 @@ def node(tmp_path: Path) -> Iterator[Node]:
     created = Node(tmp_path)
     created.options.users_file.write_text(f"{USERS}- {{user: nobody, password: {PASSWORD}, privileges: []}}\n")
     created.supervisor = Supervisor(replace(created.options, workers=1))
-    created.supervisor.start()
+    created.supervisor.start(created.backend, created.backend)
     try:
         yield created
     finally:

@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid
-from kingbus_node.wire.errors import ErrorCode, MySQLError, error
+from kingbus_node.wire.errors import ErrorCode, MySQLError, NotServingError, error
 
 _MESSAGE_LIMIT: Final = 511
 """MySQL's buffer for an error message holds this many bytes (MYSQL_ERRMSG_SIZE - 1); longer ones are cut."""
@@ -98,7 +98,7 @@ def corrupt_entry() -> MySQLError:
 def archive_unavailable() -> MySQLError:
     """Return ER_SERVER_SHUTDOWN for binlogs that cannot be fetched from the archive, so that replicas reconnect."""
     text = "Cannot fetch the requested binlogs from the archive now; reconnect. See the node's log for the cause"
-    return error(ErrorCode.SERVER_SHUTDOWN, text)
+    return NotServingError(text)
 
 
 def same_identity_as_source(name: str) -> MySQLError:

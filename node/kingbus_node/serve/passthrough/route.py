@@ -14,7 +14,6 @@ from kingbus_node.source.errors import Refused
 from kingbus_node.source.metadata import first_file_id
 from kingbus_node.store.entry import Json
 from kingbus_node.store.state import KEY_SOURCE
-from kingbus_node.util.control import Message, int_field, str_field
 
 
 class UnavailableError(Exception):
@@ -34,25 +33,6 @@ class Route:
     def destination(self) -> object:
         """The server and the history that it continues. When this value changes, open sessions must end."""
         return self.identity, self.since_file, self.settings.endpoints
-
-    def to_message(self) -> Message:
-        """Encode the route for a serve process."""
-        source = self.settings.model_dump(mode="json", exclude={"endpoints", "failover"})
-        source["endpoints"] = [str(endpoint) for endpoint in self.settings.endpoints]
-        return {
-            "settings": source,
-            "identity": self.identity,
-            "since_file": self.since_file,
-            "reserved_users": [*self.reserved_users],
-        }
-
-    @classmethod
-    def from_message(cls, message: Message) -> Route:
-        """Decode the result of `to_message`."""
-        users = message["reserved_users"]
-        reserved = tuple(map(str, users)) if isinstance(users, list) else ()
-        source = SourceSettings.model_validate(message["settings"])
-        return cls(source, str_field(message, "identity"), int_field(message, "since_file"), reserved)
 
 
 def current_route(config: Config, metadata: Mapping[str, Json], *, writable: bool) -> Route:

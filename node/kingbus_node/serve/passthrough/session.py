@@ -29,7 +29,7 @@ from kingbus_node.serve.users import QueryAccount
 from kingbus_node.source.connection import ClientLogin
 from kingbus_node.source.errors import SourceError
 from kingbus_node.store.reader import LogReader
-from kingbus_node.util.control import Message, str_field
+from kingbus_node.util.control import CallError
 from kingbus_node.wire.capabilities import Capability, ServerStatus
 from kingbus_node.wire.commands import Command, parse_query
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError, error, sqlstate_of
@@ -78,8 +78,8 @@ class Services:
 
     reader: LogReader
     view: ServerView
-    admit: Callable[[], Message]
-    """Take a slot among the node's connections to the source; returns the route, or a ``problem``."""
+    admit: Callable[[], Route]
+    """Take a slot among the node's connections to the source, and return the route. Raises `CallError`."""
     release: Callable[[], None]
 
 
@@ -122,11 +122,8 @@ class PassThrough:
             at_login = UTF8MB4_GENERAL_CI
         login = ClientLogin(account.user, account.password, flags, at_login)
         try:
-            admission = self._services.admit()
-            if problem := str_field(admission, "problem"):
-                raise UnavailableError(problem)
-            self._upstream = upstream = Upstream.connect(Route.from_message(admission), login)
-        except (UnavailableError, MySQLError) as problem:
+            self._upstream = upstream = Upstream.connect(self._services.admit(), login)
+        except (CallError, UnavailableError, MySQLError) as problem:
             self._offline_reason = str(problem)
             self._release()
             info = self._sql.info
