@@ -29,7 +29,7 @@ class WorkerCommands(Protocol):
 
 
 class Dispatcher(Protocol):
-    """The supervisor, which sees all workers."""
+    """The supervisor, which sees all workers. Its methods must not block."""
 
     def kill(self, conn_id: int, owner: str | None, *, query_only: bool) -> KillOutcome:
         """End a connection of any worker, or its statement; see `view.NodeServices.kill`."""

@@ -150,7 +150,7 @@ class Supervisor:
 
     def child_ready(self, child: ChildProcess, control: ControlSocket) -> None:
         services = {ConnectionTable: self.connections, Dispatcher: self, Backend: self._backend, Storage: self._storage}
-        control.serve(services, (StoreError, ConsensusError, OSError, UnavailableError))
+        control.serve(services, (StoreError, ConsensusError, OSError, UnavailableError), (ConnectionTable, Dispatcher))
         with self.connections.lock:
             self._ready[self._workers.index(child)] = control
         self._wakeup.set()

@@ -1,8 +1,10 @@
 """The channel between the core process and a child. A message is a call of a method in the other process.
 
 The sender names the method by its class or protocol, as in ``notify(ConnectionTable.close, conn_id)``, so the type
-checker sees the arguments and the result. Messages are pickled: both ends are of one release and one user, and the
-socket pair is reachable by nothing else. Each packet starts with a byte that says whether more of its message follow.
+checker sees the arguments and the result. Each packet starts with a byte that says whether more of its message follow.
+
+Messages are pickled. The channel is no security boundary: both ends are of one release and run as one user, with the
+same files. Nothing else can reach the socket pair, and a client's input crosses it only as strings and numbers.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import queue
 import socket
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeVar, cast
 
 logger = logging.getLogger(__name__)
@@ -48,7 +50,8 @@ class NoReplyError(CallError):
 
 class _Call(NamedTuple):
     number: int  # 0 if the caller wants no reply
-    method: str  # the qualified name
+    service: str
+    method: str
     args: tuple[object, ...]
     kwargs: dict[str, object]
 
@@ -68,6 +71,7 @@ class ControlSocket:
         self._peer = f"The node's {peer} process"
         self._services: dict[str, object] = {}
         self._errors: tuple[type[Exception], ...] = ()
+        self._instant: set[str] = set()
         self._send_lock = threading.Lock()
         self._queue: deque[tuple[bytes, socket.socket | None]] = deque()
         self._receive_lock = threading.Lock()
@@ -83,10 +87,15 @@ class ControlSocket:
         """The number of packets that wait for buffer space."""
         return len(self._queue)
 
-    def serve(self, services: Mapping[type, object], errors: tuple[type[Exception], ...] = ()) -> None:
+    def serve(
+        self, services: Mapping[type, object], errors: tuple[type[Exception], ...] = (), instant: Iterable[type] = ()
+    ) -> None:
         """Set the objects that the other end may call, by their class or protocol. Their methods may raise `CallError`
         or `errors`; any other exception is logged as a bug.
+
+        The `instant` services never block, so a `call` of them needs no thread, and works at the thread limit.
         """
+        self._instant = {kind.__name__ for kind in instant}
         self._services = {kind.__name__: service for kind, service in services.items()}
         self._errors = errors
 
@@ -98,14 +107,15 @@ class ControlSocket:
         A socket as the last argument is handed over, and closed here. It arrives as None if no descriptor is free.
         """
         passed = args[-1] if args and isinstance(args[-1], socket.socket) else None
-        self._send(_Call(0, method.__qualname__, args if passed is None else (*args[:-1], None), kwargs), passed)
+        service, name = method.__qualname__.split(".")
+        self._send(_Call(0, service, name, args if passed is None else (*args[:-1], None), kwargs), passed)
 
     def call(self, seconds: float, method: Callable[Concatenate[Any, P], R], /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Have the other process run `method` in a new thread, and return its result. Raises `CallError`."""
-        number = next(self._numbers)
+        """Have the other process run `method`, and return its result. Raises `CallError`."""
+        number, (service, name) = next(self._numbers), method.__qualname__.split(".")
         replies = self._waiting[number] = queue.SimpleQueue()
         try:
-            self._send(_Call(number, method.__qualname__, args, kwargs))
+            self._send(_Call(number, service, name, args, kwargs))
             reply = replies.get(timeout=max(seconds, 0))
         except queue.Empty:
             raise NoReplyError(f"{self._peer} did not answer within {seconds:g} s") from None
@@ -173,29 +183,27 @@ class ControlSocket:
         match message:
             case _Reply(number) if (replies := self._waiting.get(number)) is not None:
                 replies.put(message)
-            case _Call(number=0):
+            case _Call(number, service) if not number or service in self._instant:
                 self._run(message._replace(args=(*message.args[:-1], *passed)) if passed else message)
-            case _Call(number, method):
+            case _Call(number, _, method):
                 try:
-                    threading.Thread(target=self._reply, args=(message,), name=method, daemon=True).start()
+                    threading.Thread(target=self._run, args=(message,), name=method, daemon=True).start()
                 except RuntimeError as error:  # thread limit: fail the call, not the process
                     logger.warning("cannot run %s for another process: %s", method, error)
                     self._send(_Reply(number, error=(str(error), 0)))
 
-    def _run(self, call: _Call) -> object:
-        service, _, name = call.method.partition(".")
-        return getattr(self._services[service], name)(*call.args, **call.kwargs)
-
-    def _reply(self, call: _Call) -> None:
+    def _run(self, call: _Call) -> None:
         try:
-            self._send(_Reply(call.number, self._run(call)))
+            reply = _Reply(call.number, getattr(self._services[call.service], call.method)(*call.args, **call.kwargs))
         except CallError as error:
-            self._send(_Reply(call.number, error=(str(error), error.code)))
+            reply = _Reply(call.number, error=(str(error), error.code))
         except self._errors as error:
-            self._send(_Reply(call.number, error=(str(error), 0)))
-        except Exception as error:
-            logger.exception("unexpected error in %s", call.method)
-            self._send(_Reply(call.number, error=(repr(error), 0)))
+            reply = _Reply(call.number, error=(str(error), 0))
+        except Exception as error:  # the receiving thread must survive: it also watches the other process
+            logger.exception("unexpected error in %s.%s", call.service, call.method)
+            reply = _Reply(call.number, error=(repr(error), 0))
+        if call.number:
+            self._send(reply)
 
     def shutdown(self) -> None:
         """Shut the socket down, so that receivers at both ends see EOF."""

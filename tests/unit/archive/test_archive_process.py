@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
+import socket
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,12 @@ from kingbus_node.store.errors import RetryLaterError
 SECONDS = 90.0
 
 
+def client_of(directory: Path, **archive: str) -> ArchiveClient:
+    source = {"endpoints": ["127.0.0.1:1"], "user": "kb"}
+    settings = {"node": {"data_dir": str(directory)}, "source": source, "archive": archive}
+    return ArchiveClient(parse(settings, directory, {}))
+
+
 def test_hung_archive_process_is_replaced_by_one_that_knows_the_parts(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -29,12 +36,7 @@ def test_hung_archive_process_is_replaced_by_one_that_knows_the_parts(
     write(log, source.file(), source.transaction())
     catalog = catalog_in(tmp_path / "bucket", keys=Keys())
     last = upload_all(log.directory, catalog)
-    settings = {
-        "node": {"data_dir": str(tmp_path)},
-        "source": {"endpoints": ["127.0.0.1:1"], "user": "kb"},
-        "archive": {"url": f"file://{tmp_path}/bucket"},
-    }
-    client = ArchiveClient(parse(settings, tmp_path, {}))
+    client = client_of(tmp_path, url=f"file://{tmp_path}/bucket")
     with contextlib.ExitStack() as cleanup:
         cleanup.callback(log.close)
         cleanup.callback(client.stop)
@@ -54,3 +56,20 @@ def test_hung_archive_process_is_replaced_by_one_that_knows_the_parts(
         client.fetch(last, SECONDS)
         replacement, _ = client._process._running
     assert (hung.returncode, replacement.returncode) == (-signal.SIGKILL, 0)
+
+
+def test_archive_process_is_not_taken_for_hung_during_a_slow_upload(tmp_path: Path) -> None:
+    log, _ = new_log(tmp_path / "log", transactions=1)
+    (tmp_path / "key").write_text("[default]\naws_access_key_id = a\naws_secret_access_key = b\n")
+    with contextlib.closing(log), socket.create_server(("127.0.0.1", 0)) as store, contextlib.ExitStack() as cleanup:
+        endpoint = f"http://127.0.0.1:{store.getsockname()[1]}"
+        client = client_of(tmp_path, url="s3://bucket", endpoint=endpoint, credentials_file=str(tmp_path / "key"))
+        cleanup.callback(client.stop)
+        client.start()
+        client.set_parts([Part("a", 1)], writes=True)
+        store.settimeout(SECONDS)
+        request = cleanup.enter_context(store.accept()[0])
+        assert request.recv(4) == b"PUT "  # which is never answered
+        for _ in range(2):  # any message resets the count of missed heartbeats
+            wait_until(lambda last=client.state: client.state is not last, 20, "the next report", interval=0.01)
+        assert not client.state.error

@@ -153,19 +153,19 @@ def test_replica_status_comes_from_the_core_process(node: Node) -> None:
 
 
 def test_thread_exhaustion_in_the_core_fails_only_the_statement(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    start = threading.Thread.start
+    def no_more(_thread: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
 
-    def no_more(thread: threading.Thread) -> None:
-        if thread.name in ("Backend.source_status", "Backend.purge"):
-            raise RuntimeError("can't start new thread")
-        start(thread)
-
-    with node.connect() as client:
+    with node.connect() as client, node.connect() as other:  # each in a worker of its own
         with monkeypatch.context() as patch:
             patch.setattr(threading.Thread, "start", no_more)
             for statement in ("SHOW REPLICA STATUS", "PURGE BINARY LOGS TO 'binlog.000001'"):
                 with pytest.raises(pymysql.MySQLError, match="can't start new thread"):
                     rows(client, statement)
+            assert len(rows(client, "SHOW PROCESSLIST")) == 2  # what it takes to find and end the cause still works
+            assert not rows(client, "SHOW REPLICAS")
+            client.query(f"KILL {other.id}")
+            assert wait_closed(other)
         assert len(rows(client, "SHOW REPLICA STATUS")) == 1
 
 
@@ -251,7 +251,8 @@ def test_worker_out_of_descriptors_keeps_existing_connections(node: Node) -> Non
 
 def test_unresponsive_core_gives_an_error_not_an_empty_result(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = [node.connect() for _ in range(3)]
-    monkeypatch.setattr(ControlSocket, "_reply", lambda *_: None)
+    run = ControlSocket._run
+    monkeypatch.setattr(ControlSocket, "_run", lambda control, call: None if call.number else run(control, call))
 
     def told(client: Client, statement: str) -> str:
         with pytest.raises(pymysql.MySQLError) as refused:

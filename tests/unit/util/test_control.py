@@ -113,3 +113,11 @@ def test_only_the_receiver_learns_that_the_other_end_is_gone(channel: Channel) -
     theirs.notify(Service.note, 1)
     with pytest.raises(ControlClosedError):
         theirs.receive()
+
+
+def test_receiver_survives_an_error_in_a_notification(channel: Channel, caplog: pytest.LogCaptureFixture) -> None:
+    ours, theirs, _ = channel
+    ours.notify(Service.divide, 1, by=0)
+    assert theirs.receive()
+    assert [record.exc_info[0] for record in caplog.records] == [ZeroDivisionError]
+    assert not ours.receive()
