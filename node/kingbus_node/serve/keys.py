@@ -36,18 +36,20 @@ def ensure_keys(directory: Path, *, certificate: bool) -> None:
     """
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not _is_usable(directory, RsaPair):
-        _write(directory / PRIVATE_KEY, _private_pem(rsa.generate_private_key(65537, _BITS)), secret=True)
+        from kingbus_node.util.pki import key_to_pem  # slow to import, and needed on the first start only
+
+        _write(directory / PRIVATE_KEY, key_to_pem(rsa.generate_private_key(65537, _BITS)), secret=True)
     public, pem = directory / PUBLIC_KEY, RsaPair(directory).public_pem
     if not public.exists() or public.read_bytes() != pem:
         _write(public, pem, secret=False)
     if certificate and not _is_usable(directory, _check_certificate):
-        from kingbus_node.util.pki import issue_self_signed  # slow to import, and needed on the first start only
+        from kingbus_node.util.pki import issue_self_signed, key_to_pem
 
         ca_key, server_key = rsa.generate_private_key(65537, _BITS), rsa.generate_private_key(65537, _BITS)
         ca, server = issue_self_signed(ca_key, server_key)
         _write(directory / CA_CERTIFICATE, ca, secret=False)
         _write(directory / SERVER_CERTIFICATE, server, secret=False)
-        _write(directory / SERVER_KEY, _private_pem(server_key), secret=True)
+        _write(directory / SERVER_KEY, key_to_pem(server_key), secret=True)
 
 
 def _is_usable(directory: Path, read: Callable[[Path], object]) -> bool:
@@ -98,12 +100,6 @@ def _public_pem(key: rsa.RSAPrivateKey) -> bytes:
     return key.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
 
 
-def _private_pem(key: rsa.RSAPrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
-
-
 def _write(path: Path, data: bytes, *, secret: bool) -> None:
     """Write a file atomically, creating it with its final permissions."""
     temporary = path.with_name(path.name + ".new")
@@ -125,9 +121,8 @@ class RsaPair:
             raise ValueError(f"{directory / PRIVATE_KEY}: expected an RSA private key")
         self._key = key
         self.public_pem = _public_pem(key)
-        self.decrypt: Callable[[bytes], bytes | None] = self._decrypt
 
-    def _decrypt(self, data: bytes) -> bytes | None:
+    def decrypt(self, data: bytes) -> bytes | None:
         scheme = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)
         try:
             return self._key.decrypt(data, scheme)

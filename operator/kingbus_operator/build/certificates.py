@@ -11,7 +11,7 @@ If the CA's Secret is deleted, a new CA takes over in the same way. Deleting bot
 which locks out the holder of a leaked key.
 
 The pods' certificate is renewed when a third of its lifetime is left, or when it lacks a name. Pods reload the mounted
-files. Keys are ECDSA P-256; serial numbers are random (RFC 5280, section 4.1.2.2).
+files. The node's `pki` module issues the certificates.
 """
 
 from __future__ import annotations
@@ -22,10 +22,8 @@ from datetime import UTC, datetime, timedelta
 
 from cryptography import x509
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from kingbus_node.util.pki import Identity, issue_ca, issue_leaf, key_to_pem, to_pem
 from kingbus_operator.build.common import Certificates, Names
 
 CA_LIFE = timedelta(days=5 * 365)
@@ -39,27 +37,11 @@ _BACKDATE = timedelta(minutes=5)  # certificates are backdated by this much, to 
 
 
 @dataclass(frozen=True, slots=True)
-class _Authority:
-    certificate: x509.Certificate
-    key: ec.EllipticCurvePrivateKey
-
-    @property
-    def expiry(self) -> datetime:
-        return self.certificate.not_valid_after_utc
-
-
-@dataclass(frozen=True, slots=True)
-class _Leaf:
-    certificate: x509.Certificate
-    key: ec.EllipticCurvePrivateKey
-
-
-@dataclass(frozen=True, slots=True)
 class _CertState:
-    authority: _Authority
-    upcoming: _Authority | None
+    authority: Identity
+    upcoming: Identity | None
     previous: tuple[x509.Certificate, ...]
-    leaf: _Leaf | None
+    leaf: Identity | None
 
 
 def host_names(names: Names, cluster_domain: str, extra_names: Sequence[str] = ()) -> tuple[str, ...]:
@@ -100,7 +82,7 @@ def _has_propagated(certificate: x509.Certificate, now: datetime) -> bool:
     return now >= certificate.not_valid_before_utc + _BACKDATE + OVERLAP
 
 
-def _is_issued_by(leaf: _Leaf, issuer: x509.Certificate) -> bool:
+def _is_issued_by(leaf: Identity, issuer: x509.Certificate) -> bool:
     try:
         leaf.certificate.verify_directly_issued_by(issuer)
     except (InvalidSignature, ValueError, TypeError):
@@ -125,7 +107,7 @@ def _rotate(state: _CertState, common_name: str, now: datetime) -> _CertState:
     return state
 
 
-def _is_current(leaf: _Leaf, state: _CertState, names: Sequence[str], now: datetime) -> bool:
+def _is_current(leaf: Identity, state: _CertState, names: Sequence[str], now: datetime) -> bool:
     certificate, authority = leaf.certificate, state.authority.certificate
     life = certificate.not_valid_after_utc - certificate.not_valid_before_utc
     if not certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc:
@@ -143,70 +125,20 @@ def _is_current(leaf: _Leaf, state: _CertState, names: Sequence[str], now: datet
     return set(names) <= set(alternatives.get_values_for_type(x509.DNSName))
 
 
-def _make_authority(common_name: str, now: datetime) -> _Authority:
-    key = ec.generate_private_key(ec.SECP256R1())
-    serial = x509.random_serial_number()
-    # Make the name unique, for clients that look up an issuer by name.
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{common_name[:48]} CA {serial % 10**8:08}")])
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(name)
-        .issuer_name(name)
-        .public_key(key.public_key())
-        .serial_number(serial)
-        .not_valid_before(now - _BACKDATE)
-        .not_valid_after(now + CA_LIFE)
-        .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
-        .add_extension(_key_usage(sign_certificates=True), critical=True)
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .sign(key, hashes.SHA256())
-    )
-    return _Authority(certificate, key)
+def _make_authority(common_name: str, now: datetime) -> Identity:
+    return issue_ca(common_name, (now - _BACKDATE, now + CA_LIFE))
 
 
 def _with_leaf(state: _CertState, names: Sequence[str], now: datetime) -> _CertState:
-    key = ec.generate_private_key(ec.SECP256R1())
-    authority = state.authority
-    certificate = (
-        x509.CertificateBuilder()
-        .subject_name(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[-1][-64:])]))
-        .issuer_name(authority.certificate.subject)
-        .public_key(key.public_key())
-        .serial_number(x509.random_serial_number())
-        .not_valid_before(now - _BACKDATE)
-        .not_valid_after(min(now + LEAF_LIFE, authority.expiry))
-        .add_extension(x509.SubjectAlternativeName([x509.DNSName(name) for name in names]), critical=False)
-        .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-        .add_extension(_key_usage(sign_certificates=False), critical=True)
-        .add_extension(
-            x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False
-        )
-        .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-        .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(authority.key.public_key()), critical=False)
-        .sign(authority.key, hashes.SHA256())
-    )
-    return replace(state, leaf=_Leaf(certificate, key))
-
-
-def _key_usage(*, sign_certificates: bool) -> x509.KeyUsage:
-    return x509.KeyUsage(
-        digital_signature=not sign_certificates,
-        key_cert_sign=sign_certificates,
-        crl_sign=sign_certificates,
-        content_commitment=False,
-        key_encipherment=False,
-        data_encipherment=False,
-        key_agreement=False,
-        encipher_only=False,
-        decipher_only=False,
-    )
+    validity = now - _BACKDATE, min(now + LEAF_LIFE, state.authority.expiry)
+    return replace(state, leaf=issue_leaf(state.authority, names[-1], map(x509.DNSName, names), validity))
 
 
 def _load(secrets: Certificates, now: datetime) -> _CertState | None:
     """Parse the CA and TLS Secrets. Return None if they have no CA that the pods trust or are about to trust."""
     try:
-        authority = _authority(secrets.ca_secret, "tls")
-        upcoming = _authority(secrets.ca_secret, "next") if "next.crt" in secrets.ca_secret else None
+        authority = _identity(secrets.ca_secret, "tls")
+        upcoming = _identity(secrets.ca_secret, "next") if "next.crt" in secrets.ca_secret else None
         kept = secrets.ca_secret.get("previous.crt")
         previous = tuple(x509.load_pem_x509_certificates(kept.encode())) if kept else ()
     except (KeyError, ValueError, TypeError):
@@ -219,50 +151,34 @@ def _load(secrets: Certificates, now: datetime) -> _CertState | None:
     return _CertState(authority, upcoming, (*previous, *(ca for ca in trusted if ca not in known)), leaf)
 
 
-def _authority(values: Mapping[str, str], prefix: str) -> _Authority:
-    certificate = x509.load_pem_x509_certificate(values[f"{prefix}.crt"].encode())
-    return _Authority(certificate, _private_key(values[f"{prefix}.key"], certificate))
+def _identity(values: Mapping[str, str], prefix: str) -> Identity:
+    return Identity.from_pem(values[f"{prefix}.crt"].encode(), values[f"{prefix}.key"].encode())
 
 
-def _leaf(values: Mapping[str, str]) -> _Leaf | None:
+def _leaf(values: Mapping[str, str]) -> Identity | None:
     try:
-        certificate = x509.load_pem_x509_certificate(values["tls.crt"].encode())
-        return _Leaf(certificate, _private_key(values["tls.key"], certificate))
+        return _identity(values, "tls")
     except (KeyError, ValueError, TypeError):
         return None
 
 
-def _private_key(text: str, certificate: x509.Certificate) -> ec.EllipticCurvePrivateKey:
-    key = serialization.load_pem_private_key(text.encode(), None)
-    if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
-        raise ValueError("the private key does not match the certificate")
-    return key
-
-
 def _dump(state: _CertState) -> Certificates:
     assert state.leaf is not None
-    authority = {"tls.crt": _pem(state.authority.certificate), "tls.key": _key_pem(state.authority.key)}
+    authority = _entries(state.authority, "tls")
     if state.upcoming is not None:
-        authority |= {"next.crt": _pem(state.upcoming.certificate), "next.key": _key_pem(state.upcoming.key)}
+        authority |= _entries(state.upcoming, "next")
     if state.previous:
-        authority["previous.crt"] = "".join(map(_pem, state.previous))
-    leaf = {"ca.crt": _bundle(state), "tls.crt": _pem(state.leaf.certificate), "tls.key": _key_pem(state.leaf.key)}
-    return Certificates(authority, leaf)
+        authority["previous.crt"] = b"".join(map(to_pem, state.previous)).decode()
+    return Certificates(authority, {"ca.crt": _bundle(state), **_entries(state.leaf, "tls")})
+
+
+def _entries(identity: Identity, prefix: str) -> dict[str, str]:
+    return {f"{prefix}.crt": to_pem(identity.certificate).decode(), f"{prefix}.key": key_to_pem(identity.key).decode()}
 
 
 def _bundle(state: _CertState) -> str:
     upcoming = (state.upcoming.certificate,) if state.upcoming is not None else ()
-    return "".join(map(_pem, (state.authority.certificate, *upcoming, *state.previous)))
-
-
-def _pem(certificate: x509.Certificate) -> str:
-    return certificate.public_bytes(serialization.Encoding.PEM).decode()
-
-
-def _key_pem(key: ec.EllipticCurvePrivateKey) -> str:
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    ).decode()
+    return b"".join(map(to_pem, (state.authority.certificate, *upcoming, *state.previous))).decode()
 
 
 def certificate_expiry(secrets: Certificates) -> datetime:

@@ -14,13 +14,10 @@ import ipaddress
 import os
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
 
 from cryptography import x509
-from cryptography.hazmat.primitives import serialization
-from cryptography.hazmat.primitives.asymmetric import ec
 
 from kingbus_node.raft.errors import RaftError
 from kingbus_node.util import pki
@@ -57,15 +54,14 @@ def create_certificates(directory: Path, hosts: Sequence[str]) -> datetime.datet
     if existing:
         raise CertificatesError(f"{directory / existing[0]} already exists: move it away to create a new certificate")
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    authority = _Authority.load_or_create(directory)
+    ca = _load_or_create_ca(directory)
     for host, name in zip(dict.fromkeys(hosts), names, strict=True):
-        key = ec.generate_private_key(ec.SECP256R1())
-        certificate = pki.issue_node_certificate(host, name, key, authority.certificate, authority.key)
+        node = pki.issue_leaf(ca, host, [name], (ca.certificate.not_valid_before_utc, ca.expiry), pki.NODE)
         (directory / host).mkdir(mode=0o700)
-        _write(directory / host / CA_CERTIFICATE, pki.to_pem(authority.certificate))
-        _write(directory / host / CERTIFICATE, pki.to_pem(certificate))
-        _write(directory / host / KEY, _key_pem(key))
-    return authority.certificate.not_valid_after_utc
+        _write(directory / host / CA_CERTIFICATE, pki.to_pem(ca.certificate))
+        _write(directory / host / CERTIFICATE, pki.to_pem(node.certificate))
+        _write(directory / host / KEY, pki.key_to_pem(node.key))
+    return ca.expiry
 
 
 def _subject_alt_name(host: str) -> x509.GeneralName:
@@ -79,37 +75,21 @@ def _subject_alt_name(host: str) -> x509.GeneralName:
     return x509.DNSName(host)
 
 
-@dataclass(frozen=True, slots=True)
-class _Authority:
-    certificate: x509.Certificate
-    key: ec.EllipticCurvePrivateKey
-
-    @classmethod
-    def load_or_create(cls, directory: Path) -> Self:
-        """Load the CA from `directory`, or create it there."""
-        certificate_file, key_file = directory / CA_CERTIFICATE, directory / CA_KEY
-        if not certificate_file.exists() and not key_file.exists():
-            ca_key = ec.generate_private_key(ec.SECP256R1())
-            created = cls(pki.issue_node_ca(ca_key), ca_key)
-            _write(key_file, _key_pem(created.key))
-            _write(certificate_file, pki.to_pem(created.certificate))
-            return created
-        try:
-            certificate = x509.load_pem_x509_certificate(read_pem(certificate_file))
-            key = serialization.load_pem_private_key(read_pem(key_file), None)
-        except (OSError, ValueError, TypeError) as error:
-            raise CertificatesError(
-                f"cannot load the CA in {directory}: expected {CA_CERTIFICATE} and {CA_KEY}: {error}"
-            ) from error
-        if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
-            raise CertificatesError(f"{key_file} is not the private key of {certificate_file}")
-        return cls(certificate, key)
-
-
-def _key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:
-    return key.private_bytes(
-        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
+def _load_or_create_ca(directory: Path) -> pki.Identity:
+    certificate_file, key_file = directory / CA_CERTIFICATE, directory / CA_KEY
+    if not certificate_file.exists() and not key_file.exists():
+        created = pki.issue_ca("Kingbus nodes")
+        _write(key_file, pki.key_to_pem(created.key))
+        _write(certificate_file, pki.to_pem(created.certificate))
+        return created
+    try:
+        return pki.Identity.from_pem(read_pem(certificate_file), read_pem(key_file))
+    except pki.KeyMismatchError as error:
+        raise CertificatesError(f"{key_file} is not the private key of {certificate_file}") from error
+    except (OSError, ValueError, TypeError) as error:
+        raise CertificatesError(
+            f"cannot load the CA in {directory}: expected {CA_CERTIFICATE} and {CA_KEY}: {error}"
+        ) from error
 
 
 def _write(path: Path, data: bytes) -> None:
