@@ -180,6 +180,10 @@ bench-quick: venv servers ## scanning, ingest and serving, compared with reading
 bench-live: venv ## semi-sync commits and reader lag, compared with MySQL alone (ARGS="--help")
 	PYTHONPATH=tests $(PY) -m bench.live $(ARGS)
 
+.PHONY: bench-serve
+bench-serve: venv servers ## readers that catch up, compared with reading from the source (ARGS="--help")
+	PYTHONPATH=tests $(PY) -m bench.serve $(ARGS)
+
 .PHONY: bench-startup
 bench-startup: venv ## the CPU time of a node's start, compared with importing its libraries
 	PYTHONPATH=tests $(PY) -m bench.startup $(ARGS)

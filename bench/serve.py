@@ -1,10 +1,19 @@
-"""Compare the speed at which a node and the real source serve one raw reader, in the same run.
+"""Compare the speed at which a node and the real source serve readers that catch up, in the same run.
 
-``PYTHONPATH=tests python -m bench.serve [--release mysql-9.7|mariadb-10.11] [--small MB] [--rows MB] [--folder DIR]``.
-A real server is filled once per workload, and a node (with its own processes, as in production) fetches its binlog. A
-client that only receives then dumps the whole binlog from each in turn. Both send from the page cache, and must send
-the same number of bytes. The workloads are those of `bench.ingest`. Modes:
+A real server is filled once per workload, and a node (with its own processes, as in production) fetches its binlog.
+Clients that only receive, each in its own process, then dump the whole binlog from each server in turn. Both send from
+the page cache, and must send the same number of bytes.
 
+workloads:
+small   transactions of 5 events of about 100 bytes, fetched in bulk, so that a log entry holds thousands
+live    the same, fetched while the source commits and syncs them, so that most are log entries of their own
+rows    transactions of one row of 200 kB
+
+examples:
+  make bench-serve ARGS="--small 0 --rows 0 --live 10 --modes gtid --readers 16 --tls off on"
+  make bench-serve ARGS="--small 0 --rows 400 --modes file"
+
+modes:
 file    by file and position, from the first file
 gtid    by an empty GTID set (MySQL) or position (MariaDB), so nothing is skipped
 held    by GTID set (MySQL): the reader already has the first half of the GTIDs, and a random half of the rest
@@ -14,30 +23,40 @@ plain   MariaDB without ANNOTATE_ROWS, as its replicas request: one event in eac
 from __future__ import annotations
 
 import argparse
+import multiprocessing
 import random
 import socket
+import ssl
 import struct
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
+from itertools import product
+from multiprocessing.synchronize import Barrier
 from pathlib import Path
 
+import pymysql
 from bench.figures import figure
 from bench.ingest import _MARIADB_OPTIONS, _OPTIONS, WORKLOADS
+from bench.live.usage import cpu_seconds, process_group
 from support.servers.nodes import NodeProcess
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, connect, text
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import executed_gtids
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.wire.commands import Command, DumpFlag
 
 ROUNDS = 5
+MODES = ("file", "gtid", "held", "plain")
+_TARGETS = {("small", 1): 1.0, ("small", 16): 1.0, ("live", 16): 1.0, ("rows", 1): 0.8}  # by workload and readers
+_TIMEOUT_SECONDS = 120
 _BUFFER = 4 << 20
 _CHECKSUM = "SET @master_binlog_checksum = 'CRC32', @source_binlog_checksum = 'CRC32'"
 _CAPABILITY = "SET @mariadb_slave_capability = 4"
@@ -53,28 +72,33 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
-    """The best of the rounds: the `bytes` of packets, and the seconds that each server took to send them."""
+class Load:
+    """A number of readers that send the same request at the same moment."""
 
-    workload: str
-    mode: str
+    request: Request
+    readers: int
+    tls: bool
+
+    def __str__(self) -> str:
+        return f"{self.request.mode}, {self.readers} reader{'s' * (self.readers > 1)}{', TLS' * self.tls}"
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Round:
+    """One server's round: the time until the last reader had everything, the bytes of all, and the server's CPU."""
+
+    seconds: float
     bytes: int
-    node: float
-    source: float
+    cpu_seconds: float
+    cipher: str
 
     @property
     def speed(self) -> float:
-        """The node's speed in MB/s."""
-        return self.bytes / 1e6 / self.node
-
-    @property
-    def ratio(self) -> float:
-        """The node's speed as a multiple of the source's."""
-        return self.source / self.node
+        """The speed in MB/s."""
+        return self.bytes / 1e6 / self.seconds
 
     def __str__(self) -> str:
-        node, source = (self.bytes / 1e6 / seconds for seconds in (self.node, self.source))
-        return f"{self.workload:6} {self.mode:6} {node:7.0f} MB/s   source {source:7.0f} MB/s   {self.ratio:5.2f} x"
+        return f"{self.speed:5.0f} MB/s, {self.cpu_seconds / self.bytes * 1e9:.2f} CPU s/GB {self.cipher}".rstrip()
 
 
 def file_command(flags: int = DumpFlag.NON_BLOCK) -> bytes:
@@ -118,33 +142,83 @@ def _half(everything: GtidSet) -> GtidSet:
     return out
 
 
-def read(port: int, request: Request) -> tuple[int, float]:
-    """Request a dump and receive all of it. Return the bytes and the seconds."""
-    with closing(connect(port, user=REPLICATION_USER, password=REPLICATION_PASSWORD)) as connection:
+_all_logged_in: Barrier  # in a reader's process
+
+
+def _set_barrier(barrier: Barrier) -> None:
+    global _all_logged_in  # a barrier reaches a pool's process only through its initializer
+    _all_logged_in = barrier
+
+
+def _read(port: int, load: Load) -> tuple[float, float, int, str]:
+    """Request a dump together with the other readers, and receive it. Return start, end, bytes and TLS cipher."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # both servers sign their own certificates
+    connection = pymysql.connect(
+        host="127.0.0.1",
+        port=port,
+        user=REPLICATION_USER,
+        password=REPLICATION_PASSWORD,
+        ssl=context if load.tls else None,
+        ssl_disabled=not load.tls,
+    )
+    with closing(connection):
         with connection.cursor() as cursor:
-            for statement in request.statements:
+            for statement in load.request.statements:
                 cursor.execute(statement)
         sock: socket.socket = connection._sock  # type: ignore[attr-defined]  # noqa: SLF001  # PyMySQL shows no other way
-        buffer = memoryview(bytearray(_BUFFER))
-        total = 0
-        start = time.perf_counter()
-        sock.sendall(len(request.command).to_bytes(3, "little") + b"\0" + request.command)
+        cipher = sock.cipher() if isinstance(sock, ssl.SSLSocket) else None
+        if load.tls and cipher is None:
+            raise SystemExit(f"the server on port {port} does not offer TLS")
+        buffer, command, total = memoryview(bytearray(_BUFFER)), load.request.command, 0
+        _all_logged_in.wait(_TIMEOUT_SECONDS)
+        start = time.monotonic()
+        sock.sendall(len(command).to_bytes(3, "little") + b"\0" + command)
         while (got := sock.recv_into(buffer)) > 0:
             total += got
-        return total, time.perf_counter() - start
+        return start, time.monotonic(), total, cipher[0] if cipher else ""
 
 
-def measure(workload: str, release: str, megabytes: int, directory: Path) -> Iterator[Result]:
-    """Fill a server, let a node fetch its binlog, and read from both."""
-    with tempfile.TemporaryDirectory(dir=directory) as work:
-        options = _OPTIONS if release.startswith("mysql") else _MARIADB_OPTIONS
-        with Server(ensure(release), Path(work) / "server", server_id=1, options=options) as server:
-            WORKLOADS[workload](server, megabytes)
+def compare(load: Load, node: NodeProcess, server: Server, rounds: int) -> tuple[Round, Round]:
+    """Read from the node and the source in turn, and return the fastest round of each."""
+    context = multiprocessing.get_context("fork")
+    with ProcessPoolExecutor(load.readers, context, _set_barrier, (context.Barrier(load.readers),)) as pool:
+
+        def run(port: int, pids: list[int]) -> Round:
+            before = cpu_seconds(pids)
+            reads = pool.map(_read, [port] * load.readers, [load] * load.readers)
+            starts, ends, sizes, ciphers = zip(*reads, strict=True)
+            return Round(max(ends) - min(starts), sum(sizes), cpu_seconds(pids) - before, ciphers[0])
+
+        pairs = [(run(node.port, process_group(node.pid)), run(server.port, [server.pid])) for _ in range(rounds)]
+    for ours, theirs in pairs:
+        if ours.bytes != theirs.bytes:
+            raise SystemExit(f"{load}: the node sent {ours.bytes} bytes, and the source {theirs.bytes}")
+    return min(ours for ours, _ in pairs), min(theirs for _, theirs in pairs)
+
+
+def measure(workload: str, megabytes: int, options: argparse.Namespace) -> None:
+    """Fill a server, let a node fetch its binlog, read from both, and print the results."""
+    with tempfile.TemporaryDirectory(dir=options.folder) as work:
+        settings = _OPTIONS if options.release.startswith("mysql") else _MARIADB_OPTIONS
+        with Server(ensure(options.release), Path(work) / "server", server_id=1, options=settings) as server:
+            if workload != "live":
+                WORKLOADS[workload](server, megabytes)
             # Use the same server id, so that artificial events are equal too.
             with NodeProcess(server, Path(work) / "node", settings={"serve": {"server_id": 1}}) as node:
+                if workload == "live":
+                    server.sql("SET GLOBAL sync_binlog = 1", "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
+                    WORKLOADS["small"](server, megabytes)
                 wait_until(lambda: _holds_all(node, server), 600, "the node to fetch everything", found=node.log_tail)
-                for request in requests(server):
-                    yield _compare(workload, request, node.port, server.port)
+                chosen = [request for request in requests(server) if request.mode in options.modes]
+                for request, readers, tls in product(chosen, options.readers, options.tls):
+                    load = Load(request, readers, tls == "on")
+                    ours, theirs = compare(load, node, server, options.rounds)
+                    ratio = ours.speed / theirs.speed
+                    print(f"{workload}, {load}: node {ours}; source {theirs}; {ratio:.2f} x", flush=True)
+                    if target := _TARGETS.get((workload, readers)):
+                        name = f"serving {workload}, {load}, beside the source"
+                        figure(name, f"{ours.speed:.0f} MB/s", ratio, target, "x", at_least=True)
 
 
 def _holds_all(node: NodeProcess, server: Server) -> bool:
@@ -156,33 +230,22 @@ def _holds_all(node: NodeProcess, server: Server) -> bool:
     )
 
 
-def _compare(workload: str, request: Request, node: int, source: int) -> Result:
-    times: dict[int, list[float]] = {node: [], source: []}
-    sizes: dict[int, int] = {}
-    for _ in range(ROUNDS):
-        for port, seconds in times.items():
-            sizes[port], took = read(port, request)
-            seconds.append(took)
-    if sizes[node] != sizes[source]:
-        raise SystemExit(f"{workload} {request.mode}: {sizes[node]} bytes from the node, {sizes[source]} from it")
-    return Result(workload, request.mode, sizes[node], min(times[node]), min(times[source]))
-
-
 def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(description="Speed of serving one raw reader beside the source's.")
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--release", default="mysql-9.7", help="the server to compare with")
     parser.add_argument("--small", type=int, default=150, metavar="MB", help="binlog of small transactions, 0 for none")
+    parser.add_argument("--live", type=int, default=0, metavar="MB", help="the same, fetched live (default: none)")
     parser.add_argument("--rows", type=int, default=800, metavar="MB", help="binlog of big rows, 0 for none")
+    parser.add_argument("--modes", nargs="+", choices=MODES, default=MODES, help="default: all of the flavour")
+    parser.add_argument("--readers", nargs="+", type=int, default=[1], metavar="N", help="readers at once (default: 1)")
+    parser.add_argument("--tls", nargs="+", choices=("off", "on"), default=["off"], help="default: off")
+    parser.add_argument("--rounds", type=int, default=ROUNDS, metavar="N", help="keep the fastest of N (default: 5)")
     parser.add_argument("--folder", type=Path, default=None, help="where to put everything")
     options = parser.parse_args(arguments)
-    for workload in WORKLOADS:
+    for workload in ("small", "live", "rows"):
         megabytes: int = getattr(options, workload)
         if megabytes:
-            for result in measure(workload, options.release, megabytes, options.folder):
-                print(result, flush=True)
-                if workload == "small":
-                    name = f"serving one raw reader, {workload} {result.mode}, beside the source"
-                    figure(name, f"{result.speed:.0f} MB/s", result.ratio, 1.0, "x", at_least=True)
+            measure(workload, megabytes, options)
     return 0
 
 
