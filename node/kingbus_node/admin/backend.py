@@ -138,6 +138,7 @@ class NodeBackend:
                 capacity_bytes=shutil.disk_usage(log.directory).total,
                 damaged=cluster.repairer.corrupt_count,
                 scrubbed=self.scrub.last,
+                low_on_space=cluster.lacks_space,
             ),
             ready=readiness.ready,
             version=__version__,

@@ -60,9 +60,9 @@ class AdminCommands:
         retention: RetentionController,
         switcher: SourceSwitcher,
         failover: FailoverController,
-        init_warnings: Callable[[], Sequence[str]] = tuple,
+        init_warnings: Callable[[], Sequence[str]],
     ) -> None:
-        """`init_warnings` returns what to warn of when a new, empty cluster starts on this node."""
+        """`init_warnings` returns the warnings for when a new, empty cluster starts on this node."""
         self._init_warnings = init_warnings
         self._config = config
         self._log = log

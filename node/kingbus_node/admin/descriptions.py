@@ -235,6 +235,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "last_seen": "The Unix time at which the replica disconnected; null while it is connected.",
         "error": "The error with which the replica was refused; null if it was not.",
         "by_gtid": "The replica requests binlogs by GTID, not by file and position.",
+        "needs_purged": "The `error` is that the replica needs binlogs that have been purged.",
         "only_there": "Errant transactions: GTIDs of a current or former source that the replica has and the cluster "
         "does not. MySQL only.",
     },
@@ -269,6 +270,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "commit_wait_seconds": "How long commits on the source have waited for an acknowledgement without any of them "
         "finishing; 0 if none waits, null if unknown or without semi-sync.",
         "warnings": "Settings with which the source does not log full rows, which CDC tools need.",
+        "cause": "A code for `error`: `no_space` on the nodes, or `transactions_missing` on the source; or null.",
     },
     "SourceDetails": {
         "settings": "The source settings in effect.",
@@ -348,6 +350,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "oldest": "The Unix time of the oldest event on this disk.",
         "free_bytes": "The free space on the file system.",
         "capacity_bytes": "The size of the file system.",
+        "low_on_space": "The disk is full or nearly full.",
         "damaged": "The number of corrupt segments that are not repaired yet.",
         "scrubbed": "The Unix time of the last scrub of the whole log.",
     },

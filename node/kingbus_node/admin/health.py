@@ -15,6 +15,7 @@ from kingbus_node.failover.outlook import ServerHealth
 from kingbus_node.failover.protection import Reason
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED_AFTER
+from kingbus_node.source.errors import Cause
 from kingbus_node.store.entry import Json
 
 WITH_FINDINGS: Final = "findings"
@@ -83,11 +84,6 @@ def _health(state: HealthState, findings: Sequence[Finding]) -> Health:
     return Health(state, "; ".join(map(str, merged)), summarize(merged), merged) if merged else _HEALTHY
 
 
-def _from_text(message: str) -> Finding:
-    summary, _, reason = message.partition(": ")
-    return Finding(summary, reason)
-
-
 def _unready_reasons(status: Status) -> list[str]:
     return [*status.reasons, *filter(None, [status.suspended])] or [""]
 
@@ -101,9 +97,11 @@ def _findings(status: Status) -> Iterator[Finding]:
         is_protected = status.protected is not None and status.protected.state == "protected"
         yield from _server_findings(status.servers, is_protected=is_protected)
         yield from _binlog_findings(status)
-    if status.suspended:
+    if status.suspended and status.storage.low_on_space:
         advice = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
-        yield Finding("cannot store new binlogs", status.suspended.partition(": ")[0], advice, nodes)
+        yield Finding("cannot store new binlogs", "its disk is full or nearly full", advice, nodes)
+    elif status.suspended:
+        yield Finding("cannot become leader", status.suspended, nodes=nodes)
     if status.unreadable:
         yield Finding("cannot read all of the archive", status.unreadable, nodes=nodes)
     if status.users_error:
@@ -131,8 +129,8 @@ def _source_findings(status: Status) -> Iterator[Finding]:
         yield Finding("replication from the source is stopped", advice="To resume, run `kingbus source start`")
     elif source.state != "connected" and source.error is None:
         yield Finding(f"{name} has not responded yet")
-    elif source.state != "connected" and str(source.error).startswith(NO_SPACE):
-        yield _from_text(NO_SPACE if status.suspended else str(source.error))  # `_findings` reports the suspension
+    elif source.cause == Cause.NO_SPACE:  # `_findings` reports this node's own disk
+        yield Finding(NO_SPACE, "" if status.suspended else str(source.error).removeprefix(f"{NO_SPACE}: "))
     elif source.state != "connected":
         summary = f"cannot replicate from {name}" if source.state == "refused" else f"{name} is unreachable"
         yield Finding(summary, str(source.error), _source_advice(status))
@@ -191,10 +189,8 @@ def _source_advice(status: Status) -> str:
     """Return advice to fail over or switch the source, or "" if that would not help or the error has its own advice."""
     if status.next_failover is not None:
         return ""  # Kingbus acts by itself, or says what stops it and what to do
-    if status.source.state == "refused" and not status.source.missing:
-        return ""  # the server responds: its login or settings need fixing, and another server would not help
-    if any(hint in str(status.source.error) for hint in ("kingbus ", "docs/")):
-        return ""
+    if status.source.state == "refused" and status.source.cause != Cause.TRANSACTIONS_MISSING:
+        return ""  # the server responds: its login or settings need fixing, or the error gives the remedy
     if status.protected is not None and status.protected.state != "off":
         return "To fail over, run `kingbus source promote`"
     return "If another server is the source now, run `kingbus source switch HOST:PORT`"

@@ -20,6 +20,7 @@ from aiohttp import web
 from kingbus_node.admin.findings import Finding
 from kingbus_node.admin.health import combine
 from kingbus_node.admin.views import Binlog, Health, Member
+from kingbus_node.util import older_nodes
 
 logger = logging.getLogger(__name__)
 
@@ -30,8 +31,6 @@ _LEADER_FIELDS: Final = ("source", "members", "protected", "servers", "next_fail
 """The status fields that are taken from the leader."""
 _RECENT: Final = 86400.0
 _MAX_ROTATE: Final = 100  # bytes of the ROTATE event that ends a file; transactions are hardly ever this short
-_PURGED_PHRASES: Final = ("purged", "first log file")
-"""Phrases in the errors sent to replicas whose next binlog file is gone."""
 _POSITION_FIELDS: Final = ("file", "position", "gtid_sent", "lag_bytes", "lag_seconds")
 
 
@@ -172,7 +171,8 @@ def stranded_replicas(status: Mapping[str, object], purged: Sequence[Binlog]) ->
     def needs(replica: Mapping[str, object]) -> bool:
         position = replica["position"]
         if not replica["file"]:  # refused earlier; if it needed purged binlogs then, this purge changes nothing for it
-            return bool(replica["error"]) and not any(word in str(replica["error"]).lower() for word in _PURGED_PHRASES)
+            error = str(replica["error"] or "")
+            return bool(error) and not replica.get("needs_purged", older_nodes.needs_purged(error))
         has_all = replica["file"] == last.name and isinstance(position, int) and position >= end
         return replica["file"] in names and not (has_all and replica.get("by_gtid", True))
 

@@ -142,6 +142,7 @@ def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPo
         error=report.error or None,
         by_gtid=report.by_gtid,
         only_there=errant,
+        needs_purged=report.needs_purged,
     )
 
 

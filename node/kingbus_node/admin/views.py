@@ -80,6 +80,7 @@ class Replica:
     error: str | None = None
     by_gtid: bool = True
     only_there: str | None = None
+    needs_purged: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +94,7 @@ class Storage:
     capacity_bytes: int
     damaged: int = 0
     scrubbed: int | None = None
+    low_on_space: bool = False
 
 
 @dataclass(frozen=True, slots=True)

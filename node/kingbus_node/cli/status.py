@@ -138,7 +138,7 @@ def report(response: object) -> Report:
             "Leader": text(field(response, "leader")),
             "Ready": _format_ready(response, health),
             **({"Waiting": health.join_unprinted([waiting])} if waiting else {}),
-            **({"Cannot lead": health.join_unprinted(str(suspended).split(": ", 1))} if suspended else {}),
+            **({"Cannot lead": health.join_unprinted([suspended])} if suspended else {}),
             **({"Copying": _format_copying(copying)} if copying else {}),
             "Log": "{} of {} entries committed, last entry from term {}".format(
                 *(text(field(response, name)) for name in ("commit_index", "last_index", "last_term"))

@@ -65,7 +65,7 @@ class LeaderForwarder:
         self._cluster = cluster
         self._stream = stream
         self._timeout = timeout
-        self._proof = proof or str
+        self._proof = proof
         self._commands = commands
         self._names = {command: name for name, command in commands.items()}
         self._return_types: dict[str, type[object]] = {
@@ -92,7 +92,7 @@ class LeaderForwarder:
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
                 raise CommandRejected(text, Rejection.UNAVAILABLE, leader=None)
             raise LeaderlessError(text, None)
-        request = [name, arguments, options, self._proof()]
+        request = [name, arguments, options, "" if self._proof is None else self._proof()]
         try:
             response = rpc.call_leader(cluster, self._stream, request, self._timeout, _LeaderChanged(cluster, leader))
         except rpc.NoResponseError as error:
@@ -142,7 +142,7 @@ class LeaderForwarder:
         return {"answer": encoded, "index": self._cluster.commit_index}
 
     def _check_proof(self, proof: str) -> None:
-        expected = self._proof()
+        expected = self._proof and self._proof()
         if expected and not hmac.compare_digest(expected.encode(), proof.encode(errors="replace")):
             raise CommandRejected(
                 "the leader rejects commands from this node, whose admin token is different or missing: "

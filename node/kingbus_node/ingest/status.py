@@ -34,6 +34,7 @@ class Source:
     clock_ahead: float | None = None
     commit_wait_seconds: float | None = None
     warnings: Sequence[str] = ()
+    cause: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +79,7 @@ def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> So
         lag_seconds=status.lag_seconds if is_leader else None,
         file=None if state.file is None else state.file.source_name,
         position=None if state.file is None else state.file.end_pos,
+        cause=status.cause.value if status.cause and is_leader else None,
         version=status.version,
         missing=status.missing if is_leader else None,
         waits=status.source_waits if status.semi_sync else not (wanted and connected),

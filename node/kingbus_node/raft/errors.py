@@ -30,7 +30,7 @@ class ConsensusFailedError(ConsensusError):
 
 
 NO_SPACE: Final = "nothing more is read from the source"
-"""The prefix of every ``NoSpaceError`` message. Health checks match on it, also across nodes: do not change it."""
+"""The effect of a ``NoSpaceError``, with which its message begins."""
 
 
 class NoSpaceError(ConsensusError):

@@ -34,7 +34,7 @@ class ReplicaReport:
     acked_file, acked_position: the last acknowledged position.
     once: the dump ends at the current end of the log (non-blocking).
     by_gtid: the replica uses GTID auto-positioning.
-    error: the error that ended the dump, or ''.
+    error, needs_purged: the error that ended the dump, or '', and whether it was for purged binlogs.
     forgotten: an administrator removed the replica at last_seen. The record stays so that other nodes learn of it.
     """
 
@@ -64,6 +64,7 @@ class ReplicaReport:
     by_gtid: bool = True
     last_seen: float = 0.0
     error: str = ""
+    needs_purged: bool = False
     forgotten: bool = False
     current_index: int = 0
     """Like `index`, which is up to a second old, but read just now; 0 if unknown. For connected replicas only."""
@@ -184,7 +185,7 @@ class ConnectionTable:
             if connection is not None and (old := connection.dump) is not None and old.started == report.started:
                 connection.dump = report if report.gtid_sent else replace(report, gtid_sent=old.gtid_sent)
 
-    def end_dump(self, conn_id: int, sent: int, code: int = 0, error: str = "") -> None:
+    def end_dump(self, conn_id: int, sent: int, code: int = 0, error: str = "", needs_purged: bool = False) -> None:
         """Record the end of a dump, or the refusal to start one. `error` is a message that concerns the replica."""
         with self.lock:
             connection = self._connections[conn_id]
@@ -193,8 +194,8 @@ class ConnectionTable:
                 self.dump_errors = self.dump_errors + Counter([code])
             if connection.dump is not None:
                 report, connection.dump = self._complete(connection, connection.dump), None
-                error = error[: limits.ERROR_TEXT]
-                self._record(replace(report, sent_bytes=sent, current_index=0, last_seen=time.time(), error=error))
+                report = replace(report, error=error[: limits.ERROR_TEXT], needs_purged=needs_purged)
+                self._record(replace(report, sent_bytes=sent, current_index=0, last_seen=time.time()))
 
     def end_query(self, conn_id: int) -> None:
         """Free a connection's place in `query_routes`."""

@@ -43,7 +43,7 @@ class Replicas(Protocol):
 class ReplicaHistory:
     """Saves the known replicas to a file and merges other nodes' lists, in its own thread, as the disk may hang."""
 
-    def __init__(self, path: Path, replicas: Replicas, peer_exports: Callable[[], Iterable[object]] = tuple) -> None:
+    def __init__(self, path: Path, replicas: Replicas, peer_exports: Callable[[], Iterable[object]]) -> None:
         """`peer_exports` returns the result of `export` from each of the other nodes."""
         self._path = path
         self._replicas = replicas

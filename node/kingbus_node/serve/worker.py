@@ -48,7 +48,7 @@ from kingbus_node.store.state import LogState
 from kingbus_node.util.children import HEARTBEAT_SECONDS, Child, run_child
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket, NoReplyError
 from kingbus_node.wire.commands import DumpRequest
-from kingbus_node.wire.errors import ErrorCode, MySQLError, NotServingError, error, shutting_down
+from kingbus_node.wire.errors import BinlogsPurgedError, ErrorCode, MySQLError, NotServingError, error, shutting_down
 
 if TYPE_CHECKING:
     from kingbus_node.serve.passthrough.session import PassThrough
@@ -273,16 +273,17 @@ class Worker:
                 dump.request_stop(StopReason.DUPLICATE)
 
     def _dump(self, request: DumpRequest, info: ConnectionInfo, channel: Channel) -> None:
-        code, reason = 0, ""
+        code, reason, purged = 0, "", False
         try:
             if self._stop_deadline is not None or self._lease_error() is not None:
                 raise shutting_down()
             run_dump(request, info, channel, self._reader, self._dump_settings, self._registry, self)
         except MySQLError as exc:
             code, reason = exc.code, "" if isinstance(exc, NotServingError) else exc.message
+            purged = isinstance(exc, BinlogsPurgedError)
             raise
         finally:
-            self._core.notify(ConnectionTable.end_dump, info.connection_id, channel.sent_bytes, code, reason)
+            self._core.notify(ConnectionTable.end_dump, info.connection_id, channel.sent_bytes, code, reason, purged)
 
     def source_catch_up_index(self, seconds: float) -> int | None:
         return self._ask_source("level", seconds)

@@ -2,6 +2,15 @@
 
 from __future__ import annotations
 
+from enum import StrEnum
+
+
+class Cause(StrEnum):
+    """The failures of replication that code tells apart from the others. The API reports these values."""
+
+    NO_SPACE = "no_space"  # on the leader, or on too many followers
+    TRANSACTIONS_MISSING = "transactions_missing"  # the source has lost or purged them; the message gives no remedy
+
 
 class SourceError(Exception):
     """The base class. The message is shown to users, and never contains a secret."""
@@ -20,10 +29,13 @@ class Refused(SourceError):
     `missing`: the GTIDs at issue, if known: purged on the source, or in the log but not on the source.
     """
 
-    def __init__(self, message: str, *, code: int | None = None, missing: str | None = None) -> None:
+    def __init__(
+        self, message: str, *, code: int | None = None, missing: str | None = None, cause: Cause | None = None
+    ) -> None:
         super().__init__(message)
         self.code = code
         self.missing = missing
+        self.cause = cause
 
 
 class LoginRefused(Refused):

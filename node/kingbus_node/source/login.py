@@ -43,10 +43,11 @@ _CACHED_WARNING: Final = (
     "accepted the login from its authentication cache. After its next restart the login will fail, because Kingbus "
     "cannot verify the server's identity."
 )
-_KEY_ADVICE: Final = (  # the operator replaces the phrase "name the copy in source.public_key_file"
+_KEY_ADVICE: Final = (
     "Copy public_key.pem from its data directory (or from SHOW STATUS LIKE 'Caching_sha2_password_rsa_public_key') "
-    "and name the copy in source.public_key_file. Or list the server in source.endpoints of the configuration file, "
-    "with source.tls.mode: verify-identity or, on a trusted network, source.get_public_key: true"
+    "and name the copy in source.public_key_file (with the operator, put it into the account's Secret as publicKey). "
+    "Or list the server in source.endpoints of the configuration file, with source.tls.mode: verify-identity or, on "
+    "a trusted network, source.get_public_key: true"
 )
 _TLS_ADVICE: Final = (
     "asks for the password over TLS, as MySQL does after a restart, and source.public_key_file does not apply to "

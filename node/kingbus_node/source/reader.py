@@ -23,6 +23,7 @@ from kingbus_node.source.checks import (
 from kingbus_node.source.connector import Connector
 from kingbus_node.source.dump import Dump, DumpContext
 from kingbus_node.source.errors import (
+    Cause,
     Diverged,
     LoginRefused,
     PositionGone,
@@ -179,11 +180,11 @@ class SourceReader:
             self._rechecked = error.file
             return True
         except NoSpaceError as error:
-            self._fail(SourceState.CONNECTING, error)
+            self._fail(SourceState.CONNECTING, error, cause=Cause.NO_SPACE)
             self._stopped.wait(_FREE_SPACE_INTERVAL)
             return True
         except Refused as error:
-            self._fail(SourceState.REFUSED, f"{error}{_advice(error, endpoint)}", error.missing)
+            self._fail(SourceState.REFUSED, f"{error}{_advice(error, endpoint)}", error.missing, error.cause)
         except (SourceError, CorruptLogError) as error:  # another node may have an intact copy of the log
             self._corrupt = isinstance(error, StreamError)
             self._fail(SourceState.CONNECTING, error)
@@ -196,9 +197,11 @@ class SourceReader:
             self._context.interrupter.close()
         return False
 
-    def _fail(self, state: SourceState, reason: Exception | str, missing: str | None = None) -> None:
+    def _fail(
+        self, state: SourceState, reason: Exception | str, missing: str | None = None, cause: Cause | None = None
+    ) -> None:
         if not self._stopped.is_set():  # otherwise `stop` is the cause
-            self.tracker.record_failure(state, str(reason) or type(reason).__name__, missing)
+            self.tracker.record_failure(state, str(reason) or type(reason).__name__, missing, cause)
 
     def _commit_pending(self) -> None:
         """Wait for all proposals to commit and cancel any open transaction, so that the end of the log is known."""

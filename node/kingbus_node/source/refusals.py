@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kingbus_node.source.errors import Disconnected, Diverged, DumpError, PositionGone, Refused, SourceError
+from kingbus_node.source.errors import Cause, Disconnected, Diverged, DumpError, PositionGone, Refused, SourceError
 
 FATAL_READING_BINLOG: Final = 1236
 
@@ -59,6 +59,7 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Source
             f"the source has purged binary logs that Kingbus needs{known}. Source error: {error}",
             code=error.code,
             missing=missing,
+            cause=Cause.TRANSACTIONS_MISSING,
         )
     if "same server_uuid/server_id" in text or "same server_id" in text or "same server_uuid" in text:
         return Refused(

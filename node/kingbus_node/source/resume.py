@@ -33,7 +33,7 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK, PACKET_HEADER, event_of
 from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceInfo, version_number
-from kingbus_node.source.errors import Diverged, Refused
+from kingbus_node.source.errors import Cause, Diverged, Refused
 from kingbus_node.source.gtid_gaps import (
     connect_state_for,
     deleted_domains,
@@ -336,6 +336,7 @@ def _refuse_missing(log: ReadableLog, info: SourceInfo, settings: Mapping[str, J
             f"the source lacks {missing}, which the log holds. It was reset, lost its newest transactions in a crash, "
             "or is the wrong server",
             missing=missing,
+            cause=Cause.TRANSACTIONS_MISSING,
         )
     risk = find_reuse_risk(log_gtids, info, deleted)
     if risk is not None:

@@ -1,4 +1,4 @@
-"""What a source reader reports: the state of its connection, its lag, and whether the source waits for it."""
+"""Tracks a source reader's status: the state of its connection, its lag, and whether the source waits for it."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from enum import StrEnum
 from typing import Final
 
 from kingbus_node.source.batch import Batcher
-from kingbus_node.source.checks import (
-    SourceInfo,
-)
+from kingbus_node.source.checks import SourceInfo
 from kingbus_node.source.compression import UNCOMPRESSED
 from kingbus_node.source.entry_builder import IngestCounters
+from kingbus_node.source.errors import Cause
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -42,6 +41,7 @@ class SourceStatus:
     endpoint: Address
     error: str | None = None  # the last error of each endpoint; None while connected
     missing: str | None = None  # the GTIDs that caused a refusal
+    cause: Cause | None = None
     version: str | None = None
     identity: str | None = None
     tls: str | None = None
@@ -72,6 +72,7 @@ class _Health:
     state: SourceState
     error: str | None = None
     missing: str | None = None
+    cause: Cause | None = None
 
 
 class StatusTracker:
@@ -100,9 +101,9 @@ class StatusTracker:
     def set_state(self, state: SourceState, error: str | None = None) -> None:
         self._health = _Health(state, error)
 
-    def record_failure(self, state: SourceState, text: str, missing: str | None = None) -> None:
+    def record_failure(self, state: SourceState, text: str, missing: str | None, cause: Cause | None) -> None:
         """Record why the current endpoint failed, and log it unless it failed in the same way before."""
-        failure = _Health(state, text, missing)
+        failure = _Health(state, text, missing, cause)
         if failure != self._failures.get(self.endpoint):
             level = logging.WARNING if state is SourceState.CONNECTING else logging.ERROR
             logger.log(level, "source %s: %s", self.endpoint, text)
@@ -113,6 +114,7 @@ class StatusTracker:
             SourceState.REFUSED if refused else state,
             "; ".join(f"{item}: {failed.error}" for item, failed in known) if len(known) > 1 else text,
             next((item.missing for item in refused if item.missing), None),
+            next((item.cause for item in refused if item.cause), cause),
         )
 
     def record_source(self, info: SourceInfo) -> None:
@@ -164,6 +166,7 @@ class StatusTracker:
             state=health.state,
             error=health.error,
             missing=health.missing,
+            cause=health.cause,
             endpoint=self.endpoint,
             version=None if info is None else info.version,
             identity=None if info is None else info.identity,

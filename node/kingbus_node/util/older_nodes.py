@@ -10,6 +10,19 @@ from typing import Final
 UNKNOWN_STREAM_KIND: Final = "this node serves no streams of kind"
 """Begins the refusal of a stream. A refusal has no field but its text, so this release sends the phrase too."""
 
+DIALING_TOO: Final = "a connection is being made the other way round"
+"""The refusal of a link by a node that is dialing too. For the same reason, this release sends it as well."""
+
+
+def needs_purged(replica_error: str) -> bool:
+    """Return whether the error that a replica got says that its next binlog file is gone."""
+    return "purged" in replica_error.lower() or "first log file" in replica_error
+
+
+def refuses_field(refusal: str, name: str) -> bool:
+    """Return whether the admin API has refused a request because it does not know the field `name`."""
+    return f"{name}: unknown key" in refusal
+
 
 def refuses_stream_kind(refusal: str) -> bool:
     return UNKNOWN_STREAM_KIND in refusal

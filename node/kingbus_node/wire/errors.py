@@ -152,6 +152,13 @@ class NotServingError(MySQLError):
         super().__init__(ErrorCode.SERVER_SHUTDOWN, sqlstate_of(ErrorCode.SERVER_SHUTDOWN), message)
 
 
+class BinlogsPurgedError(MySQLError):
+    """Error 1236 for a replica that needs binlogs which have been purged."""
+
+    def __init__(self, message: str) -> None:
+        super().__init__(ErrorCode.MASTER_FATAL_ERROR_READING_BINLOG, GENERAL_SQLSTATE, message)
+
+
 def sqlstate_of(code: int) -> str:
     return _SQLSTATES.get(code, GENERAL_SQLSTATE)
 

@@ -195,13 +195,13 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
     source = SourceView(
         endpoint=_text(dig(status, "source", "endpoint")),
         state=_text(dig(status, "source", "state")) or "connecting",
-        error=_for_kubernetes(_text(dig(status, "source", "error")) or "") or None,
+        error=_text(dig(status, "source", "error")),
         semi_sync=semi_sync if isinstance(semi_sync, bool) else None,
         lag_seconds=float(lag) if isinstance(lag, int | float) else None,
         configured=tuple(map(str, configured)) if isinstance(configured, list) else None,
         settings=stored if isinstance(stored, Mapping) else None,
         missing=_text(dig(settings, "missing")),
-        warnings=tuple(_for_kubernetes(str(item)) for item in warnings) if isinstance(warnings, list) else (),
+        warnings=tuple(map(str, warnings)) if isinstance(warnings, list) else (),
     )
     return NodeView(
         role=str(status.get("role")),
@@ -271,11 +271,6 @@ def _member(member: Mapping[str, object], host: str) -> MemberView:
         index=index if isinstance(index, int) else None,
         joining=bool(member.get("joining")),
     )
-
-
-def _for_kubernetes(text: str) -> str:
-    """Adapt a node's advice to Kubernetes, where a Secret takes the place of editing the configuration file."""
-    return text.replace("name the copy in source.public_key_file", "put it into the Secret of the account as publicKey")
 
 
 def _text(value: object) -> str | None:

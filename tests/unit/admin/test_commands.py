@@ -226,7 +226,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     switching = SourceSwitcher(config(), log, *parts, readers.replicas)
     retention: Any = FakeRetention()
     commands = AdminCommands(
-        config(), log, *parts, retention, switching, FailoverController(config(), log, *parts, switching)
+        config(), log, *parts, retention, switching, FailoverController(config(), log, *parts, switching), list
     )
     made = Bench(cluster, ingest, commands, readers, results=[PREFLIGHT])
     monkeypatch.setattr(module, "run_preflight", made.preflight)

@@ -14,6 +14,7 @@ from kingbus_node.admin.views import CopyProgress, Member, Status
 from kingbus_node.failover.protection import Protection, Reason
 from kingbus_node.ingest.status import Source
 from kingbus_node.raft.errors import NO_SPACE
+from kingbus_node.source.errors import Cause
 
 THREE = [
     Member("node-1", "n1:7401", "leader", 42, True),
@@ -55,7 +56,7 @@ CASES: list[tuple[Status, str, str]] = [
         "cannot replicate from the source db:3306: Access denied for user 'repl'",
     ),
     (
-        replace(HEALTHY, source=replace(REFUSED, missing="0-1-7")),
+        replace(HEALTHY, source=replace(REFUSED, missing="0-1-7", cause=Cause.TRANSACTIONS_MISSING)),
         "degraded",
         f"cannot replicate from the source db:3306: it has purged what comes next{OTHER}",
     ),
@@ -88,7 +89,12 @@ CASES: list[tuple[Status, str, str]] = [
         "node-5: unreachable: 1 more may fail. Start or replace it",
     ),
     (
-        replace(HEALTHY, source=replace(REFUSED, state="connecting", error=f"{NO_SPACE}: this node's disk is full")),
+        replace(
+            HEALTHY,
+            source=replace(
+                REFUSED, state="connecting", cause=Cause.NO_SPACE, error=f"{NO_SPACE}: this node's disk is full"
+            ),
+        ),
         "degraded",
         f"{NO_SPACE}: this node's disk is full",
     ),
@@ -134,9 +140,16 @@ CASES: list[tuple[Status, str, str]] = [
         "the cluster has two voters: the loss of either stops it. Add a third, or remove one",
     ),
     (
-        replace(FOLLOWER, suspended="its disk is full: 3 MiB are free"),
+        replace(
+            FOLLOWER, suspended="its disk is full: 3 MiB are free", storage=replace(STATUS.storage, low_on_space=True)
+        ),
         "degraded",
-        f"node-2: cannot store new binlogs: its disk is full. {FREE_SPACE}",
+        f"node-2: cannot store new binlogs: its disk is full or nearly full. {FREE_SPACE}",
+    ),
+    (
+        replace(FOLLOWER, suspended="an fsync has been running for more than 5 s"),
+        "degraded",
+        "node-2: cannot become leader: an fsync has been running for more than 5 s",
     ),
     (
         replace(FOLLOWER, storage=replace(STATUS.storage, damaged=2)),
@@ -210,12 +223,12 @@ def test_health_of_older_nodes_is_merged_by_text():
 
 
 def test_same_problem_on_several_nodes_is_one_finding():
-    reasons = {"a": "its disk is full", "b": "its disk is full", "c": "its disk failed"}
+    reasons = {"a": "its disk hangs", "b": "its disk hangs", "c": "its disk failed"}
     health = combine(asdict(assess(replace(FOLLOWER, node=node, suspended=why))) for node, why in reasons.items())
-    assert health.summary == "a, b, c: cannot store new binlogs (and 1 more problem)"
+    assert health.summary == "a, b, c: cannot become leader (and 1 more problem)"
     assert list(map(str, health.findings)) == [
-        f"a, b: cannot store new binlogs: its disk is full. {FREE_SPACE}",
-        "c: cannot store new binlogs: its disk failed",
+        "a, b: cannot become leader: its disk hangs",
+        "c: cannot become leader: its disk failed",
     ]
 
 

@@ -93,6 +93,7 @@ def test_purge_lists_stranded_replicas_known_to_any_node(node: str) -> None:
             replace(left, id="has all but the name of the next file", position=456),
             replace(left, id="asks for this file", position=456, by_gtid=False),
             replace(left, id="refused", file=None, position=None, error="more GTIDs than the source"),
+            replace(left, id="already cut off", file=None, position=None, error="too late", needs_purged=True),
         ]
         body = {"to": "binlog.000002", "dry_run": True}
         answer = cluster.ask(node, "/v1/binlogs/purge", method="POST", body=body).json
@@ -101,6 +102,13 @@ def test_purge_lists_stranded_replicas_known_to_any_node(node: str) -> None:
     lost = answer["cut_off"]
     assert isinstance(lost, list)
     assert [one["id"] for one in lost] == ["refused", "asks for this file", DISCONNECTED.id]
+
+
+@pytest.mark.parametrize(("error", "count"), [("Could not find first log file name", 0), ("more GTIDs", 1)])
+def test_older_node_shows_only_by_the_error_text_that_a_replica_is_already_cut_off(error: str, count: int) -> None:
+    replica = asdict(replace(DISCONNECTED, file=None, error=error))
+    del replica["needs_purged"]
+    assert len(stranded_replicas({"replicas": [replica]}, [Binlog("binlog.000001", 500, True)])) == count
 
 
 def test_stranded_replica_check_counts_omitted_bytes() -> None:

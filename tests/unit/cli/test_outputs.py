@@ -35,17 +35,25 @@ NOW = replace(
     STATUS,
     members=MEMBERS,
     replicas=[REPLICA, BEHIND],
-    storage=replace(STATUS.storage, oldest=None),
+    storage=replace(STATUS.storage, low_on_space=True, oldest=None),
     silent=["node-3"],
     ready=False,
     reasons=["this node has no quorum contact"],
-    suspended="its disk is full",
+    suspended="the disk of /data/log is full: 3 MiB free",
     copying=CopyProgress("node-2", 30 << 20, 120 << 20),
 )
 DAYS_AGO = int(time.time()) - 3 * 86400
 DISCONNECTED_REPLICAS = [
     replace(DISCONNECTED, last_seen=DAYS_AGO),
-    replace(DISCONNECTED, id="server-9", host="[fd00::1]:9", file=None, last_seen=DAYS_AGO - 86400, error="Purged."),
+    replace(
+        DISCONNECTED,
+        id="server-9",
+        host="[fd00::1]:9",
+        file=None,
+        last_seen=DAYS_AGO - 86400,
+        error="Purged.",
+        needs_purged=True,
+    ),
 ]
 
 

@@ -70,7 +70,7 @@ def test_rows_keep_the_reasons_that_are_not_listed_above():
         rows = [" ".join(line.split()) for line in run(f"http://{server.address}", "status")[1].splitlines()]
     assert "Problem 1 the source is not protected: db2 is behind" in rows
     assert "Protected no: see above" in rows
-    assert "Cannot lead see above; 3 MiB are free" in rows
+    assert "Cannot lead see above" in rows
     assert sum(row.count("its disk is full") for row in rows) == 1
 
 

@@ -292,12 +292,12 @@ def test_node_status_is_parsed() -> None:
         {
             "settings": {"endpoints": ["db:1", "db:2"]},
             "missing": None,
-            "warnings": ["Copy its public_key.pem and name the copy in source.public_key_file"],
+            "warnings": ["Copy its public_key.pem"],
         },
     )
     assert (view.role, view.term, view.quorum, view.reasons, view.replicas) == ("leader", 5, True, ("no quorum",), 2)
     assert view.source.configured == ("db:1", "db:2")
-    assert view.source.warnings == ("Copy its public_key.pem and put it into the Secret of the account as publicKey",)
+    assert view.source.warnings == ("Copy its public_key.pem",)
     assert view.members[0].index == 9
     assert node_view({"role": "follower"}, {}).source.configured is None
 

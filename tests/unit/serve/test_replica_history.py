@@ -40,7 +40,7 @@ class Supervisor:
 
 def run(path: Path, supervisor: Supervisor) -> list[ReplicaReport]:
     """Start and stop the history, and return the replicas that it loaded at start."""
-    file = ReplicaHistory(path, supervisor)
+    file = ReplicaHistory(path, supervisor, list)
     file.start()
     known = list(supervisor.left)
     file.stop()
@@ -58,7 +58,9 @@ def test_replica_history_survives_a_restart(tmp_path: Path) -> None:
 def test_replica_history_is_copied_between_nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A node's disk may be lost. Clock skew is corrected, and malformed responses are ignored."""
     monkeypatch.setattr(replica_history, "_POLL_INTERVAL", 0.01)
-    first = ReplicaHistory(tmp_path / "1", Supervisor([REPLICA], [replace(REPLICA, uuid="other", last_seen=5000.0)]))
+    first = ReplicaHistory(
+        tmp_path / "1", Supervisor([REPLICA], [replace(REPLICA, uuid="other", last_seen=5000.0)]), list
+    )
 
     def told() -> list[object]:
         clock, replicas = json.loads(json.dumps(first.export()))

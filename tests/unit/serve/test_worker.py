@@ -23,7 +23,7 @@ from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.connections import ConnectionTable
 from kingbus_node.serve.dump.dump import Dump
-from kingbus_node.serve.dump.refusals import archive_unavailable
+from kingbus_node.serve.dump.refusals import archive_unavailable, unknown_file
 from kingbus_node.serve.keys import ensure_keys
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.settings import ServeOptions, WorkerSettings
@@ -169,4 +169,11 @@ def test_only_errors_that_concern_a_replica_are_recorded_for_it(
     monkeypatch.setattr("kingbus_node.serve.worker.run_dump", Mock(side_effect=failure))
     with stream(1) as dump, pytest.raises(MySQLError):
         core.worker._dump(dump.request, dump.info, dump.channel)
-    assert core.receive() == call.end_dump(1, 0, ErrorCode.SERVER_SHUTDOWN, failure.message if recorded else "")
+    assert core.receive() == call.end_dump(1, 0, ErrorCode.SERVER_SHUTDOWN, failure.message if recorded else "", False)
+
+
+def test_refusal_for_purged_binlogs_is_recorded_as_such(core: Core, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kingbus_node.serve.worker.run_dump", Mock(side_effect=unknown_file()))
+    with stream(1) as dump, pytest.raises(MySQLError):
+        core.worker._dump(dump.request, dump.info, dump.channel)
+    assert core.receive() == call.end_dump(1, 0, 1236, unknown_file().message, True)

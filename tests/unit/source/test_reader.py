@@ -30,7 +30,7 @@ from kingbus_node.source import dump
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.dump import BULK, LINGER, MAX_COLLECT_TIME, MISSED_HEARTBEATS, receive_available
-from kingbus_node.source.errors import Refused
+from kingbus_node.source.errors import Cause, Refused
 from kingbus_node.source.framing import Framer
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.reader import SourceReader
@@ -512,6 +512,7 @@ def test_reader_does_not_connect_while_disk_is_full(setup: Setup, monkeypatch: p
     monkeypatch.setattr(setup.log, "check_free_space", check_free_space)
     reader.start()
     wait_until(lambda: reader.status().error == "the disk is full", 60, "it to say so")
+    assert reader.status().cause is Cause.NO_SPACE
     assert not setup.source.logins
     full.clear()
     wait_until(lambda: reader.status().state is SourceState.CONNECTED, 60, "it to read")

@@ -15,7 +15,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.source import batch, resume
-from kingbus_node.source.errors import Disconnected, Diverged, Refused, StreamError
+from kingbus_node.source.errors import Cause, Disconnected, Diverged, Refused, StreamError
 from kingbus_node.source.gtid_gaps import deleted_domains, describe_purged, missing_gtids, purged_position
 from kingbus_node.source.gtid_reuse import find_reuse_risk
 from kingbus_node.source.names import next_file_names
@@ -459,6 +459,16 @@ def test_mariadb_gtid_reuse_risk_suggests_gtid_slave_pos(
     assert found == ((gtids, f"SET GLOBAL gtid_slave_pos = '{position}'") if gtids else None)
 
 
+@FLAVORS
+def test_source_that_has_lost_transactions_is_refused_with_a_cause(flavor: Flavor) -> None:
+    origin, harness = small_source(flavor), Harness()
+    origin.write(b"lost in a crash")
+    harness.session(origin)
+    error = harness.session(small_source(flavor))
+    assert isinstance(error, Diverged)
+    assert error.cause is Cause.TRANSACTIONS_MISSING
+
+
 def test_reused_mariadb_gtids_are_refused_through_replica() -> None:
     origin, harness = small_source(Flavor.MARIADB), Harness()  # 0-1-1 to 0-1-3
     harness.session(origin)
@@ -472,7 +482,7 @@ def test_reused_mariadb_gtids_are_refused_through_replica() -> None:
         relay.write(row, server_id=1)
         error = harness.session(relay)
         assert isinstance(error, Diverged)
-        assert error.missing == "0-1-3"
+        assert (error.missing, error.cause) == ("0-1-3", None)  # the message has its own remedy
         assert harness.log.files() == before
 
 

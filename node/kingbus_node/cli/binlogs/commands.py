@@ -28,6 +28,7 @@ from kingbus_node.cli.output import (
 )
 from kingbus_node.cli.replicas import add_replicas
 from kingbus_node.cli.times import parse_time
+from kingbus_node.util import older_nodes
 
 _UUID = re.compile(r"\b([0-9a-f]{8})(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -161,7 +162,7 @@ def _free_disk(client: AdminClient, body: dict[str, object]) -> object:
     try:
         return client.send("POST", "/v1/binlogs/purge", {**body, "keep_archived": True}, COMMAND_TIMEOUT)
     except click.ClickException as error:
-        if "keep_archived: unknown key" not in error.message:
+        if not older_nodes.refuses_field(error.message, "keep_archived"):
             raise
         raise click.ClickException(
             f"{client.url} runs an older version without --keep-archived, so nothing was deleted: upgrade that node"

@@ -31,7 +31,7 @@ from kingbus_node.raft.errors import ProtocolError, RaftError
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
 from kingbus_node.util.eviction import choose_eviction
-from kingbus_node.util.older_nodes import UNKNOWN_STREAM_KIND
+from kingbus_node.util.older_nodes import DIALING_TOO, UNKNOWN_STREAM_KIND
 
 if TYPE_CHECKING:
     from kingbus_node.cluster.transport.tls import PeerTls
@@ -54,7 +54,6 @@ _DIAL_DELAY: Final = 0.3
 _DIAL_RACE_SECONDS: Final = 1.0
 _FIRST_RETRY: Final = 0.05
 _MAX_RETRY: Final = 1.0
-_BUSY: Final = "a connection is being made the other way round"  # peers match on this text
 _WARNINGS_PER_MINUTE: Final = 30
 
 Greeting = Callable[[Purpose, int, str], Hello]
@@ -385,8 +384,8 @@ class Transport:
         try:
             remote = handshake.receive_hello(connection, deadline)
         except RefusedError as error:
-            if str(error) == _BUSY:
-                raise _BusyError(_BUSY) from error
+            if str(error) == DIALING_TOO:
+                raise _BusyError(DIALING_TOO) from error
             raise
         if remote.sender != address:
             raise ProtocolError(f"the node at that address advertises itself as {remote.sender}")
@@ -398,7 +397,7 @@ class Transport:
         if self._closing:
             raise ConnectionAbortedError("the transport was closed")
         if peer.link is not None:
-            raise _BusyError(_BUSY)
+            raise _BusyError(DIALING_TOO)
 
     # Accepting
 
@@ -485,7 +484,7 @@ class Transport:
             now = time.monotonic()
             started = None if peer is None else peer.dialing if peer.link is None else peer.since
             if started is not None and self._address < remote.sender and now - started < _DIAL_RACE_SECONDS:
-                raise _BusyError(_BUSY)
+                raise _BusyError(DIALING_TOO)
             if remote.purpose is Purpose.CONTROL:
                 self._expire_half_open(now)
                 if len(self._half_open) >= MAX_HANDSHAKES:

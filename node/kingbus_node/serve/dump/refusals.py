@@ -14,7 +14,7 @@ from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid
-from kingbus_node.wire.errors import ErrorCode, MySQLError, NotServingError, error
+from kingbus_node.wire.errors import BinlogsPurgedError, ErrorCode, MySQLError, NotServingError, error
 
 _MESSAGE_LIMIT: Final = 511
 """MySQL's buffer for an error message holds this many bytes (MYSQL_ERRMSG_SIZE - 1); longer ones are cut."""
@@ -82,7 +82,7 @@ def purged_between(flavor: Flavor, missing: ExecutedSet, next_file: str) -> MySQ
     """Return the error for a client that uses file and position and may lack the gap before the file `next_file`."""
     gtids = f"up to {missing}" if flavor is Flavor.MARIADB else str(missing)
     listed = f"'{gtids}'" if len(gtids) <= _GTIDS_LIMIT else "too many to print here"
-    return fatal_dump_error(
+    return BinlogsPurgedError(
         f"Cannot replicate because the {_source(flavor)} purged required binary logs: the missing transactions are "
         f"{listed}. Replicate them from elsewhere, or provision a new {_replica(flavor)} from backup. Then resume "
         f"at {next_file}, position {FIRST_POSITION}"
@@ -132,7 +132,7 @@ def _replica(flavor: Flavor) -> str:
 
 def unknown_file() -> MySQLError:
     """Return the error for a file name that no retained binlog has."""
-    return fatal_dump_error("Could not find first log file name in binary log index file")
+    return BinlogsPurgedError("Could not find first log file name in binary log index file")
 
 
 def checksum_unknown(at: Coordinates) -> MySQLError:
@@ -206,7 +206,7 @@ def purged_gtids_error(replica: GtidSet, missing: GtidSet) -> MySQLError:
             "The GTID sets and the missing purged transactions are too long to print in this message. For more "
             "information, please see the source's error log or the manual for GTID_SUBTRACT"
         )
-    return fatal_dump_error((_PURGED + sets)[:_MESSAGE_LIMIT])
+    return BinlogsPurgedError((_PURGED + sets)[:_MESSAGE_LIMIT])
 
 
 _UUID_SEPARATOR: Final = ",\n"  # as MySQL separates uuids in messages
@@ -257,7 +257,7 @@ def duplicate_domain(gtid: MariadbGtid, other: MariadbGtid) -> MySQLError:
 
 def state_not_found() -> MySQLError:
     """Return the error for a GTID position that is older than the oldest file."""
-    return fatal_dump_error(
+    return BinlogsPurgedError(
         "Could not find GTID state requested by slave in any binlog files. Probably the slave state is too old and "
         "required binlog files have been purged."
     )
