@@ -36,14 +36,12 @@ class Findings:
     users: list[dict[str, object]] = field(default_factory=list)
 
     @contextlib.contextmanager
-    def checking(self, setting: str, *failures: type[Exception]) -> Iterator[None]:
-        """Catch any of `failures` that the block raises, and record it as a problem of `setting`."""
+    def checking(self, *failures: type[Exception], about: str = "") -> Iterator[None]:
+        """Record any of `failures` as a problem. `about` names the setting, for errors that do not."""
         try:
             yield
         except failures as error:
-            # These loaders always name source.user_file or source.password_file, even for the failover admin's files.
-            message = str(error).removeprefix("source.user_file ").removeprefix("source.password_file ")
-            self.problems.append(message if message.startswith(setting) else f"{setting}: {message}")
+            self.problems.append(f"{about}: {error}" if about else str(error))
 
 
 def check_files(config: Config) -> Findings:
@@ -54,7 +52,7 @@ def check_files(config: Config) -> Findings:
     _check_tls(config, findings)
     _check_archive(config.archive, findings)
     if config.admin.token_file is not None:
-        with findings.checking("admin.token_file", TokenError):
+        with findings.checking(TokenError):
             TokenFile(config.admin.token_file).read()
     return findings
 
@@ -63,7 +61,7 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
     logged = BufferingHandler(capacity=2**31)  # the loader logs listed users whose password file is missing
     logged.setLevel(logging.WARNING)
     users.logger.addHandler(logged)
-    with findings.checking("serve.users_file", users.UsersError), contextlib.ExitStack() as stack:
+    with findings.checking(users.UsersError, about="serve.users_file"), contextlib.ExitStack() as stack:
         stack.callback(users.logger.removeHandler, logged)
         accounts, _ = users.load_users(path)
         findings.warnings += [f"serve.users_file: {record.getMessage()}" for record in logged.buffer]
@@ -94,20 +92,21 @@ def _check_source(source: SourceSettings, findings: Findings) -> None:
         ("source.", source.user_file, source.password_file),
         ("source.failover.admin_", failover.admin_user_file, failover.admin_password_file),
     ):
-        with findings.checking(f"{prefix}user_file", Refused):
-            read_user(source.model_copy(update={"user_file": user_file}))
-        with findings.checking(f"{prefix}password_file", Refused):
-            if password_file is not None and (hint := password_hint(read_password(password_file))):
+        with findings.checking(Refused):
+            read_user(source.model_copy(update={"user_file": user_file}), f"{prefix}user_file")
+        with findings.checking(Refused):
+            password = read_password(password_file, f"{prefix}password_file")
+            if password_file is not None and (hint := password_hint(password)):
                 findings.warnings.append(f"{prefix}password_file: the password in {password_file} {hint}")
     if source.public_key_file is not None:
-        with findings.checking("source.public_key_file", Refused):
+        with findings.checking(Refused):
             pinned_keys(source.public_key_file)
 
 
 def _check_tls(config: Config, findings: Findings) -> None:
     raft = config.raft.tls
     if raft.ca is not None and raft.cert is not None and raft.key is not None:
-        with findings.checking("raft.tls", PeerTlsError):
+        with findings.checking(PeerTlsError):
             PeerTls(TlsFiles(raft.ca, raft.cert, raft.key))
     others: dict[str, ServeTls | SourceTls | AdminTls] = {
         "serve": config.serve.tls,
@@ -117,12 +116,12 @@ def _check_tls(config: Config, findings: Findings) -> None:
     for name, tls in others.items():
         if tls.cert is not None:
             setting = f"{name}.tls: expected a certificate in {tls.cert} and its private key in {tls.key}, in PEM"
-            with findings.checking(setting, OSError):
+            with findings.checking(OSError, about=setting):
                 pem.load_certificate(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), tls.cert, tls.key)
     authorities = {name: tls.ca for name, tls in others.items()} | {"archive": config.archive.tls.ca}
     for name, ca in authorities.items():
         if ca is not None:
-            with findings.checking(f"{name}.tls.ca: expected CA certificates in {ca}, in PEM", OSError):
+            with findings.checking(OSError, about=f"{name}.tls.ca: expected CA certificates in {ca}, in PEM"):
                 pem.client_context(ca)
     for name, cert in ({"raft": raft.cert} | {name: tls.cert for name, tls in others.items()}).items():
         if cert is not None and (expiry := earliest_expiry([cert])) is not None and expiry < time.time():
@@ -135,10 +134,10 @@ def _check_archive(archive: ArchiveSettings, findings: Findings) -> None:
         from kingbus_node.archive.store_errors import BucketError
         from kingbus_node.archive.stores import check_credentials
 
-        with findings.checking("archive.credentials_file", BucketError):
+        with findings.checking(BucketError):
             check_credentials(archive)
     if archive.encryption.key_file is not None:
-        from kingbus_node.archive.format import Keys, ObjectError
+        from kingbus_node.archive.format import Keys, KeysError, ObjectError
 
-        with findings.checking("archive.encryption.key_file", ObjectError, OSError):
+        with findings.checking(ObjectError, about="archive.encryption.key_file"), findings.checking(KeysError):
             Keys.read(archive.encryption.key_file)

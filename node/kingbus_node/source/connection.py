@@ -536,32 +536,30 @@ class SourceConnection:
             self._client.close()
 
 
-def read_user(settings: SourceSettings) -> str:
-    """Return the replication user's name, from ``user_file`` if that is set. Raises Refused."""
+def read_user(settings: SourceSettings, setting: str = "source.user_file") -> str:
+    """Return the replication user's name, from ``user_file`` if that is set. Raises Refused about `setting`."""
     path = settings.user_file
     if path is None:
         return settings.user
     try:
         user = text_files.read_text(path).strip()
     except OSError as error:
-        raise Refused(f"source.user_file {str(path)!r}: expected a file with the user's name ({error})") from error
+        raise Refused(f"{setting} {str(path)!r}: expected a file with the user's name ({error})") from error
     if not user:
-        raise Refused(f"source.user_file {str(path)!r}: expected the user's name, found nothing")
+        raise Refused(f"{setting} {str(path)!r}: expected the user's name, found nothing")
     if "\n" in user:
-        raise Refused(f"source.user_file {str(path)!r}: expected only the user's name, found several lines")
+        raise Refused(f"{setting} {str(path)!r}: expected only the user's name, found several lines")
     return user
 
 
-def read_password(path: Path | None) -> bytes:
+def read_password(path: Path | None, setting: str = "source.password_file") -> bytes:
     """Return the file's contents without the line ending, or an empty password without a file. Raises Refused."""
     if path is None:
         return b""
     try:
         return text_files.read_password(path)
     except OSError as error:
-        raise Refused(
-            f"source.password_file {str(path)!r}: expected a file that can be read ({error.strerror})"
-        ) from error
+        raise Refused(f"{setting} {str(path)!r}: expected a file that can be read ({error.strerror})") from error
 
 
 def _as_text(row: Sequence[object]) -> Row:

@@ -29,6 +29,7 @@ from kingbus_node.binlog.event import (
 )
 from kingbus_node.binlog.gtid import format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.rows import ROW_EVENTS
 from kingbus_node.binlog.statements import status_variables
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, mapped_name
 from kingbus_node.serve.dump.blockview import BlockView
@@ -171,7 +172,7 @@ def describe(kind: int, event: bytes, checksum: bool) -> str:
         case EventType.TABLE_MAP:
             name = mapped_name(event[DEFINITION_AT:])
             return f"{_table_id(event)} ({name.database}.{name.table})"
-        case _ if "ROWS" in event_type_name(kind).upper() and kind != EventType.ROWS_QUERY:
+        case _ if kind in ROW_EVENTS or EventType.PRE_GA_WRITE_ROWS <= kind <= EventType.PRE_GA_DELETE_ROWS:
             flags = int.from_bytes(event[TABLE_ID.stop : DEFINITION_AT], "little")
             set_ = [name for bit, name in _ROWS_FLAGS.items() if flags & bit]
             return _table_id(event) + (f" flags: {' '.join(set_)}" if set_ else "")
