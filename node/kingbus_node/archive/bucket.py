@@ -24,6 +24,7 @@ from kingbus_node.archive.stores import Store, create_store, files_of, store_nam
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.durable import fsync_directory
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.files import whole_file
 from kingbus_node.util.reloading import ReloadingFile
 
 logger = logging.getLogger(__name__)
@@ -165,7 +166,8 @@ class Bucket:
         self.create(name, b"Kingbus asks: does this store refuse a second object of this name?")
         self.read(name, 1)  # "already exists" can also mean a lost response, or a conflict that stored nothing
         overwritten = self.create(name, b"It does not.")
-        self.delete(name)
+        with suppress(BucketError):  # the account may lack the permission
+            self.remove(name)
         if overwritten:
             raise BucketError(
                 f"{self.url} ignores conditional writes and overwrites existing objects: use a store that "
@@ -183,11 +185,6 @@ class Bucket:
         except (BaseError, OSError) as error:
             raise self._error("delete from", error) from error
 
-    def delete(self, name: str) -> None:
-        """Delete a probe object, ignoring errors such as a missing permission."""
-        with suppress(BucketError):
-            self.remove(name)
-
     def _error(self, action: str, error: Exception) -> BucketError:
         return BucketError(f"cannot {action} {self.url}: {describe(error, self._endpoint, self._scheme)}")
 
@@ -204,17 +201,12 @@ def _files(directory: Path, prefix: str) -> Iterator[tuple[str, float]]:
 def _create_file(path: Path, data: bytes) -> bool:
     """Create a file that appears only once it is durable, because a node that sees it may delete its own copy."""
     path.parent.mkdir(exist_ok=True)
-    temp = path.with_name(f".{os.urandom(8).hex()}")
     try:
-        with temp.open("xb") as file:
+        with whole_file(path, 0o666, replace=False) as file:
             file.write(data)
-            file.flush()
-            os.fsync(file.fileno())
-        path.hardlink_to(temp)
     except FileExistsError:
         return False
     finally:
-        temp.unlink(missing_ok=True)
         fsync_directory(path.parent)
         fsync_directory(path.parent.parent)
     return True

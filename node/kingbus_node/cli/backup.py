@@ -6,9 +6,8 @@ import contextlib
 import os
 import signal
 import sys
-import tempfile
 import time
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -32,6 +31,7 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.spinner import waiting
+from kingbus_node.util.files import whole_file
 
 if TYPE_CHECKING:
     from kingbus_node.archive.backups import Backup
@@ -193,20 +193,8 @@ def fetch(backup_id: str, file: Path | None, path: Path) -> None:
             sys.stdout.buffer.writelines(chunks)
             sys.stdout.buffer.flush()
         else:
-            _write_whole(file, chunks)
-
-
-def _write_whole(path: Path, chunks: Iterable[bytes]) -> None:
-    """Create a file that only its owner can read, under its name only once it is whole. Raises OSError."""
-    descriptor, partial = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.", suffix=".partial")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.writelines(chunks)
-            file.flush()
-            os.fsync(descriptor)
-        Path(partial).rename(path)
-    finally:
-        Path(partial).unlink(missing_ok=True)
+            with whole_file(file) as out:
+                out.writelines(chunks)
 
 
 @backup.command()

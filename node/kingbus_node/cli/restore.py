@@ -16,6 +16,7 @@ import click
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import DIR, FILE, archive_option, config_option, defaults_file_option
 from kingbus_node.cli.times import parse_time
+from kingbus_node.util.files import whole_file
 
 if TYPE_CHECKING:
     from kingbus_node.config.schema import ServeSettings
@@ -198,7 +199,8 @@ def _serve(
         )
     with ExitStack() as stack:
         if sql is not None:
-            _write_private_file(sql, statements)
+            with whole_file(sql, replace=False) as file:
+                file.write(statements.encode())
             stack.callback(sql.unlink, missing_ok=True)
             # the client's `source` command would continue after an error
             statements = f"  {recovery.state.flavor} < {sql}\n"
@@ -207,14 +209,6 @@ def _serve(
         reporter = _ProgressReporter(recovery)
         while not stop_signal.wait(_POLL_INTERVAL):
             reporter.poll()
-
-
-def _write_private_file(path: Path, text: str) -> None:
-    """Create a file atomically, readable only by its owner. Raises OSError if it exists."""
-    with tempfile.NamedTemporaryFile("w", dir=path.parent) as file:
-        file.write(text)
-        file.flush()
-        path.hardlink_to(file.name)
 
 
 class _ProgressReporter:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import copy
 import hashlib
-import os
 import re
 import secrets
 from collections.abc import Callable, Mapping, Sequence
@@ -22,6 +21,7 @@ from kingbus_node.config.loader import parse, read_document
 from kingbus_node.config.schema import Config
 from kingbus_node.source.login import parse_keys
 from kingbus_node.store.durable import fsync_directory
+from kingbus_node.util.files import whole_file
 from kingbus_node.util.pem import read_pem
 
 CONFIGURATION: Final = "kingbus.yaml"
@@ -84,13 +84,8 @@ def create_private_directory(directory: Path) -> None:
 def write_private(path: Path, content: bytes, mode: int = 0o600) -> None:
     """Replace a file atomically and durably with one that only its owner can read."""
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = path.with_name(f".{path.name}.tmp")
-    temporary.unlink(missing_ok=True)
-    with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+    with whole_file(path, mode, temporary=f".{path.name}.tmp") as file:
         file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.rename(path)
     fsync_directory(path.parent)
 
 

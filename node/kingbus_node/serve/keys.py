@@ -8,7 +8,6 @@ copy of ca.pem. Only the owner can read private keys. A configured certificate r
 from __future__ import annotations
 
 import logging
-import os
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -18,6 +17,8 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
+
+from kingbus_node.util.files import whole_file
 
 logger = logging.getLogger(__name__)
 
@@ -102,14 +103,8 @@ def _public_pem(key: rsa.RSAPrivateKey) -> bytes:
 
 def _write(path: Path, data: bytes, *, secret: bool) -> None:
     """Write a file atomically, creating it with its final permissions."""
-    temporary = path.with_name(path.name + ".new")
-    temporary.unlink(missing_ok=True)
-    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600 if secret else 0o644)
-    with os.fdopen(fd, "wb") as file:
+    with whole_file(path, 0o600 if secret else 0o644, temporary=f"{path.name}.new") as file:
         file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    temporary.replace(path)
 
 
 class RsaPair:

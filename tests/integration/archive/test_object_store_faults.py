@@ -140,7 +140,7 @@ def test_archive_gap_purges_older_files_and_is_never_served(pool: Pool, store: O
     stored = list(objects.all(1))
     ends = next(at for at, obj in enumerate(stored) if files[1] in (file.name for file in obj.files))
     for obj in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
-        objects.bucket.delete(object_name(objects.parts[-1].name, obj.first))
+        objects.bucket.remove(object_name(objects.parts[-1].name, obj.first))
     replica = chain.replica(FilePosition(files[0]))
     wait_until(
         lambda: names(chain.node) == files[3:], 120, "a purge", interval=0.2, found=lambda: str(names(chain.node))
@@ -224,7 +224,7 @@ def test_local_binlogs_are_kept_when_bucket_loses_objects(pool: Pool, store: Obj
         wait_archived(chain.node)
     first, objects = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
     for obj in list(objects.all(1))[:-1]:
-        objects.bucket.delete(object_name(objects.parts[-1].name, obj.first))
+        objects.bucket.remove(object_name(objects.parts[-1].name, obj.first))
     wait_health(chain.node, "is missing from the archive: run FLUSH BINARY LOGS")
     wait_until(lambda: first not in names(chain.node), 120, "a purge", interval=0.2)
     assert kept in names(chain.node)

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import os
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -13,6 +12,7 @@ import click
 from kingbus_node.cli.client import AdminClient, binlog_path
 from kingbus_node.cli.output import printable
 from kingbus_node.cli.spinner import byte_progress
+from kingbus_node.util.files import whole_file
 
 _CHUNK: Final = 1 << 20
 
@@ -31,7 +31,7 @@ def to_directory(client: AdminClient, sizes: Mapping[str, int], dest: str, *, ov
             raise click.ClickException(f"{target / name} already exists: give --overwrite to replace it")
     try:
         target.mkdir(parents=True, exist_ok=True)
-        return _download(client, sizes, lambda name: _whole_file(target / name))
+        return _download(client, sizes, lambda name: whole_file(target / name, 0o666, temporary=f"{name}.part"))
     except OSError as error:
         raise click.ClickException(f"cannot write to {target}: {error}") from error
 
@@ -54,16 +54,3 @@ def _download(client: AdminClient, sizes: Mapping[str, int], open_output: _OpenO
                     copied += len(chunk)
                     progress.advance(task, len(chunk))
     return copied
-
-
-@contextmanager
-def _whole_file(target: Path) -> Iterator[BinaryIO]:
-    part = target.with_name(target.name + ".part")
-    try:
-        with part.open("wb") as out:
-            yield out
-            out.flush()
-            os.fsync(out.fileno())
-        part.replace(target)
-    finally:
-        part.unlink(missing_ok=True)

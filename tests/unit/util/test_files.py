@@ -1,0 +1,26 @@
+"""Files that appear only once they are whole."""
+
+from __future__ import annotations
+
+import pytest
+
+from kingbus_node.util.files import whole_file
+
+
+def test_file_appears_whole_and_private_and_replaces_what_a_kill_left(tmp_path):
+    (tmp_path / "left").write_text("a longer leftover")
+    (tmp_path / "left").chmod(0o666)
+    with whole_file(tmp_path / "file", temporary="left") as file:
+        file.write(b"new")
+        assert not (tmp_path / "file").exists()
+    (path,) = tmp_path.iterdir()
+    assert (path.name, path.read_text(), path.stat().st_mode & 0o777) == ("file", "new", 0o600)
+
+
+def test_failure_keeps_the_old_file_and_leaves_nothing_else(tmp_path):
+    (path := tmp_path / "file").write_text("old")
+    with pytest.raises(KeyboardInterrupt), whole_file(path):
+        raise KeyboardInterrupt
+    with pytest.raises(FileExistsError), whole_file(path, replace=False) as file:
+        file.write(b"new")
+    assert [one.read_text() for one in tmp_path.iterdir()] == ["old"]
