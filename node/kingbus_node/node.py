@@ -363,8 +363,6 @@ class Node:
             max_query_connections=serve.max_query_connections,
             read_lease=config.raft.isolation,
             archive_cache=None if self._archive is None else self._archive.directory,
-            log_level=config.log.level,
-            log_format=config.log.format,
         )
 
     @staticmethod

@@ -11,18 +11,15 @@ from kingbus_node.archive.catalog import Part
 from kingbus_node.archive.timeline import FileStart
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.util import logging_setup
 
 
 @dataclass(frozen=True, slots=True)
 class Task:
-    """The archive process's `ChildSettings`."""
+    """The settings that the archive process starts with."""
 
     log: Path
     settings: ArchiveSettings
     min_free: int  # ``storage.min_free_bytes``; the cache leaves twice as much free
-    log_level: logging_setup.Level
-    log_format: logging_setup.Format
 
     @property
     def cache_directory(self) -> Path:

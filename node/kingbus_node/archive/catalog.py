@@ -75,6 +75,12 @@ class ArchiveCatalog:
         end = self._end_of(number)
         return obj if obj.last < end else obj.up_to(end - 1)
 
+    def readable(self, index: int) -> ObjectMetadata | None:
+        """Like `lookup`, but also return None if the object is corrupt or in cold storage."""
+        with suppress(ObjectError, ColdObjectError):
+            return self.lookup(index)
+        return None
+
     def entries(self, index: int) -> tuple[ObjectMetadata, bytes] | None:
         """Download the object that holds an entry, and return its metadata and its entries in segment format."""
         obj = self.lookup(index)

@@ -25,7 +25,7 @@ class ArchiveClient:
 
     def __init__(self, config: Config) -> None:
         log = config.node.data_dir / "log"
-        task = Task(log, config.archive, config.storage.min_free_bytes, config.log.level, config.log.format)
+        task = Task(log, config.archive, config.storage.min_free_bytes)
         self.directory = task.cache_directory
         self.url = config.archive.url
         self.state = ArchiveState()

@@ -19,7 +19,7 @@ import json
 import os
 import struct
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, fields, replace
 from pathlib import Path
 from typing import Final
 
@@ -65,7 +65,7 @@ class KeysError(ObjectError):
 
 @dataclass(frozen=True, slots=True)
 class ObjectMetadata:
-    """The metadata of an archive object."""
+    """The metadata of an archive object. The field names are stored, except for `length`."""
 
     first: int  # index of the first entry
     last: int  # index of the last entry
@@ -83,6 +83,9 @@ class ObjectMetadata:
         """Return a copy that ends at entry `last`, as where a log diverged. A transaction open there is cancelled."""
         times = [(index, at) for index, at in self.times if index <= last]
         return replace(self, last=last, times=times, cancelled=True)
+
+
+_STORED: Final = tuple(field.name for field in fields(ObjectMetadata) if field.name != "length")
 
 
 class Keys:
@@ -158,19 +161,8 @@ def object_name(archive: str, first: int) -> str:
 
 
 def pack(obj: ObjectMetadata, entries: bytes | bytearray, keys: Keys, name: str) -> bytes:
-    fields = {
-        "first": obj.first,
-        "last": obj.last,
-        "size": obj.size,
-        "previous_term": obj.previous_term,
-        "times": obj.times,
-        "snapshot": obj.snapshot,
-        "files": [file.to_row() for file in obj.files],
-        "cancelled": obj.cancelled,
-        "number": obj.number,
-        "offset": obj.offset,
-    }
-    return pack_sections(fields, entries, keys, name)
+    about = {key: getattr(obj, key) for key in _STORED} | {"files": [file.to_row() for file in obj.files]}
+    return pack_sections(about, entries, keys, name)
 
 
 def pack_sections(about: Mapping[str, object], body: bytes | bytearray, keys: Keys, name: str) -> bytes:
@@ -223,20 +215,10 @@ def read_metadata(data: bytes, layout: Layout, keys: Keys, name: str) -> ObjectM
     """Parse an object's metadata. `data` must reach at least to its end. Raises ObjectError."""
     text = read_about(data, layout, keys, name)
     try:
-        fields = json.loads(text)
-        return ObjectMetadata(
-            first=fields["first"],
-            last=fields["last"],
-            size=fields["size"],
-            previous_term=fields["previous_term"],
-            times=[(int(index), int(at)) for index, at in fields["times"]],
-            snapshot=fields["snapshot"],
-            files=[FileInfo(*row) for row in fields["files"]],
-            cancelled=fields.get("cancelled", False),
-            number=fields.get("number", 0),
-            offset=fields.get("offset", 0),
-            length=layout.end,
-        )
+        about = {key: value for key, value in json.loads(text).items() if key in _STORED}
+        about["times"] = [(int(index), int(at)) for index, at in about["times"]]
+        about["files"] = [FileInfo(*row) for row in about["files"]]
+        return ObjectMetadata(**about, length=layout.end)
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError) as error:
         raise ObjectError(f"{name} has invalid metadata: {error!r}") from error
 
@@ -249,13 +231,14 @@ def read_entries(data: bytes, obj: ObjectMetadata, layout: Layout, keys: Keys, n
     return entries
 
 
-def headers_in(entries: bytes) -> Iterator[Header]:
+def headers_in(entries: bytes) -> Iterator[tuple[int, Header]]:
+    """Yield the offset and the header of each entry. Raises ObjectError."""
     at = 0
     while at < len(entries):
         header = parse_header(entries, at)
         if isinstance(header, str):
             raise ObjectError(f"at byte {at} of the entries: {header}")
-        yield header
+        yield at, header
         at += header.size
 
 

@@ -10,7 +10,7 @@ from bisect import bisect_left
 from collections import deque
 from typing import Final
 
-from kingbus_node.archive.bucket import PAGE, ColdObjectError
+from kingbus_node.archive.bucket import PAGE
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.timeline import oldest_file_object
@@ -65,10 +65,7 @@ def _last_alike(catalog: ArchiveCatalog, obj: ObjectMetadata, is_open: bool, cou
     wanted = _signature(obj, is_open)
 
     def alike(place: int) -> ObjectMetadata | None:
-        try:
-            other = catalog.lookup(firsts[place])
-        except (ObjectError, ColdObjectError):
-            return None
+        other = catalog.readable(firsts[place])
         if other is None or other.number != obj.number + place + 1 or (not place and other.first != obj.last + 1):
             return None
         return other if _signature(other, is_open) == wanted else None

@@ -35,8 +35,7 @@ def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
     if found is None:
         return None
     obj, entries = found
-    offset = 0
-    for header in headers_in(entries):
+    for offset, header in headers_in(entries):
         if index <= header.index <= obj.last and header.kind == Kind.DATA and header.flags & Flag.FILE_START:
             before, _ = replay(obj.up_to(header.index - 1), entries)
             entry, _ = decode(entries, offset)
@@ -45,7 +44,6 @@ def file_start(catalog: ArchiveCatalog, index: int) -> FileStart | None:
             event = EventHeader.parse(bytes(entry.payload[EVENT_AT : EVENT_AT + HEADER_LENGTH]))
             time = start_time(event.timestamp, before, _entries_from(catalog, header.index, found))
             return FileStart(entry.meta.file.name, time, before)
-        offset += header.size
     return None
 
 
@@ -53,11 +51,10 @@ def _entries_from(catalog: ArchiveCatalog, index: int, found: tuple[ObjectMetada
     """Yield the entries from `index` on, up to the first missing or unreadable object. `found` holds that entry."""
     with suppress(ObjectError, ColdObjectError):
         while found is not None and found[0].first <= index <= found[0].last:
-            (obj, entries), offset = found, 0
-            for header in headers_in(entries):
+            obj, entries = found
+            for offset, header in headers_in(entries):
                 if index <= header.index <= obj.last:
                     yield decode(entries, offset)[0]
-                offset += header.size
             index = obj.last + 1
             found = catalog.entries(index)
 

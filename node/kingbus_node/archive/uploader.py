@@ -11,7 +11,7 @@ import logging
 import threading
 import time
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -101,14 +101,6 @@ class CommitTimes:
         while True:
             time.sleep(_SAMPLE_INTERVAL)
             self.sample()
-
-
-@dataclass(slots=True)
-class _Batch:
-    """The entries collected for the next object."""
-
-    data: bytearray
-    files: list[FileInfo]
 
 
 class Uploader:
@@ -230,7 +222,7 @@ class Uploader:
         found = self._catalog.entries(obj.first)  # download all of it: the local copies will be deleted
         if found is None:
             raise NoObjectError(f"the object that held entry {obj.first} was just deleted")
-        return [self._fingerprint(entry) for entry in headers_in(found[1])][first - obj.first :] == local
+        return [self._fingerprint(entry) for _, entry in headers_in(found[1])][first - obj.first :] == local
 
     @staticmethod
     def _fingerprint(header: Header) -> tuple[int, int, int]:
@@ -252,31 +244,26 @@ class Uploader:
     def _gather(self, state: LogState, last: int) -> tuple[ObjectMetadata, bytearray]:
         """Collect the entries and metadata of the next object, and advance `state` past them."""
         first, term, snapshot = state.index + 1, state.term, state.to_json()
-        batch = _Batch(bytearray(), [])
-        while state.index < last and self._add_entries(state, last, batch):
-            pass
+        data, files = bytearray(), list[FileInfo]()
+        while state.index < last:  # each round adds entries from one segment
+            segment, record = self._segments.record(state.index + 1)
+            offset, size = int(record[0]["offset"]), int(entry_sizes(record)[0])
+            space = MAX_OBJECT_BYTES - len(data)
+            if size > space and data:
+                break  # the object is full
+            read = memoryview(read_at(segment.log.fd, max(size, space), offset))
+            data += read[: self._apply(segment, offset, read, state, last, files)]
         cancelled = False
         if state.open_index is not None:
             _, record = self._segments.record(state.index)
             cancelled = bool(record[0]["flags"] & Flag.CANCELLED)
         times = self._times.samples_between(first, state.index)
-        size = len(batch.data)
-        return ObjectMetadata(first, state.index, size, term, times, snapshot, batch.files, cancelled), batch.data
+        return ObjectMetadata(first, state.index, len(data), term, times, snapshot, files, cancelled), data
 
-    def _add_entries(self, state: LogState, last: int, batch: _Batch) -> bool:
-        """Add entries from one segment, up to entry `last`. Return False if the object is full."""
-        segment, record = self._segments.record(state.index + 1)
-        offset, size = int(record[0]["offset"]), int(entry_sizes(record)[0])
-        space = MAX_OBJECT_BYTES - len(batch.data)
-        if size > space and batch.data:
-            return False
-        data = read_at(segment.log.fd, max(size, space), offset)
-        taken = self._apply(segment, offset, memoryview(data), state, last, batch)
-        batch.data += data[:taken] if taken < len(data) else data
-        return True
-
-    def _apply(self, segment: Segment, offset: int, data: memoryview, state: LogState, last: int, batch: _Batch) -> int:
-        """Verify the complete entries in `data` and apply them to `state`. Return their size in bytes."""
+    def _apply(
+        self, segment: Segment, offset: int, data: memoryview, state: LogState, last: int, files: list[FileInfo]
+    ) -> int:
+        """Verify the complete entries in `data` and apply them to `state` and `files`. Return their size in bytes."""
         at = 0
         while state.index < last and at + HEADER_SIZE <= len(data):
             header = parse_header(data, at)
@@ -290,7 +277,7 @@ class Uploader:
                 problem = f"the body of entry {header.index} does not match its checksum"
                 raise CorruptLogError(segment.log.path, offset + at, problem)
             if header.kind == Kind.DATA and header.flags & Flag.FILE_START and state.file is not None:
-                batch.files.append(FileInfo(*state.file))
+                files.append(FileInfo(*state.file))
             state.apply(header, Meta.decode(body[: header.meta_len]))
             at = end
         return at

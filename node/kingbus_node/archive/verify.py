@@ -199,7 +199,7 @@ class Verification:
                 yield from self._end_range(since, end)
                 yield f"Break: at {format_time(arrival_time(obj, index))} {describe_break(meta)}"
                 since = start
-            events = [h.index for h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
+            events = [h.index for _, h in headers_in(entries) if h.kind == Kind.DATA and h.index <= obj.last]
             if events or before is None or until is None:
                 until = Point(state, arrival_time(obj, max(events, default=obj.first)))
             before, until = state, until._replace(state=state)
@@ -230,15 +230,14 @@ def arrival_time(obj: ObjectMetadata, index: int) -> int:
 
 def _boundaries(obj: ObjectMetadata, entries: bytes) -> Iterator[tuple[int, Meta | None]]:
     """Yield (index, None) where a binlog file starts, and (index, the entry's meta) where a restorable range ends."""
-    at = HEADER_SIZE
-    for header in headers_in(entries):
+    for offset, header in headers_in(entries):
+        at = offset + HEADER_SIZE
         if header.index > obj.last:
             return
         if header.kind == Kind.DATA and header.flags & Flag.FILE_START:
             yield header.index, None
         elif header.kind == Kind.STATE and describe_break(meta := Meta.decode(entries[at : at + header.meta_len])):
             yield header.index, meta
-        at += header.size
 
 
 def _around_break(since: Point | None, before: Point, meta: Meta) -> tuple[Point | None, Point | None]:

@@ -6,10 +6,10 @@ that only one release knows stops no replica, no binlog holds a password, and no
 
 from __future__ import annotations
 
-import hashlib
 import secrets
 import string
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -24,6 +24,7 @@ from kingbus_node.provision.session import Session
 from kingbus_node.source.connection import QueryError
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.util.text_files import password_hint
+from kingbus_node.wire.auth import native_hash
 
 _LENGTH: Final = 28
 _CLASSES: Final = (string.ascii_lowercase, string.ascii_uppercase, string.digits, "-_.")
@@ -113,13 +114,9 @@ def _existing_host(session: Session, account: Account) -> str | None:
     problem = f"{account.file} does not exist"
     if not account.is_new:
         try:
-            connection = replace(session.login, user=account.user, password=account.password, origin="").connect(
-                session.address
-            )
-            try:
+            login = replace(session.login, user=account.user, password=account.password, origin="")
+            with closing(login.connect(session.address)) as connection:
                 return str(connection.query("SELECT CURRENT_USER()")[0][0]).rpartition("@")[2]
-            finally:
-                connection.close()
         except (Refused, QueryError, Disconnected) as error:
             if getattr(error, "code", None) in _FENCED and len(hosts) == 1:
                 return str(hosts[0][0])
@@ -150,7 +147,7 @@ def _identified_by(session: Session, variables: Mapping[str, str], password: byt
     """Return the clause that sets a password. MariaDB often has no TLS, so it gets a hash unless it insists."""
     validates = any(name.startswith(_MARIADB_VALIDATORS) for name in variables)
     if session.is_mariadb and not (validates and variables.get("strict_password_validation") == "ON"):
-        digest = hashlib.sha1(hashlib.sha1(password).digest()).hexdigest().upper()
+        digest = native_hash(password).hex().upper()
         return f"IDENTIFIED BY PASSWORD {quote(session.secret(f'*{digest}', 'hash'))}"
     return f"IDENTIFIED BY {quote(session.secret(password.decode(errors='surrogateescape')))}"
 

@@ -189,7 +189,7 @@ def _download(catalog: ArchiveCatalog, index: int) -> tuple[ObjectMetadata, byte
 def _file_start(newest: ObjectMetadata, entries: bytes) -> int:
     """Return a log index in the object where the last binlog file starts. The download must begin with that object."""
     file = LogState.from_json(newest.snapshot).file
-    begins = any(h.kind == Kind.DATA and h.flags & Flag.FILE_START for h in headers_in(entries))
+    begins = any(h.kind == Kind.DATA and h.flags & Flag.FILE_START for _, h in headers_in(entries))
     return newest.first if begins or file is None else file.start_index
 
 
@@ -198,11 +198,10 @@ def _download_into(log: Log, catalog: ArchiveCatalog, last: int, report: Callabl
     while log.last_index < last:
         report(log.last_index)
         obj, entries = _download(catalog, log.last_index + 1)
-        view, at, wanted = memoryview(entries), 0, []
-        for header in headers_in(entries):
+        view, wanted = memoryview(entries), []
+        for at, header in headers_in(entries):
             if log.last_index < header.index <= obj.last:
                 wanted.append(parse(view[at : at + header.size]))
-            at += header.size
         log.append(wanted)
     if (opened := log.tail_state.open_index) is not None:
         log.truncate_from(opened)

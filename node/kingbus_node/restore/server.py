@@ -294,7 +294,6 @@ def serve_options(serve: ServeSettings, address: Address, directory: Path, accou
         # the node's users may need a client certificate
         tls_ca=serve.tls.ca if account.users_file == serve.users_file else None,
         tls_require=serve.tls.require,
-        log_level="warning",
     )
 
 
@@ -320,13 +319,12 @@ def _is_unreadable(error: RetryLaterError) -> bool:
 
 def _undo_purges(obj: ObjectMetadata, entries: bytes) -> tuple[ObjectMetadata, bytes]:
     """Return an archive object with its purge entries turned into no-ops, so that older binlogs can be restored."""
-    kept, at = bytearray(), 0
-    for header in headers_in(entries):
+    kept = bytearray()
+    for at, header in headers_in(entries):
         if header.kind == Kind.PURGE:
             kept += encode(Entry(Kind.NOOP), header.index, header.term, 0)[1]
         else:
             kept += entries[at : at + header.size]
-        at += header.size
     return replace(obj, snapshot={**obj.snapshot, "oldest_file": 0, "first_index": 1}), bytes(kept)
 
 

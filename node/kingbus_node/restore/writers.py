@@ -75,10 +75,8 @@ def _last_start_without(catalog: ArchiveCatalog, end: int, holds: Callable[[LogS
 
 def _initial_state(catalog: ArchiveCatalog, index: int) -> LogState | None:
     """Return the state before the object that holds entry `index`; None if that is missing or unreadable."""
-    with suppress(ObjectError, ColdObjectError):
-        if (obj := catalog.lookup(index)) is not None:
-            return LogState.from_json(obj.snapshot)
-    return None
+    obj = catalog.readable(index)
+    return None if obj is None else LogState.from_json(obj.snapshot)
 
 
 def _ids_in_object(catalog: ArchiveCatalog, index: int, end: int) -> set[int]:
@@ -86,10 +84,9 @@ def _ids_in_object(catalog: ArchiveCatalog, index: int, end: int) -> set[int]:
     ids: set[int] = set()
     with suppress(ObjectError, ColdObjectError):
         if (found := catalog.entries(index)) is not None:
-            (obj, entries), at = found, 0
-            for header in headers_in(entries):
+            obj, entries = found
+            for at, header in headers_in(entries):
                 if header.kind == Kind.DATA and header.flags & Flag.FIRST and header.index <= min(end, obj.last):
                     entry, _ = decode(entries, at)
                     ids.update(np.unique(Events.gather(entry.payload, entry.packets).server_id).tolist())
-                at += header.size
     return ids

@@ -16,7 +16,6 @@ from typing import Final, NamedTuple, TypeVar
 import numpy as np
 import numpy.typing as npt
 
-from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
 from kingbus_node.archive.verify import ColdRun, describe_break, replay, walk_past_cold
@@ -96,13 +95,6 @@ class ArchivedBinlogs:
             state, _ = replay(*found)
         return None if state is None else state.flavor
 
-    def _object_of(self, index: int) -> int:
-        """Return the first entry of the object that holds entry `index`, or `index` if that object is unreadable."""
-        with suppress(ObjectError, ColdObjectError):
-            if (obj := self._catalog.lookup(index)) is not None:
-                return obj.first
-        return index
-
     def _run(self, part: _Events, parts: Iterator[_Events | _Cancel | Gap]) -> Iterator[bytes | EventBlock]:
         """Yield the events of `part`, and those of the following parts while a transaction is open."""
         while True:
@@ -118,7 +110,8 @@ class ArchivedBinlogs:
         """Yield what the entries from `start` on hold, without the rest of a transaction that began unseen."""
         is_open = False
         breaks: list[Gap] = []  # one that is recorded between the entries of a transaction must not end its run
-        for found in _read_ahead(walk_past_cold(self._catalog, self._object_of(start))):
+        holder = self._catalog.readable(start)
+        for found in _read_ahead(walk_past_cold(self._catalog, start if holder is None else holder.first)):
             try:
                 if isinstance(found, str | ColdRun):
                     raise ObjectError(str(found))

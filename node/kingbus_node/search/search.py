@@ -23,7 +23,6 @@ class Search:
         self._scanner = Scanner(criteria, spool)
         self.first: int | None = None
         self.last: int | None = None
-        self.is_past_range = False  # it stopped before the end of the binlogs
 
     @property
     def scanned(self) -> int:
@@ -48,6 +47,5 @@ class Search:
                     late = late + (found.time != self.last) if is_late else 0
                     self.first, self.last = found.time if self.first is None else self.first, found.time
                     if late > 2:
-                        self.is_past_range = True
                         return
         yield from gaps

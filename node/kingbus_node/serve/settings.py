@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from pathlib import Path
 
-from kingbus_node.util import logging_setup
 from kingbus_node.wire.compression import ALL_ALGORITHMS
 
 
@@ -43,24 +42,14 @@ class ServeOptions:
     read_lease: float | None = None
     archive_cache: Path | None = None
     finite: bool = False
-    log_level: logging_setup.Level = "info"
-    log_format: logging_setup.Format = "text"
 
 
 @dataclass(frozen=True, slots=True)
 class WorkerSettings:
-    """A worker's `ChildSettings`."""
+    """The settings that a worker starts with."""
 
     options: ServeOptions
     wake_fd: int
     progress_fd: int
     port: int
     started: float
-
-    @property
-    def log_level(self) -> logging_setup.Level:
-        return self.options.log_level
-
-    @property
-    def log_format(self) -> logging_setup.Format:
-        return self.options.log_format

@@ -29,15 +29,13 @@ from __future__ import annotations
 import functools
 import hmac
 import logging
-import threading
-import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
 from kingbus_node.serve.sql.privileges import ALL, Privilege, Privileges, privileges_of
-from kingbus_node.util.reloading import Stamp, stamp
+from kingbus_node.util.reloading import ReloadingFile
 from kingbus_node.util.text_files import decode_password, decode_text, password_hint
 from kingbus_node.util.yaml_text import Document, YamlError, parse_yaml
 from kingbus_node.wire.auth import Account, Plugin, Sha2Stored, native_hash, sha2_digest
@@ -192,10 +190,7 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
 
 
 def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
-    try:
-        files = sorted(file for file in directory.iterdir() if not file.name.startswith(".") and file.is_file())
-    except OSError as problem:
-        raise UsersError(f"{directory}: cannot be read: {problem.strerror}") from problem
+    files = sorted(file for file in directory.iterdir() if not file.name.startswith(".") and file.is_file())
     listed: dict[str, User] = {}
     excluded: list[Path] = []
     missing: list[_NoPasswordError] = []
@@ -374,23 +369,19 @@ class Users:
     def __init__(self, path: Path) -> None:
         """Read the file. Raises `UsersError`."""
         self._path = path
-        self._lock = threading.Lock()
-        self._files: tuple[Path, ...] = (path,)
-        self._accounts, self._seen = self._load()
-        self._decoys = _decoys(self._accounts.values())
-        self._last_error = ""
-        self._checked = time.monotonic()
+        self._files = [path]
+        self._accounts: dict[str, User] = {}
+        self._loaded = ReloadingFile(
+            self._files, self._load, UsersError, "the users file", logger, interval=_CHECK_SECONDS
+        )
 
     def find(self, user: str) -> User | None:
-        with self._lock:
-            self._refresh()
-            return self._accounts.get(user)
+        accounts, _ = self._loaded.get()
+        return accounts.get(user)
 
     def problem(self) -> str:
         """Return why the current files could not be loaded, or "" if they were loaded."""
-        with self._lock:
-            self._refresh()
-            return self._last_error
+        return self._loaded.problem()
 
     def decoy(self, user: str, key: bytes) -> Account:
         """Return a fake account for an unknown user, so that a failed login does not reveal which users exist.
@@ -398,44 +389,18 @@ class Users:
         Its kind is pseudorandom, but fixed for a name and `key`.
         """
         digest = int.from_bytes(hmac.digest(key, user.encode("utf-8", "backslashreplace"), "sha256"))
-        with self._lock:
-            return self._decoys[digest % len(self._decoys)]
+        _, decoys = self._loaded.get()
+        return decoys[digest % len(decoys)]
 
-    def _refresh(self) -> None:
-        """Read the files again if one has changed; at most once a second."""
-        now = time.monotonic()
-        if now - self._checked < _CHECK_SECONDS:
-            return
-        self._checked = now
-        if self._seen == stamp(self._files):
-            self._last_error = ""
-            return
-        try:
-            accounts, self._seen = self._load()
-        except UsersError as problem:  # retried at every check: the fix may be a file that is not watched yet
-            if str(problem) != self._last_error:
-                logger.error("cannot reload the users file, keeping the previous users: %s", problem)
-            self._last_error = str(problem)
-            return
-        self._last_error = ""
+    def _load(self) -> tuple[dict[str, User], list[Account]]:
+        """Return the accounts and their decoys, and note the files to watch. Raises `UsersError`."""
+        accounts, self._files[:] = load_users(self._path)
         for user, account in accounts.items():
             old = self._accounts.get(user)
             if old is not None and old.sha2_stored == account.sha2_stored and account.sha2 is None:
                 account.sha2 = old.sha2  # keep the hash that full authentication has cached
         self._accounts = accounts
-        self._decoys = _decoys(accounts.values())
-        logger.info("read %d users from %s", len(accounts), self._path)
-
-    def _load(self) -> tuple[dict[str, User], Stamp]:
-        """Return the accounts, and a stamp of their files taken before reading, so that no concurrent change is missed.
-        A first pass finds out which files those are. Raises `UsersError`.
-        """
-        while True:
-            seen = stamp(self._files)
-            accounts, files = load_users(self._path)
-            if files == self._files:
-                return accounts, seen
-            self._files = files
+        return accounts, _decoys(accounts.values())
 
 
 class UsersFileCheck:

@@ -44,15 +44,6 @@ class Child(Protocol):
         """Make `run` return soon."""
 
 
-class ChildSettings(Protocol):
-    """What a child process starts with. It is pickled, and may have the paths of secret files, but no secrets."""
-
-    @property
-    def log_level(self) -> logging_setup.Level: ...
-    @property
-    def log_format(self) -> logging_setup.Format: ...
-
-
 class Parent(Protocol):
     """The owner of a `ChildProcess`, whose thread calls these methods."""
 
@@ -66,10 +57,10 @@ class Parent(Protocol):
 class ChildProcess:
     """Keeps ``python -m MODULE`` running, with the channel as its standard input. The module calls `run_child`."""
 
-    def __init__(
-        self, name: str, module: str, settings: ChildSettings, parent: Parent, fds: Sequence[int] = ()
-    ) -> None:
-        """`name` is the kind of process, for the log. The process inherits `fds`."""
+    def __init__(self, name: str, module: str, settings: object, parent: Parent, fds: Sequence[int] = ()) -> None:
+        """`name` is the kind of process, for the log. The process inherits `fds` and the logging setup.
+        `settings` is pickled, and may have the paths of secret files, but no secrets.
+        """
         self.missed = 0  # seconds since the process's last message
         self._name = name
         self._module = module
@@ -126,7 +117,7 @@ class ChildProcess:
         """Run one process until it exits, and describe its end."""
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs, contextlib.closing(ControlSocket(ours, self._name)) as control, select.epoll() as poll:
-            ours.send(pickle.dumps(self._settings))
+            ours.send(pickle.dumps((logging_setup.current, self._settings)))
             ours.setblocking(False)
             # Edge-triggered, so that one registration also reports room for what other threads have queued.
             poll.register(ours, select.EPOLLIN | select.EPOLLOUT | select.EPOLLET)
@@ -166,8 +157,8 @@ def run_child(create: Callable[[Any, ControlSocket], Child]) -> NoReturn:
         signal.signal(number, signal.SIG_IGN)
     sock = socket.socket(fileno=os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)  # programs that this process starts must not inherit the channel
-    settings: ChildSettings = pickle.loads(sock.recv(1 << 20))  # noqa: S301 - from the core process
-    logging_setup.configure(settings.log_level, settings.log_format)
+    log_setup, settings = pickle.loads(sock.recv(1 << 20))  # noqa: S301 - from the core process
+    logging_setup.configure(*log_setup)
     raise_open_file_limit()
     control = ControlSocket(sock, "core")
     child = create(settings, control)

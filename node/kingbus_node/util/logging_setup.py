@@ -19,9 +19,14 @@ Format = Literal["text", "json"]
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime", "taskName"}
 _PACKAGE = "kingbus_node."
 
+current: tuple[Level, Format] = ("info", "text")
+"""The latest setup, which child processes inherit."""
+
 
 def configure(level: Level, form: Format, stream: TextIO | None = None) -> None:
     """Send this process's log records to ``stream`` (default: standard error), replacing any earlier setup."""
+    global current
+    current = level, form
     handler = logging.StreamHandler(stream or sys.stderr)
     handler.setFormatter(JsonFormatter() if form == "json" else TextFormatter())
     root = logging.getLogger()

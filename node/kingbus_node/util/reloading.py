@@ -35,8 +35,10 @@ class ReloadingFile(Generic[_T]):
     """The result of `load`, reloaded when `files` change. Thread-safe.
 
     If a reload fails, the old value is kept, the error is logged, and the reload is retried even without another
-    change: corrected permissions do not alter the stamp, and a shortage of file descriptors is temporary.
+    change: corrected permissions do not alter the stamp, a shortage of file descriptors is temporary, and the fix may
+    be a file that is not watched yet.
 
+    :param files: `load` may change this list, if it learns of the files by reading them
     :param failure: the exception that `load` raises for unusable files; only the constructor lets it propagate
     :param what: the value's name in log messages
     :param interval: minimum seconds between checks of the files
@@ -59,10 +61,9 @@ class ReloadingFile(Generic[_T]):
         self._log = log
         self._interval = interval
         self._lock = threading.Lock()
-        self._stamp = stamp(files)
         self._checked = time.monotonic()
         self._last_error = ""
-        self._value = load()
+        self._value, self._stamp = self._read()
 
     def get(self) -> _T:
         """Return the value, reloading it first if the files have changed."""
@@ -73,16 +74,29 @@ class ReloadingFile(Generic[_T]):
                 self._reload_if_changed()
             return self._value
 
+    def problem(self) -> str:
+        """Return why the current files could not be loaded, or "" if they were loaded."""
+        self.get()
+        return self._last_error
+
+    def _read(self) -> tuple[_T, Stamp]:
+        """Return the value, and a stamp of its files taken before reading, so that no concurrent change is missed."""
+        while True:
+            files = [*self._files]
+            found, value = stamp(files), self._load()
+            if files == [*self._files]:
+                return value, found
+
     def _reload_if_changed(self) -> None:
-        found = stamp(self._files)
-        if found == self._stamp:
+        if stamp(self._files) == self._stamp:
+            self._last_error = ""
             return
         try:
-            self._value = self._load()
+            self._value, self._stamp = self._read()
         except self._failure as error:
             if str(error) != self._last_error:
                 self._log.error("cannot reload %s, keeping the previous one: %s", self._what, error)
             self._last_error = str(error)
         else:
             self._log.info("reloaded %s from %s", self._what, self._files[0])
-            self._stamp, self._last_error = found, ""
+            self._last_error = ""

@@ -168,7 +168,7 @@ def test_key_file_is_reloaded_and_the_newest_key_encrypts(tmp_path: Path) -> Non
     file.write_text(KEY.hex())
     settings = ArchiveSettings(url=f"file://{tmp_path}/bucket", encryption=Encryption(key_file=file))
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    process = ArchiveWorker(Task(log.directory, settings, 0, "info", "text"), ControlSocket(theirs, "core"))
+    process = ArchiveWorker(Task(log.directory, settings, 0), ControlSocket(theirs, "core"))
     process.set_parts([Part("a", 1)], False)
     catalog = process._open_cache().catalog
     for text, newest in ((f"{KEY.hex()}\n{bytes(32).hex()}", bytes(32)), ("no key", bytes(32)), (KEY.hex(), KEY)):
