@@ -85,8 +85,6 @@ class SqlSession(SessionState):
                 return select(self, parsed)
             case SetVariables():
                 return self._set(parsed)
-            case SetNames():
-                return self._set(SetVariables((parsed,)))
             case SetStatement():
                 with self.variables.temporarily(self._prepare(parsed.variables)[0]):
                     return self._dispatch(parsed.statement)

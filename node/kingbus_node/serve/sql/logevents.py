@@ -5,7 +5,6 @@ Event names and descriptions match those of MySQL 9.7.4 and MariaDB 10.11.19.
 
 from __future__ import annotations
 
-import struct
 from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import closing
@@ -18,6 +17,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import (
     AnnotateRows,
     BinlogCheckpoint,
+    EventHeader,
     FormatDescription,
     Gtid,
     GtidList,
@@ -40,7 +40,6 @@ from kingbus_node.store.reader import LogReader
 
 _BLOCK: Final = 256 * 1024
 _MAX_DESCRIBED: Final = 64 * 1024
-_HEADER: Final = struct.Struct("<IBIIIH")
 _NAMES: Final = {
     EventType.FORMAT_DESCRIPTION: "Format_desc",
     EventType.TRANSACTION_PAYLOAD: "Transaction_payload",
@@ -115,15 +114,15 @@ def read_events(reader: LogReader, info: FileInfo, position: int, *, lenient: bo
 
 def _event(view: BlockView, row: int, file: str, checksum: bool) -> LogEvent:
     event = view.event(row)
-    _, kind, server_id, size, _, _ = _HEADER.unpack_from(event)
-    end = view.end_position(row)
+    header, end = EventHeader.parse(event), view.end_position(row)
+    kind, size = header.type, header.size
     info = ""
     if size <= _MAX_DESCRIBED and len(event) == size:
         try:
             info = describe(kind, event, checksum)
         except BinlogError as exc:
             info = f"({exc})"
-    return LogEvent(file, end - size, event_type_name(kind), server_id, end, info)
+    return LogEvent(file, end - size, event_type_name(kind), header.server_id, end, info)
 
 
 def event_type_name(kind: int) -> str:

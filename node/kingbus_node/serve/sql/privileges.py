@@ -28,7 +28,8 @@ class Privilege(StrEnum):
 Privileges = frozenset[Privilege]
 
 ALL: Final[Privileges] = frozenset(Privilege)
-_ALIASES: Final[dict[str, Privileges]] = {
+_BY_NAME: Final[dict[str, Privileges]] = {
+    **{privilege.value: frozenset((privilege,)) for privilege in Privilege},
     "ALL": ALL,
     "ALL PRIVILEGES": ALL,
     "SUPER": ALL,
@@ -43,34 +44,23 @@ def privileges_of(names: Iterable[str]) -> Privileges:
     found: set[Privilege] = set()
     for name in names:
         plain = " ".join(name.upper().replace("_", " ").split())
-        if plain in _ALIASES:
-            found |= _ALIASES[plain]
-        else:
-            try:
-                found.add(Privilege(plain))
-            except ValueError:
-                raise ValueError(name) from None
+        if plain not in _BY_NAME:
+            raise ValueError(name)
+        found |= _BY_NAME[plain]
     return frozenset(found)
 
 
-_MYSQL_NAMES: Final = {
-    Privilege.PROCESS: "PROCESS",
-    Privilege.REPLICATION_SLAVE: "REPLICATION SLAVE",
-    Privilege.REPLICATION_CLIENT: "REPLICATION CLIENT",
-}
-_MYSQL_DYNAMIC_NAMES: Final = {
-    Privilege.BINLOG_ADMIN: "BINLOG_ADMIN",
-    Privilege.CONNECTION_ADMIN: "CONNECTION_ADMIN",
-}
-_MARIADB_NAMES: Final = {
-    Privilege.PROCESS: "PROCESS",
-    Privilege.REPLICATION_SLAVE: "REPLICATION SLAVE",
-    Privilege.REPLICATION_CLIENT: "BINLOG MONITOR",
-    Privilege.CONNECTION_ADMIN: "CONNECTION ADMIN",
-    Privilege.BINLOG_ADMIN: "BINLOG ADMIN",
-    Privilege.REPLICATION_MASTER_ADMIN: "REPLICATION MASTER ADMIN",
-    Privilege.SLAVE_MONITOR: "SLAVE MONITOR",
-}
+_MYSQL_NAMES: Final = ("PROCESS", "REPLICATION SLAVE", "REPLICATION CLIENT")
+_MYSQL_DYNAMIC_NAMES: Final = ("BINLOG_ADMIN", "CONNECTION_ADMIN")
+_MARIADB_NAMES: Final = (
+    "PROCESS",
+    "REPLICATION SLAVE",
+    "BINLOG MONITOR",
+    "CONNECTION ADMIN",
+    "BINLOG ADMIN",
+    "REPLICATION MASTER ADMIN",
+    "SLAVE MONITOR",
+)
 
 
 def grants(user: str, granted: Privileges, *, require_tls: bool, mariadb: bool) -> list[str]:
@@ -81,8 +71,8 @@ def grants(user: str, granted: Privileges, *, require_tls: bool, mariadb: bool) 
     """
     account = f"`{user.replace('`', '``')}`@`%`"
 
-    def line(names: dict[Privilege, str], separator: str, none: str = "") -> str:
-        return separator.join(name for privilege, name in names.items() if privilege in granted) or none
+    def line(names: Iterable[str], separator: str, none: str = "") -> str:
+        return separator.join(name for name in names if privileges_of([name]) <= granted) or none
 
     if mariadb:
         suffix = " REQUIRE SSL" if require_tls else ""

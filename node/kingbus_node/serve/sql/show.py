@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 from kingbus_node.serve.sql.privileges import Privilege, grants
@@ -37,6 +37,10 @@ from kingbus_node.wire.resultset import (
 
 _MYSQL_COLLATIONS: Final = frozenset((76, 213, 245, *range(248, 256)))
 """The collation ids that MariaDB does not have, or gives another name."""
+
+
+def _row(*values: str | int | None) -> list[Value]:
+    return [None if value is None else str(value).encode("utf-8", "replace") for value in values]
 
 
 def show_variables(session: SessionState, show: ShowVariables) -> ResultSet:
@@ -112,8 +116,8 @@ def _collations(session: SessionState) -> ResultSet:
             continue
         with contextlib.suppress(KeyError):
             known: Any = charset_by_id(number)  # its type stub lacks the attributes
-            default = b"Yes" if known.collation == session.variables.default_collation(known.name) else b""
-            rows.append([known.collation.encode(), known.name.encode(), b"%d" % number, default, b"Yes"])
+            default = "Yes" if known.collation == session.variables.default_collation(known.name) else ""
+            rows.append(_row(known.collation, known.name, number, default, "Yes"))
     return ResultSet(columns, rows)
 
 
@@ -137,9 +141,9 @@ def _binary_logs(session: SessionState) -> ResultSet:
     columns = [text_column("Log_name"), integer_column("File_size")]
     files = session.interruptible(session.view.log_files())
     if session.view.mariadb or session.view.version.startswith("5."):
-        return ResultSet(columns, ((file.name.encode(), b"%d" % file.size) for file in files))
+        return ResultSet(columns, (_row(*file) for file in files))
     columns.append(text_column("Encrypted", 12))
-    return ResultSet(columns, ((file.name.encode(), b"%d" % file.size, b"No") for file in files))
+    return ResultSet(columns, (_row(*file, "No") for file in files))
 
 
 def _binary_log_status(session: SessionState) -> ResultSet:
@@ -154,7 +158,7 @@ def _binary_log_status(session: SessionState) -> ResultSet:
         columns.append(text_column("Executed_Gtid_Set", 4096))
     if current is None:
         return ResultSet(columns, [])
-    row: list[Value] = [current.name.encode(), b"%d" % current.size, b"", b""]
+    row = _row(*current, "", "")
     if not session.view.mariadb:
         row.append(session.view.executed().encode())
     return ResultSet(columns, [row])
@@ -170,12 +174,10 @@ def _replicas(session: SessionState, new_keywords: bool) -> ResultSet:
     ]
     if not session.view.mariadb:
         columns.append(text_column("Replica_UUID" if new_terms else "Slave_UUID", 144))
-    own = b"%d" % session.view.server_id
-    rows: list[list[Value]] = []
-    for replica in session.node.replicas():
-        row: list[Value] = [b"%d" % replica.server_id, replica.host.encode(), b"%d" % replica.port, own]
-        rows.append(row if session.view.mariadb else [*row, replica.uuid.encode()])
-    return ResultSet(columns, rows)
+    rows = [
+        _row(one.server_id, one.host, one.port, session.view.server_id, one.uuid) for one in session.node.replicas()
+    ]
+    return ResultSet(columns, [row[: len(columns)] for row in rows])
 
 
 def _process_list(session: SessionState, full: bool) -> ResultSet:
@@ -198,16 +200,8 @@ def _process_list(session: SessionState, full: bool) -> ResultSet:
         if not see_all and process.user != session.info.user:
             continue
         info = None if process.info is None else process.info.encode()
-        row: list[Value] = [
-            b"%d" % process.connection_id,
-            process.user.encode(),
-            process.host.encode(),
-            None if process.database is None else process.database.encode(),
-            process.command.encode(),
-            b"%d" % process.seconds,
-            process.state.encode(),
-            info if full or info is None else info[:100],
-        ]
+        row = _row(process.connection_id, process.user, process.host, process.database, process.command)
+        row += [*_row(process.seconds, process.state), info if full or info is None else info[:100]]
         rows.append([*row, b"0.000"] if session.view.mariadb else row)
     return ResultSet(columns, rows)
 
@@ -224,18 +218,8 @@ def show_events(session: SessionState, show: ShowBinlogEvents) -> ResultSet:
     )
     events = session.interruptible(session.view.events(show.file, show.position))
     end = sys.maxsize if show.count is None else show.offset + show.count  # 18446744073709551615 means all rows
-    rows: Iterable[tuple[Value, ...]] = (
-        (
-            event.file.encode(),
-            b"%d" % event.position,
-            event.type_name.encode(),
-            b"%d" % event.server_id,
-            b"%d" % event.end_position,
-            event.info.encode("utf-8", "replace"),
-        )
-        for event in itertools.islice(events, min(show.offset, sys.maxsize), min(end, sys.maxsize))
-    )
-    return ResultSet(columns, rows)
+    selected = itertools.islice(events, min(show.offset, sys.maxsize), min(end, sys.maxsize))
+    return ResultSet(columns, itertools.starmap(_row, selected))
 
 
 def show_grants(session: SessionState, show: ShowGrants) -> ResultSet:
@@ -265,9 +249,7 @@ def show_warnings(session: SessionState, show: ShowWarnings) -> ResultSet:
     diagnostic = session.diagnostic
     if diagnostic is None or not count:
         return ResultSet(columns, [])
-    return ResultSet(
-        columns, [(diagnostic.level.encode(), b"%d" % diagnostic.code, diagnostic.message.encode("utf-8", "replace"))]
-    )
+    return ResultSet(columns, [_row(diagnostic.level, diagnostic.code, diagnostic.message)])
 
 
 # -- conditions --------------------------------------------------------------------------------------------------------

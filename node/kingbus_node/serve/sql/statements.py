@@ -6,15 +6,18 @@ error that a real server would send. Both master/slave and source/replica keywor
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
-from typing import Final
+from typing import Final, TypeVar
 
 from kingbus_node.serve.sql.datetimes import UNIT_SECONDS
 from kingbus_node.serve.sql.lexer import Dialect, Token, TokenKind, syntax_error, tokenize
 from kingbus_node.serve.sql.privileges import access_denied
 from kingbus_node.wire import limits
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
+
+_T = TypeVar("_T")
 
 # -- expressions -------------------------------------------------------------------------------------------------------
 
@@ -221,7 +224,6 @@ class NoOp:
 Statement = (
     Select
     | SetVariables
-    | SetNames
     | SetStatement
     | ShowVariables
     | ShowBinlogEvents
@@ -369,6 +371,13 @@ class _Parser:
             raise self._error()
         return int(self._next().value)
 
+    def _list(self, item: Callable[[], _T]) -> tuple[_T, ...]:
+        """Parse one or more items with commas between them."""
+        items = [item()]
+        while self._take_operator(","):
+            items.append(item())
+        return tuple(items)
+
     def _end(self) -> None:
         while self._take_operator(";"):
             pass
@@ -384,9 +393,9 @@ class _Parser:
             if self._text.strip(" \t\r\n;"):
                 return NoOp()  # a comment
             raise error(ErrorCode.EMPTY_QUERY, "Query was empty")
-        start = self._token
-        if start.kind is not TokenKind.WORD:
+        if not self._is(TokenKind.WORD):
             raise self._error()
+        start = self._next()
         match start.value.upper():
             case "SELECT":
                 parsed: Statement = self._select()
@@ -397,31 +406,23 @@ class _Parser:
             case "KILL":
                 parsed = self._kill()
             case "USE":
-                self._next()
                 parsed = Use(self._name())
             case "PURGE":
                 parsed = self._purge()
             case "BEGIN" | "COMMIT" | "ROLLBACK" | "UNLOCK" | "SAVEPOINT" | "RELEASE":
                 return NoOp()
-            case "START":
-                self._next()
-                if self._take("TRANSACTION"):
-                    return NoOp()
-                raise self._privilege_missing("START")
+            case "START" if self._take("TRANSACTION"):
+                return NoOp()
             case word if word in _READ_ONLY:
                 raise read_only_error(self._dialect)
             case word if word in _ADMINISTRATION:
-                raise self._privilege_missing(word)
+                raise access_denied(*_ADMINISTRATION[word], mariadb=self._dialect.mariadb)
             case _:
-                raise self._error()
+                raise syntax_error(self._text, start.start, self._dialect)
         self._end()
         return parsed
 
-    def _privilege_missing(self, word: str) -> MySQLError:
-        return access_denied(*_ADMINISTRATION[word], mariadb=self._dialect.mariadb)
-
     def _select(self) -> Statement:
-        self._next()
         items = [self._item()]
         while self._take_operator(","):
             if len(items) == limits.COLUMNS:
@@ -467,7 +468,6 @@ class _Parser:
         return Item(expression, name[: limits.COLUMN_NAME])
 
     def _set(self) -> Statement:
-        self._next()
         if self._dialect.mariadb and self._take("STATEMENT"):
             return self._set_statement()
         scope = self._token
@@ -480,12 +480,7 @@ class _Parser:
             return characteristics if scope.is_word("SESSION", "LOCAL") else NoOp()
         if self._token.is_word("PASSWORD", "ROLE", "DEFAULT", "RESOURCE"):
             raise read_only_error(self._dialect)
-        assignments = [self._names() or self._assignment()]
-        while self._take_operator(","):
-            assignments.append(self._names() or self._assignment())
-        if len(assignments) == 1 and isinstance(assignments[0], SetNames):
-            return assignments[0]
-        return SetVariables(tuple(assignments))
+        return SetVariables(self._list(lambda: self._names() or self._assignment()))
 
     def _names(self) -> SetNames | None:
         """Parse ``NAMES`` or ``CHARACTER SET``, if that comes next."""
@@ -507,8 +502,7 @@ class _Parser:
         self._expect("FOR")
         if not self._is(TokenKind.WORD):
             raise self._error()
-        self._enter()
-        statement = self.statement()
+        statement = self._nested(self.statement)
         self._at = len(self._tokens) - 1  # the inner statement has checked its own end
         return SetStatement(SetVariables(tuple(assignments)), statement)
 
@@ -559,13 +553,11 @@ class _Parser:
         return SystemVariable("", name)
 
     def _kill(self) -> Statement:
-        self._next()
         self._take("HARD", "SOFT")
         query_only = self._take("CONNECTION", "QUERY") == "QUERY"
         return Kill(self._integer(), query_only)
 
     def _purge(self) -> Statement:
-        self._next()
         self._expect("BINARY", "MASTER")
         self._expect("LOGS")
         if self._expect("TO", "BEFORE") == "TO":
@@ -597,20 +589,24 @@ class _Parser:
     # -- SHOW
 
     def _show(self) -> Statement:
-        self._next()
         scope = self._take("GLOBAL", "SESSION", "LOCAL")
         if word := self._take("VARIABLES", "STATUS"):
             return ShowVariables(word == "STATUS", scope == "GLOBAL", self._filter())
         if scope is not None:
             raise self._error()
-        if self._token.is_word("COUNT"):
-            return self._show_count()
+        if self._take("COUNT"):
+            for operator in "(*)":
+                self._expect_operator(operator)
+            return ShowWarnings(self._expect("WARNINGS", "ERRORS") == "ERRORS", count_only=True)
         match self._take(
             "BINARY", "BINLOG", "MASTER", "REPLICAS", "REPLICA", "SLAVE", "ALL", "FULL", "PROCESSLIST", "WARNINGS",
             "ERRORS", "DATABASES", "SCHEMAS", "GRANTS", "COLLATION",
         ):  # fmt: skip
             case "BINARY":
-                return Show("BINARY LOG STATUS" if self._log_or_logs() else "BINARY LOGS")
+                if self._expect("LOG", "LOGS") == "LOGS":
+                    return Show("BINARY LOGS")
+                self._expect("STATUS")
+                return Show("BINARY LOG STATUS")
             case "MASTER":
                 return Show("BINARY LOGS" if self._expect("LOGS", "STATUS") == "LOGS" else "BINARY LOG STATUS")
             case "BINLOG":
@@ -656,13 +652,6 @@ class _Parser:
             return ShowGrants(user, self._next().value)
         return ShowGrants(user, "" if self._take_operator("@") else None)
 
-    def _log_or_logs(self) -> bool:
-        """Parse the rest of SHOW BINARY. Return True for LOG STATUS and False for LOGS."""
-        if self._expect("LOG", "LOGS") == "LOGS":
-            return False
-        self._expect("STATUS")
-        return True
-
     def _show_replica(self, *, new_keywords: bool) -> Statement:
         """Parse the rest of SHOW REPLICA or SHOW SLAVE. MariaDB also accepts a connection name before STATUS."""
         named = self._dialect.mariadb and self._token.kind is TokenKind.STRING
@@ -678,13 +667,6 @@ class _Parser:
             self._expect("CHANNEL")
             channel = self._name_or_string()
         return Show("REPLICA STATUS", new_keywords=new_keywords, channel=channel)
-
-    def _show_count(self) -> Statement:
-        self._next()
-        self._expect_operator("(")
-        self._expect_operator("*")
-        self._expect_operator(")")
-        return ShowWarnings(self._expect("WARNINGS", "ERRORS") == "ERRORS", count_only=True)
 
     def _show_events(self) -> Statement:
         file = self._string() if self._take("IN") else None
@@ -727,14 +709,9 @@ class _Parser:
 
     def _comparison(self) -> Condition:
         if self._take("NOT") or self._take_operator("!"):
-            self._enter()
-            inner = self._comparison()
-            self._depth -= 1
-            return Negated(inner)
+            return Negated(self._nested(self._comparison))
         if self._take_operator("("):
-            self._enter()
-            inner = self._condition()
-            self._depth -= 1
+            inner = self._nested(self._condition)
             self._expect_operator(")")
             return inner
         column = self._name().lower()
@@ -748,11 +725,9 @@ class _Parser:
         if self._expect("LIKE", "IN") == "LIKE":
             return Comparison(column, "LIKE", (self._text_value().lower(),), negated)
         self._expect_operator("(")
-        values = [self._text_value().lower()]
-        while self._take_operator(","):
-            values.append(self._text_value().lower())
+        values = self._list(lambda: self._text_value().lower())
         self._expect_operator(")")
-        return Comparison(column, "IN", tuple(values), negated)
+        return Comparison(column, "IN", values, negated)
 
     def _text_value(self) -> str:
         if self._token.kind is TokenKind.NUMBER:
@@ -761,17 +736,17 @@ class _Parser:
 
     # -- expressions
 
-    def _enter(self) -> None:
+    def _nested(self, part: Callable[[], _T]) -> _T:
+        """Parse a part that may contain others, up to `limits.DEPTH` levels deep."""
         self._depth += 1
         if self._depth > limits.DEPTH:
             raise self._error()
+        parsed = part()
+        self._depth -= 1
+        return parsed
 
     def _expression(self, *, words_are_values: bool = False) -> Expression:
-        self._enter()
-        try:
-            return self._operand(words_are_values)
-        finally:
-            self._depth -= 1
+        return self._nested(lambda: self._operand(words_are_values))
 
     def _operand(self, words_are_values: bool) -> Expression:
         token = self._token
@@ -790,9 +765,10 @@ class _Parser:
                 if self._take_operator("@@"):
                     return self._system_variable()
                 if self._take_operator("("):
-                    if self._token.is_word("SELECT"):
-                        return self._subquery()
-                    inner = self._expression(words_are_values=words_are_values)
+                    if self._take("SELECT"):  # a subquery has the value of its expression
+                        inner = self._item().expression
+                    else:
+                        inner = self._expression(words_are_values=words_are_values)
                     self._expect_operator(")")
                     return inner
                 if token.value in "+-" and self._tokens[self._at + 1].kind is TokenKind.NUMBER:
@@ -803,24 +779,13 @@ class _Parser:
                 pass
         raise self._error()
 
-    def _subquery(self) -> Expression:
-        """Parse ``(SELECT expression)`` and return the expression."""
-        self._next()
-        item = self._item()
-        self._expect_operator(")")
-        return item.expression
-
     def _word(self, words_are_values: bool) -> Expression:
         token = self._next()
         upper = token.value.upper()
         if self._take_operator("("):
-            arguments: list[Expression] = []
-            if not self._take_operator(")"):
-                arguments.append(self._expression())
-                while self._take_operator(","):
-                    arguments.append(self._expression())
-                self._expect_operator(")")
-            return Call(token.value, tuple(arguments))
+            arguments = () if self._token.is_operator(")") else self._list(self._expression)
+            self._expect_operator(")")
+            return Call(token.value, arguments)
         if upper == "NULL":
             return Literal(None)
         if upper in _BARE_FUNCTIONS:

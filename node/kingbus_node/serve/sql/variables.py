@@ -59,11 +59,6 @@ class Changes:
     warning: str | None = None  # set if a value was reduced to the node's limit
 
 
-def unknown_variable(name: str) -> MySQLError:
-    """Return ER_UNKNOWN_SYSTEM_VARIABLE. Replicas and drivers depend on this error number."""
-    return error(ErrorCode.UNKNOWN_SYSTEM_VARIABLE, f"Unknown system variable '{name}'")
-
-
 class SystemVariables:
     """The variables as one session sees them: the server's, and what the session has SET."""
 
@@ -75,8 +70,8 @@ class SystemVariables:
     def find(self, name: str) -> Variable:
         """Look up a variable, ignoring case. Raises error 1193 if it does not exist."""
         variable = self._look_up(name.lower(), self._view.source_variables)
-        if variable is None:
-            raise unknown_variable(name)
+        if variable is None:  # replicas and drivers depend on this error number
+            raise error(ErrorCode.UNKNOWN_SYSTEM_VARIABLE, f"Unknown system variable '{name}'")
         return variable
 
     def _look_up(self, name: str, source: SourceVariables | None) -> Variable | None:

@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from kingbus_node.store.source_variables import SourceVariables
 
 
-@dataclass(frozen=True, slots=True)
-class LogFile:
+class LogFile(NamedTuple):
     """A row of SHOW BINARY LOGS. `size` is the end position, which clients use to measure lag and to stop reading.
     A copy of the file is shorter if the source skipped transactions that the log already had.
     """
@@ -20,9 +19,8 @@ class LogFile:
     size: int
 
 
-@dataclass(frozen=True, slots=True)
-class LogEvent:
-    """An event as SHOW BINLOG EVENTS lists it."""
+class LogEvent(NamedTuple):
+    """A row of SHOW BINLOG EVENTS."""
 
     file: str
     position: int
