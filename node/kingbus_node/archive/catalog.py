@@ -124,12 +124,6 @@ class ArchiveCatalog:
         except ColdObjectError:
             return index
 
-    def all(self, index: int) -> Iterator[ObjectMetadata]:
-        """Yield the objects in order, from the one that holds entry `index` up to the first gap."""
-        while (obj := self.lookup(index)) is not None:
-            yield obj
-            index = obj.last + 1
-
     def files_before(self, index: int, oldest: int) -> Iterator[FileInfo]:
         """Yield the binlog files before the one that starts at entry `index`, newest first, down to the id `oldest`."""
         while (obj := self.lookup(index)) is not None:

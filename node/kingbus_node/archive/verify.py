@@ -100,11 +100,6 @@ def format_time(milliseconds: int) -> str:
     return datetime.fromtimestamp(milliseconds / 1000).astimezone().isoformat(" ", "milliseconds")
 
 
-def last_reset_file(state: LogState) -> int:
-    """Return the id of the binlog file at which the log was last reset; 0 if it never was."""
-    return state.metadata.reset_file
-
-
 def abandoned_in(changes: Metadata) -> str:
     """Return the GTIDs that an entry abandons by forcing a switch to a source that lacks them; '' for other entries."""
     return changes.settings.accept_missing if Metadata.source.name in changes else ""

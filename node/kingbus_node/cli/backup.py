@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import FILE, archive_config_option, archive_option, defaults_file_option
+from kingbus_node.cli.options import FILE, ServerAddress, archive_config_option, archive_option, defaults_file_option
 from kingbus_node.cli.output import (
     Format,
     Report,
@@ -31,6 +31,7 @@ from kingbus_node.cli.output import (
     utc,
 )
 from kingbus_node.cli.spinner import waiting
+from kingbus_node.util.addresses import Address
 from kingbus_node.util.files import whole_file
 
 if TYPE_CHECKING:
@@ -70,7 +71,9 @@ def _open_archive(path: Path, archive: str | None) -> ArchiveCatalog:
 
 
 @backup.command()
-@click.option("--from", "server", required=True, metavar="HOST:PORT", help="The source, or better one of its replicas.")
+@click.option(
+    "--from", "address", required=True, type=ServerAddress(), help="The source, or better one of its replicas."
+)
 @click.option(
     "--command",
     metavar="COMMAND",
@@ -81,7 +84,7 @@ def _open_archive(path: Path, archive: str | None) -> ArchiveCatalog:
 @archive_option
 @output_option
 def create(
-    server: str, command: str | None, defaults_file: Path | None, path: Path, archive: str | None, form: Format
+    address: Address, command: str | None, defaults_file: Path | None, path: Path, archive: str | None, form: Format
 ) -> None:
     """Dump a server into the archive, with mysqldump or mariadb-dump from PATH.
 
@@ -91,12 +94,7 @@ def create(
     with _reporting_errors():
         from kingbus_node.backup.create import create_backup
         from kingbus_node.provision.login import Login
-        from kingbus_node.util.addresses import Address
 
-        try:
-            address = Address.parse(server, 3306)
-        except ValueError as error:
-            raise click.BadParameter(str(error), param_hint="--from") from error
         login, catalog = Login.read(defaults_file), _open_archive(path, archive)
         title, warnings = f"Backing up {address}", list[str]()
         with waiting(title) as update:

@@ -120,33 +120,29 @@ class AdminClient:
         with self._open("GET", path, None, seconds) as response:
 
             def read(count: int) -> bytes:
-                try:
-                    chunk: bytes = response.read(count)
-                except (OSError, http.client.HTTPException) as error:
-                    raise click.ClickException(f"the response of {self.url}{path} was cut short: {error}") from error
-                return chunk
+                with self._reading(path):
+                    return response.read(count)
 
             yield read
 
     def lines(self, method: str, path: str, seconds: float) -> Iterator[object]:
         """Yield the values of a JSON-lines response as they arrive. ``seconds`` is the timeout for each line."""
-        with self._open(method, path, None, seconds) as response:
-            try:
-                for line in response:
-                    yield json.loads(line)
-            except (OSError, http.client.HTTPException) as error:
-                raise click.ClickException(f"the response of {self.url}{path} was cut short: {error}") from error
+        with self._open(method, path, None, seconds) as response, self._reading(path):
+            yield from map(json.loads, response)
 
     def _request(
         self, method: str, path: str, body: Mapping[str, object] | None = None, seconds: float | None = None
     ) -> bytes:
         spinner = contextlib.nullcontext() if seconds is None else waiting(f"waiting for {self.url}")
-        with spinner, self._open(method, path, body, seconds) as response:
-            try:
-                data: bytes = response.read()
-            except (OSError, http.client.HTTPException) as error:
-                raise NoResponseError(f"the response of {self.url}{path} was cut short: {error}") from error
-            return data
+        with spinner, self._open(method, path, body, seconds) as response, self._reading(path, NoResponseError):
+            return response.read()
+
+    @contextlib.contextmanager
+    def _reading(self, path: str, failure: type[Exception] = click.ClickException) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, http.client.HTTPException) as error:
+            raise failure(f"the response of {self.url}{path} was cut short: {error}") from error
 
     @contextlib.contextmanager
     def _open(

@@ -10,7 +10,7 @@ import click
 
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.options import archive_option
-from kingbus_node.cli.output import Format, Report, field, items, output_option, print_result, show, text
+from kingbus_node.cli.output import Format, Report, field, items, number, output_option, print_result, show, text
 from kingbus_node.util.addresses import RAFT_PORT, with_port
 
 MEMBER_COLUMNS = ("member", "address", "role", "durable up to", "connected", "priority", "admin")
@@ -161,24 +161,11 @@ def show_leader(client: AdminClient, form: Format) -> None:
     """Show the cluster's leader and the current term."""
     status = client.get("/v1/status?local=true")
     found = next((member for member in items(field(status, "members")) if field(member, "role") == "leader"), None)
-    names = ("leader", "term")
-    response = {name: field(status, name) for name in names} | {
-        name: field(found, name) for name in ("address", "admin")
-    }
+    response = {name: field(status, name) for name in ("leader", "term")}
+    response |= {name: field(found, name) for name in ("address", "admin")}
     if response["leader"] is None:
         raise click.ClickException("there is no leader: run `kingbus status` for the reason")
-    show(response, form, _leader)
-
-
-def _leader(response: object) -> Report:
-    return Report().pairs(
-        {
-            "Leader": text(field(response, "leader")),
-            "Term": text(field(response, "term")),
-            "Address": text(field(response, "address")),
-            "Admin": text(field(response, "admin")),
-        }
-    )
+    show(response, form, lambda _: Report().pairs({name.title(): text(value) for name, value in response.items()}))
 
 
 @leader.command("transfer")
@@ -191,10 +178,6 @@ def transfer(client: AdminClient, form: Format, node: str | None) -> None:
     elected = text(field(response, "leader"))
     print_result(response, form, f"{elected} is the leader")
     priorities = {text(field(member, "name")): field(member, "priority") for member in items(client.get("/v1/members"))}
-    higher = [name for name, priority in priorities.items() if _number(priority) > _number(priorities.get(elected))]
+    higher = [name for name, priority in priorities.items() if number(priority) > number(priorities.get(elected))]
     if higher:
         click.echo(f"leadership will soon return to {', '.join(higher)}, with a higher raft.priority", err=True)
-
-
-def _number(value: object) -> int:
-    return value if isinstance(value, int) else 0

@@ -10,20 +10,8 @@ from typing import Any, Final
 
 import click
 
-from kingbus_node.cli.options import FILE, archive_option
-from kingbus_node.util.addresses import MYSQL_PORT, Address
-
-
-class ServerAddress(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
-    """HOST:PORT, by default with MySQL's port."""
-
-    name = "HOST:PORT"
-
-    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> Address:
-        try:
-            return Address.parse(str(value), MYSQL_PORT)
-        except ValueError as error:
-            self.fail(str(error), param, ctx)
+from kingbus_node.cli.options import FILE, ServerAddress, archive_option
+from kingbus_node.util.addresses import Address
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,8 @@ from typing import Final, TypeVar
 
 import click
 
+from kingbus_node.util.addresses import MYSQL_PORT, Address
+
 _Command = TypeVar("_Command", bound=Callable[..., object])
 
 FILE: Final = click.Path(dir_okay=False, path_type=Path)
@@ -23,6 +25,18 @@ defaults_file_option = click.option(
     help="A MySQL option file with the user, password and TLS options in [client]. By default, ~/.my.cnf.",
 )
 """Passes the file, or None, to the command as ``defaults_file``, which `provision.login.Login.read` takes."""
+
+
+class ServerAddress(click.ParamType):  # type: ignore[type-arg]  # not generic in older versions of click
+    """HOST:PORT, by default with MySQL's port."""
+
+    name = "HOST:PORT"
+
+    def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> Address:
+        try:
+            return Address.parse(str(value), MYSQL_PORT)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
 
 
 def config_option(

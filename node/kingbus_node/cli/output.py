@@ -175,6 +175,10 @@ def items(value: object) -> list[object]:
     return value if isinstance(value, list) else []
 
 
+def number(value: object) -> int:
+    return value if isinstance(value, int) else 0
+
+
 def text(value: object) -> str:
     """Format a JSON value, escaped with `printable`. An unknown or empty value becomes ``-``."""
     if value is None or value == "":
@@ -199,6 +203,13 @@ def utc(value: object) -> str:
     if not isinstance(value, int | float):
         return "-"
     return f"{datetime.datetime.fromtimestamp(value, datetime.UTC):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def exact_utc(when: float | None) -> str:
+    """Format a Unix time like `utc`, but with its fraction of a second, if any."""
+    if when is None or not when % 1:
+        return utc(when)
+    return f"{datetime.datetime.fromtimestamp(when, datetime.UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
 
 
 def seconds(value: object) -> str:

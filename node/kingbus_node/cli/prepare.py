@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.options import DIR, defaults_file_option
+from kingbus_node.cli.options import DIR, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import printable
-from kingbus_node.util.addresses import MYSQL_PORT, Address
+from kingbus_node.util.addresses import Address
 
 if TYPE_CHECKING:
     from kingbus_node.prepare.steps import Result
@@ -22,10 +22,6 @@ if TYPE_CHECKING:
 WORK_LEFT: Final = 3
 """The exit code if a server needs a restart, or another change that is left to the DBA."""
 DIRECTORY: Final = "cluster"
-
-
-def _address(text: str) -> Address:
-    return Address.parse(text, MYSQL_PORT)
 
 
 def _user(text: str) -> str:
@@ -41,12 +37,12 @@ def _object_name(text: str) -> str:
 
 
 @click.command("prepare")
-@click.argument("server", metavar="SOURCE", type=_address)
+@click.argument("server", metavar="SOURCE", type=ServerAddress())
 @click.option(
     "--candidate",
     "candidates",
     metavar="HOST:PORT",
-    type=_address,
+    type=ServerAddress(),
     multiple=True,
     help="Turn failover on, with this server as a candidate. It can be empty or a replica. Repeat for several.",
 )

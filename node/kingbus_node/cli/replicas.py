@@ -11,8 +11,8 @@ import click
 
 from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.extras import needs_node_extra
-from kingbus_node.cli.fill_options import FillOptions, ServerAddress, fill_options
-from kingbus_node.cli.options import FILE, defaults_file_option
+from kingbus_node.cli.fill_options import FillOptions, fill_options
+from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, size, text
 from kingbus_node.util.addresses import Address
 

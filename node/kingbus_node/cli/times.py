@@ -16,6 +16,7 @@ from zoneinfo import ZoneInfo
 
 import click
 
+from kingbus_node.cli.output import exact_utc
 from kingbus_node.util import units
 
 _EXPECTED: Final = (
@@ -71,6 +72,15 @@ def parse_time(given: str, option: str, after: float | None = None) -> float:
         raise click.BadParameter(f"{text!r}: {error}", param_hint=option) from None
     except (ValueError, OverflowError, OSError) as error:
         raise click.BadParameter(f"{text!r}: {_EXPECTED}", param_hint=option) from error
+
+
+def parse_range(when: str | None, until: str | None) -> tuple[float | None, float | None]:
+    """Return the Unix times of ``--time`` and ``--until``."""
+    since = None if when is None else parse_time(when, "--time")
+    end = None if until is None else parse_time(until, "--until", since)
+    if since is not None and end is not None and end <= since:
+        raise click.BadParameter(f"{exact_utc(end)} is not after {exact_utc(since)}", param_hint="--until")
+    return since, end
 
 
 def _parse(text: str, after: float | None) -> float:

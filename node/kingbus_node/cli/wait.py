@@ -8,7 +8,7 @@ from typing import Final
 import click
 
 from kingbus_node.cli.client import AdminClient, NoResponseError, with_client
-from kingbus_node.cli.output import field, items, text
+from kingbus_node.cli.output import field, items, number, text
 from kingbus_node.util.units import parse_duration
 
 _INTERVAL: Final = 0.5  # seconds between requests
@@ -36,18 +36,13 @@ def wait(client: AdminClient, condition: str, timeout: float) -> None:
         else:
             if not (obstacle := _leader_obstacle(status)):
                 # A fixed target, because under load the followers always trail the newest commit.
-                committed = _index(status, "commit_index") if committed is None else committed
+                committed = number(field(status, "commit_index")) if committed is None else committed
                 obstacle = _node_obstacle(status, committed) if condition == "nodes" else _source_obstacle(status)
         if not obstacle:
             return
         if time.monotonic() >= deadline:
             raise click.ClickException(f"timed out: {obstacle}")
         time.sleep(_INTERVAL)
-
-
-def _index(response: object, name: str) -> int:
-    value = field(response, name)
-    return value if isinstance(value, int) else 0
 
 
 def _leader_obstacle(status: object) -> str:
@@ -67,7 +62,7 @@ def _node_obstacle(status: object, committed: int) -> str:
         silent = field(member, "admin") is not None and name in items(field(status, "silent"))
         if silent or not field(member, "connected"):
             obstacles.append(f"{text(name)} is unreachable")
-        elif field(member, "joining") or _index(member, "match_index") < committed:
+        elif field(member, "joining") or number(field(member, "match_index")) < committed:
             obstacles.append(f"{text(name)} is catching up")
     return ", ".join(obstacles)
 

@@ -20,7 +20,7 @@ from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
-from kingbus_node.archive.verify import arrival_time, format_time, last_reset_file, replay
+from kingbus_node.archive.verify import arrival_time, format_time, replay
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
@@ -205,7 +205,7 @@ class Restore:
         if state.flavor is None:
             raise RestoreError("the archive holds no binlog yet")
         try:
-            self.end = TargetResolver(self.catalog, state.flavor, newest.last, last_reset_file(state)).find(target)
+            self.end = TargetResolver(self.catalog, state.flavor, newest.last, state.metadata.reset_file).find(target)
         except RestoreError as error:
             if _is_after(target, state):
                 raise NotArchivedError(str(error)) from error
@@ -243,7 +243,7 @@ class Restore:
         """Make `log` start at the oldest binlog file since the last log reset whose beginning is readable."""
         log.set_remote(self._cache)
         state = log.state
-        first = last_reset_file(state) or 1
+        first = state.metadata.reset_file or 1
 
         def before(index: int, _: int) -> Iterator[FileInfo]:
             try:

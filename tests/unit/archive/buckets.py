@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from pathlib import Path
 
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
-from kingbus_node.archive.format import Keys
+from kingbus_node.archive.format import Keys, ObjectMetadata
 from kingbus_node.archive.uploader import CommitTimes, Uploader
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.store.watermark import Watermark
@@ -32,3 +33,10 @@ def upload_all(directory: Path, catalog: ArchiveCatalog) -> int:
         pass
     assert uploader.stored is not None
     return uploader.stored
+
+
+def objects_in(catalog: ArchiveCatalog, index: int = 1) -> Iterator[ObjectMetadata]:
+    """Yield the objects in order, from the one that holds entry `index` up to the first gap."""
+    while (obj := catalog.lookup(index)) is not None:
+        yield obj
+        index = obj.last + 1

@@ -10,8 +10,8 @@ from urllib.parse import quote, urlsplit
 import click
 
 from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
-from kingbus_node.cli.output import Format, Report, field, output_option, printable, show, text, utc
-from kingbus_node.cli.times import parse_time
+from kingbus_node.cli.output import Format, Report, exact_utc, field, output_option, printable, show, text
+from kingbus_node.cli.times import parse_range
 
 _FIELDS = ("file", "position", "gtid", "time", "microseconds")
 
@@ -37,32 +37,27 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
     """
     if (when is None) == (gtid is None):
         raise click.UsageError("give one of --time and --gtid")
-    since = None if when is None else parse_time(when, "--time")
-    end = None
-    if until is not None:
-        if since is None:
-            raise click.UsageError("--until requires --time")
-        end = parse_time(until, "--until", since)
-        if end <= since:
-            raise click.BadParameter(f"{_exact_utc(end)} is not after {_exact_utc(since)}", param_hint="--until")
+    if until is not None and when is None:
+        raise click.UsageError("--until requires --time")
+    since, end = parse_range(when, until)
     query = f"gtid={quote(gtid or '', safe='')}" if since is None else _time_query(since)
     response = client.get(f"/v1/binlogs/find?{query}", COMMAND_TIMEOUT)
     first = _commit_time(response)
     if end is not None and first is not None and first >= end:
-        next_one = f"the next one is {text(field(response, 'gtid'))}, at {_exact_utc(first)}"
+        next_one = f"the next one is {text(field(response, 'gtid'))}, at {exact_utc(first)}"
         raise click.ClickException(
-            f"there is no transaction from {_exact_utc(since)} until {_exact_utc(end)}: {next_one}"
+            f"there is no transaction from {exact_utc(since)} until {exact_utc(end)}: {next_one}"
         )
 
     def report(found: object) -> Report:
         return Report().pairs(
             {
-                "Asked for": text(gtid) if since is None else _exact_utc(since),
-                **({} if end is None else {"Until": _exact_utc(end)}),
+                "Asked for": text(gtid) if since is None else exact_utc(since),
+                **({} if end is None else {"Until": exact_utc(end)}),
                 "File": text(field(found, "file")),
                 "Position": text(field(found, "position")),
                 "GTID": text(field(found, "gtid")),
-                "Time": _exact_utc(_commit_time(found)),
+                "Time": exact_utc(_commit_time(found)),
             }
         )
 
@@ -81,13 +76,6 @@ def _commit_time(found: object) -> float | None:
     if not isinstance(seconds, int):
         return None
     return seconds + (microseconds / 1e6 if isinstance(microseconds, int) else 0)
-
-
-def _exact_utc(when: float | None) -> str:
-    """Format a Unix time like `utc`, but with its fraction of a second, if any."""
-    if when is None or not when % 1:
-        return utc(when)
-    return f"{datetime.datetime.fromtimestamp(when, datetime.UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
 
 
 def _mysqlbinlog_command(found: object, host: str, end: float | None) -> str:

@@ -16,7 +16,7 @@ from kingbus_node.cli.client import AdminClient, with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.options import FILE, archive_option
 from kingbus_node.cli.output import printable, size, utc
-from kingbus_node.cli.times import parse_time
+from kingbus_node.cli.times import parse_range
 
 if TYPE_CHECKING:
     from kingbus_node.cli.binlogs.cluster_binlogs import ClusterBinlogs
@@ -82,7 +82,7 @@ def search(
     if path is not None and any(typed):
         raise click.UsageError("give only one of --admin, to search a cluster, and --config, to search its archive")
     patterns = [_pattern(table) for table in tables]
-    since, end = _time_range(when, until)
+    since, end = (None if at is None else round(at * _SECOND) for at in parse_range(when, until))
     with needs_node_extra():
         from kingbus_node.cli.binlogs.matches import JsonPrinter, TablePrinter
         from kingbus_node.search.model import Criteria, Gap, Match
@@ -115,15 +115,6 @@ def _pattern(table: str) -> TablePattern:
         return TablePattern.parse(table, ignore_case=True)  # the binlog does not have lower_case_table_names
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--table") from error
-
-
-def _time_range(when: str | None, until: str | None) -> tuple[int | None, int | None]:
-    """Return the range's start and end in Unix microseconds."""
-    since = None if when is None else parse_time(when, "--time")
-    end = None if until is None else parse_time(until, "--until", since)
-    if since is not None and end is not None and end <= since:
-        raise click.BadParameter(f"{utc(end)} is not after {utc(since)}", param_hint="--until")
-    return None if since is None else round(since * _SECOND), None if end is None else round(end * _SECOND)
 
 
 @contextmanager
