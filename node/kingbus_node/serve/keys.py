@@ -97,10 +97,6 @@ def _is_consistent(key: rsa.RSAPrivateNumbers) -> bool:
     )
 
 
-def _public_pem(key: rsa.RSAPrivateKey) -> bytes:
-    return key.public_key().public_bytes(serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo)
-
-
 def _write(path: Path, data: bytes, *, secret: bool) -> None:
     """Write a file atomically, creating it with its final permissions."""
     with whole_file(path, 0o600 if secret else 0o644, temporary=f"{path.name}.new") as file:
@@ -115,7 +111,8 @@ class RsaPair:
         if not isinstance(key, rsa.RSAPrivateKey):
             raise ValueError(f"{directory / PRIVATE_KEY}: expected an RSA private key")
         self._key = key
-        self.public_pem = _public_pem(key)
+        form = serialization.PublicFormat.SubjectPublicKeyInfo
+        self.public_pem = key.public_key().public_bytes(serialization.Encoding.PEM, form)
 
     def decrypt(self, data: bytes) -> bytes | None:
         scheme = padding.OAEP(padding.MGF1(hashes.SHA1()), hashes.SHA1(), None)

@@ -31,7 +31,7 @@ from kingbus_node.serve.tls import ServerContext
 from kingbus_node.serve.users import User, Users
 from kingbus_node.store.errors import StoreError
 from kingbus_node.wire import capabilities, limits
-from kingbus_node.wire.auth import Account, Login, Outcome, Plugin, Step, make_scramble
+from kingbus_node.wire.auth import Account, Login, Outcome, Plugin, make_scramble
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import (
     Command,
@@ -263,10 +263,7 @@ class Session:
         compression = self._choose_compression(response)
         self.info.compression = "" if compression is None else str(compression.algorithm)
         self.info.compression_level = 0 if compression is None else compression.level
-        user = decode_name(response.user, self._collation)
-        account = self._server.users.find(user)
-        login = self._new_login(account or self._decoy(user), plugin)
-        self._authenticate(login, login.begin(response.plugin, response.auth_data), user, account)
+        account, login = self._authenticate(response.user, response.plugin, response.auth_data, switch=False)
         self._channel.set_deadline(None)
         self._start_session(account, response.database, greeted=self._greeting.status)
         proof = (
@@ -290,13 +287,13 @@ class Session:
             view.version, self.info.connection_id, self._scramble, offered, plugin, view.mariadb, collation, status
         )
 
-    def _start_session(self, account: User | None, database: bytes | None, *, greeted: int | None = None) -> None:
+    def _start_session(self, account: User, database: bytes | None, *, greeted: int | None = None) -> None:
         """Give an authenticated user its database and, if it has `query_as`, a connection to the source."""
         self._sql.database, self._sql.passes_through = None, False
         if database is not None:
             self._sql.use(decode_name(database, self._collation))
         self._server.on_login(self.info, self._sql.database)
-        if account is not None and account.query_as is not None and self._server.pass_through is not None:
+        if account.query_as is not None and self._server.pass_through is not None:
             self._sql.passes_through = True
             self._pass_through = self._server.pass_through(self._sql, self._channel)
             self._pass_through.connect(account.query_as, self._capabilities, self._collation, database, greeted)
@@ -343,18 +340,19 @@ class Session:
         cluster = self._server.view.clusters.partition(",")[0]
         return self._server.users.decoy(user, cluster.encode())
 
-    def _new_login(self, account: Account, greeting_plugin: Plugin) -> Login:
-        return Login(
-            account,
+    def _authenticate(self, name: bytes, plugin: str | None, data: bytes, *, switch: bool) -> tuple[User, Login]:
+        """Run the authentication exchange. Return only if the client is authenticated and allowed to connect."""
+        user = decode_name(name, self._collation)
+        account = self._server.users.find(user)
+        login = Login(
+            account or self._decoy(user),
             scramble=self._scramble,
-            greeting_plugin=greeting_plugin,
+            greeting_plugin=Plugin(self._greeting.plugin),
             secure=bool(self.info.tls),
             public_key=self._server.rsa.public_pem,
             decrypt=self._server.rsa.decrypt,
         )
-
-    def _authenticate(self, login: Login, step: Step, user: str, account: User | None) -> None:
-        """Run the authentication exchange. Return only if the client is authenticated and allowed to connect."""
+        step = login.begin(plugin, data, switch=switch)
         # Limit the name in logs and errors: before login it is untrusted and may be long.
         short_name = user[: limits.CLIENT_TEXT]
         hint = "" if account is None else account.hint
@@ -380,7 +378,7 @@ class Session:
             self.info.privileges = account.privileges
             self.info.require_tls = account.require_tls
             self._server.throttle.record_success(self.info.host)
-            return
+            return account, login
         if step.outcome is Outcome.UNSUPPORTED:
             raise error(
                 ErrorCode.NOT_SUPPORTED_AUTH_MODE,
@@ -570,16 +568,12 @@ class Session:
         request = parse_change_user(arguments, self._capabilities)
         self._close_pass_through()
         self._channel.set_deadline(self._server.timeouts.connect)
-        plugin = Plugin.NATIVE if self._server.view.mariadb else Plugin.CACHING_SHA2
         if request.plugin is not None and not self._server.view.mariadb:  # MariaDB clients reuse the first scramble
             self._scramble = _new_scramble()
         self._collation = self._collation if request.charset is None else request.charset
-        user = decode_name(request.user, self._collation)
-        account = self._server.users.find(user)
-        login = self._new_login(account or self._decoy(user), plugin)
-        step = login.begin(request.plugin, request.auth_data, switch=request.plugin is not None)
+        switch = request.plugin is not None
         try:
-            self._authenticate(login, step, user, account)
+            account, _ = self._authenticate(request.user, request.plugin, request.auth_data, switch=switch)
             self._channel.set_deadline(None)
             self._reset()
             self._start_session(account, request.database)

@@ -35,6 +35,7 @@ from support.servers.object_store import ObjectStore
 from support.servers.raw import dump, file_command
 from support.servers.s3_proxy import Fault, S3Proxy
 from support.servers.workload import Workload
+from unit.archive.buckets import objects_in
 
 from kingbus_node.archive.bucket import PAGE, Bucket, BucketError
 from kingbus_node.archive.format import object_name
@@ -137,7 +138,7 @@ def test_archive_gap_purges_older_files_and_is_never_served(pool: Pool, store: O
     archive = store.settings(url=f"s3://binlogs/hole-{where}", interval="100ms")
     chain = with_history(pool, Flavor.MYSQL, archive)
     files, objects = names(chain.node), open_archive(ArchiveSettings.model_validate(archive))
-    stored = list(objects.all(1))
+    stored = list(objects_in(objects))
     ends = next(at for at, obj in enumerate(stored) if files[1] in (file.name for file in obj.files))
     for obj in stored[0 if where == "oldest" else ends : ends + 1]:  # where the third file begins
         objects.bucket.remove(object_name(objects.parts[-1].name, obj.first))
@@ -180,7 +181,7 @@ def test_cluster_copy_reports_conflict_and_overwrites_nothing(pool: Pool, store:
         copy.stop()
         own["url"] = "s3://binlogs/copy"
         old, new = (open_archive(ArchiveSettings.model_validate(archive)), Bucket(ArchiveSettings.model_validate(own)))
-        for obj in old.all(1):
+        for obj in objects_in(old):
             name = object_name(old.parts[-1].name, obj.first)
             new.create(name, old.bucket.read(name, obj.length))
         copy.start()
@@ -195,7 +196,7 @@ def test_200_concurrent_dumps_fetch_each_object_once(pool: Pool, store: ObjectSt
     archive = store.settings(gate.port, url="s3://binlogs/crowd")
     chain = with_history(pool, Flavor.MYSQL, archive)
     command = file_command(chain.source.binary_logs()[0])
-    stored = open_archive(ArchiveSettings.model_validate(archive)).all(1)
+    stored = objects_in(open_archive(ArchiveSettings.model_validate(archive)))
     lengths = {f"{obj.first:020d}": obj.length for obj in stored}
     request_count = len(gate.requests)
 
@@ -223,7 +224,7 @@ def test_local_binlogs_are_kept_when_bucket_loses_objects(pool: Pool, store: Obj
         chain.wait_node()
         wait_archived(chain.node)
     first, objects = names(chain.node)[0], open_archive(ArchiveSettings.model_validate(archive))
-    for obj in list(objects.all(1))[:-1]:
+    for obj in list(objects_in(objects))[:-1]:
         objects.bucket.remove(object_name(objects.parts[-1].name, obj.first))
     wait_health(chain.node, "is missing from the archive: run FLUSH BINARY LOGS")
     wait_until(lambda: first not in names(chain.node), 120, "a purge", interval=0.2)
@@ -328,10 +329,10 @@ def test_cold_objects_do_not_stop_a_restore_from_a_newer_backup(
     chain.workload.flush_logs()
     write(1)
     objects = open_archive(ArchiveSettings.model_validate(archive))
-    warm = [obj.first for obj in objects.all(1)]
+    warm = [obj.first for obj in objects_in(objects)]
     write(6)
     # The oldest object is cold, and so are most of those in the second file, where the server's search goes first.
-    cold = [object_name(objects.parts[-1].name, one.first) for one in objects.all(1) if one.first not in warm[1:]]
+    cold = [object_name(objects.parts[-1].name, one.first) for one in objects_in(objects) if one.first not in warm[1:]]
     chain.workload.flush_logs()
     chain.converge(backup)
     backup.sql("STOP REPLICA", "RESET REPLICA ALL")

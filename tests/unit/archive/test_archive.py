@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from unit.archive.buckets import KEY, catalog_in, upload_all, uploader_of
+from unit.archive.buckets import KEY, catalog_in, objects_in, upload_all, uploader_of
 from unit.store.histories import check_block, generated_log, plans, within
 from unit.store.samples import examples, executed, new_log, write
 
@@ -87,7 +87,7 @@ def test_two_leaders_store_each_entry_once(tmp_path: Path) -> None:
     assert one.step()  # an object with fewer entries already exists
     assert one.stored == log.last_index - 2
     assert one.step()
-    found = list(catalog_in(tmp_path / "bucket").all(1))
+    found = list(objects_in(catalog_in(tmp_path / "bucket")))
     assert [(metadata.first, metadata.last) for metadata in found] == [(1, 5), (6, 6), (7, 8)]
     log.close()
 
@@ -123,7 +123,7 @@ def test_part_ends_where_the_next_one_begins(tmp_path: Path) -> None:
     own = catalog_in(tmp_path / "bucket", Part("a", 1), Part("b", 31))
     write(log, source.transaction())
     assert upload_all(tmp_path / "log", own) == log.last_index
-    assert [(metadata.first, metadata.last) for metadata in own.all(1)] == [(1, 30), (31, log.last_index)]
+    assert [(metadata.first, metadata.last) for metadata in objects_in(own)] == [(1, 30), (31, log.last_index)]
     log.drop_segments_before(log.last_index)
     with cached(tmp_path / "log", own) as cache:
         reader = LogReader(tmp_path / "log", remote=cache)
@@ -309,7 +309,7 @@ def test_last_object_replaced_by_a_shorter_one_leaves_no_gap(tmp_path: Path) -> 
     write(log, source.transaction())
     while writer.step():
         pass
-    assert [(one.first, one.last) for one in catalog_in(tmp_path / "bucket").all(1)] == [(1, 5), (6, 7)]
+    assert [(one.first, one.last) for one in objects_in(catalog_in(tmp_path / "bucket"))] == [(1, 5), (6, 7)]
     log.close()
 
 

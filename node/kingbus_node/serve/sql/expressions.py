@@ -65,23 +65,14 @@ def _column(session: SessionState, expression: Expression, label: bytes) -> tupl
                 return Column(label, ColumnType.DATETIME, 19, flags, 0, BINARY_CHARSET), value
             if name == "TIMEDIFF":
                 return Column(label, ColumnType.TIME, 10, ColumnFlag.BINARY, 0, BINARY_CHARSET), _text_of(value)
-            column, text = _literal(session, label, value, nullable=name != "VERSION", narrow=name == "CONNECTION_ID")
+            narrow = session.view.mariadb and name == "CONNECTION_ID"
+            column, text = _literal(label, value, nullable=name != "VERSION", narrow=narrow)
             if name == "UNIX_TIMESTAMP" and session.view.mariadb:
                 column = replace(column, flags=column.flags & ~ColumnFlag.NOT_NULL)
             return column, text
         case _:
             value = evaluate(session, expression)
-            return _literal(session, label, value, narrow=isinstance(value, int) and abs(value) < 10**9)
-
-
-def _literal(
-    session: SessionState, label: bytes, value: UserValue, *, nullable: bool = False, narrow: bool = False
-) -> tuple[Column, Value]:
-    """Return the column and value of a constant. MariaDB uses a 32-bit column for small integers."""
-    column, text = _literal_column(label, value, nullable=nullable)
-    if narrow and session.view.mariadb:
-        column = replace(column, type=ColumnType.LONG, length=11)
-    return column, text
+            return _literal(label, value, narrow=session.view.mariadb and isinstance(value, int) and abs(value) < 10**9)
 
 
 def _value(session: SessionState, expression: Expression) -> UserValue:
@@ -315,15 +306,16 @@ def _variable_column(label: bytes, value: VariableValue) -> tuple[Column, Value]
     return Column(label, ColumnType.VAR_STRING, 87380, 0, 31), None if value is None else value.encode()
 
 
-def _literal_column(label: bytes, value: UserValue, *, nullable: bool = False) -> tuple[Column, Value]:
+def _literal(label: bytes, value: UserValue, *, narrow: bool, nullable: bool = False) -> tuple[Column, Value]:
+    """Return the column and value of a constant. MariaDB uses a 32-bit (`narrow`) column for small integers."""
     text = _text_of(value)
     not_null = 0 if nullable else ColumnFlag.NOT_NULL
     match value:
         case bytes():
             return Column(label, ColumnType.VAR_STRING, max(4 * len(value), 256), not_null, 31), text
         case int():
-            flags = ColumnFlag.BINARY | ColumnFlag.NOT_NULL
-            return Column(label, ColumnType.LONGLONG, 21, flags, 0, BINARY_CHARSET), text
+            kind, length = (ColumnType.LONG, 11) if narrow else (ColumnType.LONGLONG, 21)
+            return Column(label, kind, length, ColumnFlag.BINARY | ColumnFlag.NOT_NULL, 0, BINARY_CHARSET), text
         case Decimal():
             exponent = value.as_tuple().exponent
             places = -exponent if isinstance(exponent, int) and exponent < 0 else 0

@@ -174,10 +174,9 @@ def _replicas(session: SessionState, new_keywords: bool) -> ResultSet:
     ]
     if not session.view.mariadb:
         columns.append(text_column("Replica_UUID" if new_terms else "Slave_UUID", 144))
-    rows = [
-        _row(one.server_id, one.host, one.port, session.view.server_id, one.uuid) for one in session.node.replicas()
-    ]
-    return ResultSet(columns, [row[: len(columns)] for row in rows])
+    own = session.view.server_id
+    rows = [_row(one.server_id, one.host, one.port, own, one.uuid) for one in session.node.replicas()]
+    return ResultSet(columns, [row[: len(columns)] for row in rows])  # MariaDB has no UUID
 
 
 def _process_list(session: SessionState, full: bool) -> ResultSet:
