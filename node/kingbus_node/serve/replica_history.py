@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
-from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
 from kingbus_node.store.durable import write_atomically
 from kingbus_node.util.adapters import adapter
 
@@ -27,23 +27,10 @@ _STOP_TIMEOUT: Final = 5.0
 _Reports = list[ReplicaReport]
 
 
-class Replicas(Protocol):
-    """The methods of `ConnectionTable` that this module uses."""
-
-    def replicas(self) -> list[ReplicaReport]:
-        """Return the connected replicas."""
-
-    def disconnected_replicas(self, *, forgotten: bool) -> list[ReplicaReport]:
-        """Return the disconnected replicas."""
-
-    def merge_disconnected(self, replicas: Iterable[ReplicaReport], /) -> None:
-        """Merge records from the file or from another node."""
-
-
 class ReplicaHistory:
     """Saves the known replicas to a file and merges other nodes' lists, in its own thread, as the disk may hang."""
 
-    def __init__(self, path: Path, replicas: Replicas, peer_exports: Callable[[], Iterable[object]]) -> None:
+    def __init__(self, path: Path, replicas: ConnectionTable, peer_exports: Callable[[], Iterable[object]]) -> None:
         """`peer_exports` returns the result of `export` from each of the other nodes."""
         self._path = path
         self._replicas = replicas

@@ -36,9 +36,6 @@ class ServeOptions:
     compression_algorithms: tuple[str, ...] = ALL_ALGORITHMS
     max_connections: int = 1000
     max_query_connections: int = 100
-    connect_timeout: float = 10.0
-    idle_timeout: float = 28800.0
-    write_timeout: float = 60.0
     read_lease: float | None = None
     archive_cache: Path | None = None
     finite: bool = False

@@ -124,7 +124,7 @@ class Worker:
             node=_NodeServices(self, core),
             unready_reason=self._unready_reason,
             dump=self._dump,
-            timeouts=Timeouts(options.connect_timeout, options.idle_timeout, options.write_timeout),
+            timeouts=Timeouts(),
             on_login=self._on_login,
             pass_through=self._pass_through,
         )

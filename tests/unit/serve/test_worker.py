@@ -60,7 +60,8 @@ class Core:
 
 
 @pytest.fixture
-def core(tmp_path: Path) -> Iterator[Core]:
+def core(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Core]:
+    monkeypatch.setattr(users, "_CHECK_SECONDS", 0.0)
     (tmp_path / "users.yaml").write_text(USERS)
     ensure_keys(tmp_path / "keys", certificate=True)
     log = Log.open(tmp_path / "log")
@@ -81,8 +82,7 @@ def core(tmp_path: Path) -> Iterator[Core]:
     log.close()
 
 
-def test_idle_worker_keeps_the_last_valid_users_after_a_mistake(core: Core, tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr(users, "_CHECK_SECONDS", 0.0)
+def test_idle_worker_keeps_the_last_valid_users_after_a_mistake(core: Core, tmp_path: Path) -> None:
     (tmp_path / "users.yaml").write_text("- {user: new, password: x}")
     core.worker._report({})
     (tmp_path / "users.yaml").write_text("- {user: new}")
