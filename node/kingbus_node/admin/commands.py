@@ -8,7 +8,10 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from typing import Final
+from functools import wraps
+from inspect import signature
+from types import MethodType
+from typing import Concatenate, Final, ParamSpec, TypeAlias, TypeVar, cast
 
 from kingbus_node.admin.views import Serving
 from kingbus_node.cluster.bootstrap import NewCluster
@@ -47,6 +50,30 @@ _ELECTION_WAIT: Final = 10.0  # how long a SQL client waits for a leader to be e
 _CONNECT_WAIT: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
 
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+_Command: TypeAlias = "Callable[Concatenate[AdminCommands, _P], _T]"
+_FORWARDED: Final[dict[str, dict[str, Callable[..., object]]]] = {}  # by stream and name
+
+
+def _on_leader(name: str, stream: str = _COMMAND_RPC) -> Callable[[_Command[_P, _T]], _Command[_P, _T]]:
+    """Make a method run on the leader, whichever node it is called on, and raise its errors as `CommandRejected`.
+    The peer protocol includes `name`, `stream`, the order of the arguments, and the fields of the result.
+    """
+
+    def decorate(method: _Command[_P, _T]) -> _Command[_P, _T]:
+        command = _FORWARDED.setdefault(stream, {})[name] = as_rejection()(method)
+
+        @wraps(method)
+        def forward(self: AdminCommands, /, *arguments: _P.args, **options: _P.kwargs) -> _T:
+            bound = signature(method).bind(self, *arguments, **options)
+            bound.apply_defaults()
+            return cast("_T", self._forwarders[stream](MethodType(command, self), *bound.args[1:]))
+
+        return forward
+
+    return decorate
+
 
 class AdminCommands:
     """The administrative commands. Thread-safe. A rejected command raises `CommandRejected` with the reason."""
@@ -73,26 +100,16 @@ class AdminCommands:
         self._failover = failover
         token = config.admin.token_file
         self._token = None if token is None else TokenFile(token)
-        # The peer protocol includes these names, the order of the arguments, and the fields of the results.
-        queries = {"source": self._source, "primary": self._primary}
-        commands: dict[str, Callable[..., object]] = {
-            "set_source": self._set_source,
-            "stop_source": self._stop_source,
-            "start_source": self._start_source,
-            "switch_source": self._switch_source,
-            "promote": self._promote,
-            "readmit": self._rejoin,
-            "check_rejoin": self._check_rejoin,
-            "attach": self._attach,
-            "add_member": self._add_member,
-            "remove_member": self._remove_member,
-            "transfer": self._transfer,
-            "purge": self._purge,
-            "free_disk": self._free_disk,
+        self._forwarders = {
+            stream: LeaderForwarder(
+                cluster,
+                stream,
+                _QUERY_TIMEOUT if stream == _QUERY_RPC else _COMMAND_TIMEOUT,
+                {name: MethodType(command, self) for name, command in commands.items()},
+                None if stream == _SQL_PURGE_RPC else self._token_proof,
+            )
+            for stream, commands in _FORWARDED.items()
         }
-        self._forward_query = LeaderForwarder(cluster, _QUERY_RPC, _QUERY_TIMEOUT, queries, self._token_proof)
-        self._forward_purge = LeaderForwarder(cluster, _SQL_PURGE_RPC, _COMMAND_TIMEOUT, {"purge": self._purge}, None)
-        self._forward = LeaderForwarder(cluster, _COMMAND_RPC, _COMMAND_TIMEOUT, commands, self._token_proof)
 
     def _token_proof(self) -> str:
         """Return an HMAC that proves this node knows the admin token without revealing it on an unencrypted link."""
@@ -103,98 +120,18 @@ class AdminCommands:
         except TokenError as error:
             raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
 
-    # -- callable on any node
-
-    def source(self) -> SourceDetails:
-        return self._forward_query(self._source)
-
-    def set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
-        """Change source settings. If the cluster is connected to the source, it reconnects."""
-        return self._forward(self._set_source, changes)
-
-    def stop_source(self) -> None:
-        """Stop replication from the source. Nothing that the source writes after this returns enters the log."""
-        self._forward(self._stop_source)
-
-    def start_source(self) -> None:
-        self._forward(self._start_source)
-
-    def switch_source(
-        self, changes: Mapping[str, Json], *, force: bool, accept_purged: bool = False, reset_log: bool = False
-    ) -> SourceDetails:
-        """Switch to another source if it has every transaction in the log. Otherwise the old source stays in use."""
-        return self._forward(self._switch_source, changes, force, accept_purged, reset_log)
-
-    def primary(self) -> Primary:
-        return self._forward_query(self._primary)
-
-    def promote(self, to: str | None, *, accept_loss: bool, dry_run: bool) -> PromotionResult:
-        """Promote `to`, or else the first promotable candidate. With `accept_loss`, even if commits may be lost."""
-        return self._forward(self._promote, to, accept_loss, dry_run)
-
-    def rejoin(self, server: str) -> None:
-        self._forward(self._rejoin, server)
-
-    def check_rejoin(self, server: str, identity: str, server_id: str) -> RejoinCheck:
-        return self._forward(self._check_rejoin, server, identity, server_id)
-
-    def attach(self, server: str) -> None:
-        """Start replication on a server for the command that is rewinding or rebuilding it."""
-        self._forward(self._attach, server)
-
-    def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
-        """Add a member and wait for the commit. The member catches up before it gets a vote."""
-        self._forward(self._add_member, name, address, role, priority)
-
-    def remove_member(self, name: str) -> None:
-        """Remove a member by name or address, and wait for the commit."""
-        self._forward(self._remove_member, name)
-
-    def transfer(self, to: str | None) -> str:
-        """Transfer the leadership and return the new leader's name."""
-        return self._forward(self._transfer, to)
-
-    def purge(self, to: str | None, before: float | None, *, dry_run: bool = False) -> PurgeOutcome | None:
-        """Purge the binlogs before the file `to` or the Unix time `before`: see `RetentionController.purge`."""
-        return self._forward(self._purge, to, before, dry_run)
-
-    def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
-        """Delete the local copies of the archived files that `purge` selects. Return the bytes freed on the leader."""
-        try:
-            return self._forward(self._free_disk, to, before, dry_run)
-        except CommandRejected as error:
-            if error.kind is not Rejection.UNSUPPORTED:
-                raise
-            raise CommandRejected(
-                "the leader runs an older version without --keep-archived, so nothing was deleted: upgrade it, or "
-                "move the leadership with `kingbus leader transfer`",
-                Rejection.UNSUPPORTED,
-            ) from error
-
-    def purge_for_client(self, to: str | None, before: float | None) -> PurgeOutcome | None:
-        """Run PURGE BINARY LOGS for a SQL client that is already authorized, so no admin token is needed."""
-        deadline = time.monotonic() + _ELECTION_WAIT
-        while True:
-            try:
-                return self._forward_purge(self._purge, to, before, False)
-            except LeaderlessError:
-                if time.monotonic() > deadline:
-                    raise
-            time.sleep(_POLL_INTERVAL)
-
     # -- the source
 
-    def _source(self) -> SourceDetails:
+    @_on_leader("source", _QUERY_RPC)
+    def source(self) -> SourceDetails:
         self._cluster.leader_term()
         return self._details()
 
     def _details(self) -> SourceDetails:
         """Return the source details without checking leadership, which may have moved since a command succeeded."""
         status, state = self._ingest.status(), self._log.state
-        with as_rejection():
-            shown = settings.for_display(self._config, state.metadata)
         return SourceDetails(
-            settings=settings_view(shown),
+            settings=settings_view(settings.for_display(self._config, state.metadata)),
             status=source_view(status, state, is_leader=True),
             missing=status.missing,
             identity=status.identity,
@@ -203,7 +140,9 @@ class AdminCommands:
             warnings=list(status.warnings),
         )
 
-    def _set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
+    @_on_leader("set_source")
+    def set_source(self, changes: Mapping[str, Json]) -> SourceDetails:
+        """Change source settings. If the cluster is connected to the source, it reconnects."""
         if "endpoints" in changes and self._config.source.failover.mode != "off":
             raise CommandRejected(
                 "cannot change the endpoints while source.failover is on: use `kingbus source promote`, which enables "
@@ -216,19 +155,21 @@ class AdminCommands:
         self._await_source(leader_term)
         return self._details()
 
-    def _stop_source(self) -> None:
+    @_on_leader("stop_source")
+    def stop_source(self) -> None:
+        """Stop replication from the source. Nothing that the source writes after this returns enters the log."""
         action = "replication from the source is being stopped"
         leader_term = self._change_settings(
             action, lambda metadata: settings.with_stopped(self._config, metadata, value=True)
         )
-        with as_rejection():
-            if not self._ingest.await_applied(leader_term, COMMIT_TIMEOUT):
-                raise DeadlineError(
-                    "replication is stopping, but its last events are not committed yet: check that the cluster has "
-                    "a quorum"
-                )
+        if not self._ingest.await_applied(leader_term, COMMIT_TIMEOUT):
+            raise DeadlineError(
+                "replication is stopping, but its last events are not committed yet: check that the cluster has "
+                "a quorum"
+            )
 
-    def _start_source(self) -> None:
+    @_on_leader("start_source")
+    def start_source(self) -> None:
         action = "replication from the source is being started"
         leader_term = self._change_settings(
             action, lambda metadata: settings.with_stopped(self._config, metadata, value=False)
@@ -252,7 +193,7 @@ class AdminCommands:
             wanted = make(metadata)
             return {} if metadata.get(KEY_SETTINGS) == wanted else {KEY_SETTINGS: wanted}
 
-        with as_rejection(), self._switcher.lock.hold(what):
+        with self._switcher.lock.hold(what):
             leader_term = self._cluster.leader_term()
             index = self._ingest.metadata.update(leader_term, changes, _deadline())
             if index is not None:
@@ -263,35 +204,39 @@ class AdminCommands:
                     )
             return leader_term
 
-    def _switch_source(
-        self, changes: Mapping[str, Json], force: bool, accept_purged: bool, reset_log: bool
+    @_on_leader("switch_source")
+    def switch_source(
+        self, changes: Mapping[str, Json], force: bool, accept_purged: bool = False, reset_log: bool = False
     ) -> SourceDetails:
+        """Switch to another source if it has every transaction in the log. Otherwise the old source stays in use."""
         leader_term = self._cluster.leader_term()
         if reset_log:
             changes = {"start": "earliest", **changes}
-        with as_rejection():
-            self._switcher.switch(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
+        self._switcher.switch(leader_term, changes, force=force, accept_purged=accept_purged, reset_log=reset_log)
         return self._details()
 
-    def _primary(self) -> Primary:
+    @_on_leader("primary", _QUERY_RPC)
+    def primary(self) -> Primary:
         self._cluster.leader_term()
         return self._failover.view()
 
-    def _promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> PromotionResult:
-        with as_rejection():
-            return self._failover.dry_run(to) if dry_run else self._failover.promote(to, accept_loss=accept_loss)
+    @_on_leader("promote")
+    def promote(self, to: str | None, accept_loss: bool, dry_run: bool) -> PromotionResult:
+        """Promote `to`, or else the first promotable candidate. With `accept_loss`, even if commits may be lost."""
+        return self._failover.dry_run(to) if dry_run else self._failover.promote(to, accept_loss=accept_loss)
 
-    def _rejoin(self, server: str) -> None:
-        with as_rejection():
-            self._failover.rejoin(server)
+    @_on_leader("readmit")
+    def rejoin(self, server: str) -> None:
+        self._failover.rejoin(server)
 
-    def _check_rejoin(self, server: str, identity: str, server_id: str) -> RejoinCheck:
-        with as_rejection():
-            return self._failover.check_rejoin(server, identity, server_id)
+    @_on_leader("check_rejoin")
+    def check_rejoin(self, server: str, identity: str, server_id: str) -> RejoinCheck:
+        return self._failover.check_rejoin(server, identity, server_id)
 
-    def _attach(self, server: str) -> None:
-        with as_rejection():
-            self._failover.rejoin(server, provisioning=True)
+    @_on_leader("attach")
+    def attach(self, server: str) -> None:
+        """Start replication on a server for the command that is rewinding or rebuilding it."""
+        self._failover.rejoin(server, provisioning=True)
 
     # -- this node
 
@@ -324,34 +269,66 @@ class AdminCommands:
 
     # -- the cluster
 
-    def _add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
+    @_on_leader("add_member")
+    def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
+        """Add a member and wait for the commit. The member catches up before it gets a vote."""
         try:
             parsed = Address.parse(address)
         except ValueError as error:
             raise CommandRejected(f"address: {error}", Rejection.INVALID) from error
         if not parsed.port:
             raise CommandRejected(f"address: {address} has no port", Rejection.INVALID)
-        with as_rejection():
-            self._cluster.add_member(
-                name or str(parsed), str(parsed), role=role, priority=priority, deadline=_deadline()
-            )
+        self._cluster.add_member(name or str(parsed), str(parsed), role=role, priority=priority, deadline=_deadline())
 
-    def _remove_member(self, name: str) -> None:
-        with as_rejection():
-            self._cluster.remove_member(name, _deadline())
+    @_on_leader("remove_member")
+    def remove_member(self, name: str) -> None:
+        """Remove a member by name or address, and wait for the commit."""
+        self._cluster.remove_member(name, _deadline())
 
-    def _transfer(self, to: str | None) -> str:
-        with as_rejection():
-            return self._cluster.transfer(to, _deadline())
+    @_on_leader("transfer")
+    def transfer(self, to: str | None) -> str:
+        """Transfer the leadership and return the new leader's name."""
+        return self._cluster.transfer(to, _deadline())
 
-    def _purge(self, to: str | None, before: float | None, dry_run: bool) -> PurgeOutcome | None:
-        with _archive_errors(), as_rejection():
+    # -- the binlogs
+
+    def _purge(self, to: str | None, before: float | None, dry_run: bool = False) -> PurgeOutcome | None:
+        """Purge the binlogs before the file `to` or the Unix time `before`: see `RetentionController.purge`."""
+        with _archive_errors():
             return self._retention.purge(to, before, dry_run=dry_run)
 
+    purge = _on_leader("purge")(_purge)
+    _purge_without_token = _on_leader("purge", _SQL_PURGE_RPC)(_purge)
+
+    def purge_for_client(self, to: str | None, before: float | None) -> PurgeOutcome | None:
+        """Run PURGE BINARY LOGS for a SQL client that is already authorized, so no admin token is needed."""
+        deadline = time.monotonic() + _ELECTION_WAIT
+        while True:
+            try:
+                return self._purge_without_token(to, before)
+            except LeaderlessError:
+                if time.monotonic() > deadline:
+                    raise
+            time.sleep(_POLL_INTERVAL)
+
+    def free_disk(self, to: str | None, before: float | None, *, dry_run: bool = False) -> int:
+        """Delete the local copies of the archived files that `purge` selects. Return the bytes freed on the leader."""
+        try:
+            return self._free_disk(to, before, dry_run)
+        except CommandRejected as error:
+            if error.kind is not Rejection.UNSUPPORTED:
+                raise
+            raise CommandRejected(
+                "the leader runs an older version without --keep-archived, so nothing was deleted: upgrade it, or "
+                "move the leadership with `kingbus leader transfer`",
+                Rejection.UNSUPPORTED,
+            ) from error
+
+    @_on_leader("free_disk")
     def _free_disk(self, to: str | None, before: float | None, dry_run: bool) -> int:
         if self._config.archive.url is None:
             raise CommandRejected("--keep-archived needs an archive, and archive.url is not set")
-        with _archive_errors(), as_rejection():
+        with _archive_errors():
             return self._retention.free_disk(to, before, dry_run=dry_run)
 
 

@@ -88,6 +88,8 @@ def admin_url(config: Config, listening: Address) -> str | None:
 
 def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> list[Replica]:
     """Return this node's replicas. Lag is measured from the last event sent to the last visible one."""
+    if not reports:  # the reader would have to catch up with the log
+        return []
     positions = ReplicaPositions(reader)
     reports = [positions.refresh(report) for report in reports]
     current = reader.current_file()
@@ -97,7 +99,7 @@ def replicas(reports: Sequence[ReplicaReport], reader: LogReader, node: str) -> 
     elif current is not None:
         files = [binlog(current, 0, current.id)]
     ends = file_ends(files)
-    executed = reader.state().executed if reports else None
+    executed = reader.state().executed
     errant = {sent: _errant_gtids(sent, executed) for sent in {report.gtid_sent for report in reports}}
     return [_replica(report, ends, node, positions, errant[report.gtid_sent]) for report in reports]
 
