@@ -180,7 +180,7 @@ class LogReader:
         """Return a private copy of the state after entry `index`. Raises PurgedError.
 
         `earlier` is this method's result for an earlier entry; it is consumed, and the replay continues from it.
-        Without it the replay starts at the segment's beginning, which takes about a second if transactions are small.
+        Without it the replay starts at the segment's beginning.
         """
         self._check_open()
         self._segments.check_retained(index + 1, self._watermark.first_index)
@@ -205,24 +205,19 @@ class LogReader:
         """Return the newest retained source file whose executed set at its start satisfies `accepts`, or None.
 
         If `accepts` holds for a file, it must hold for all earlier ones, as a subset test against a replica's set does.
-        That allows a binary search over the segments, followed by a scan of one segment.
+        That allows a binary search over the segments, and then over the files that start in one segment.
         """
         state = self.state()
         if state.flavor is None or _current_file(state) is None:
             return None
         oldest = state.first_index if self.has_remote_entries else self._file(state, state.oldest_file).start_index
-        # Every file that starts before this segment is accepted; those inside it are tested one by one.
+        # Every file that starts before this segment is accepted, and none that starts after it.
         segment = self._last_segment_where(accepts, oldest, state.index) or self._segments.find(oldest)
-        begin, stop = max(segment.first_index, oldest), self._segments.end_index(segment)
-        end = state.index if stop is None else min(stop - 1, state.index)
-        replayed = self._segments.state_at(begin - 1)
-        best = replayed.file_id
-        for located, segment in self._segments.entries(begin, end):
-            if located.header.kind == Kind.DATA and located.header.flags & Flag.FILE_START:
-                if not accepts(executed_set(state.flavor) if replayed.executed is None else replayed.executed):
-                    break
-                best = located.header.file_id
-            apply_stored(replayed, located, segment)
+        stop = min(self._segments.end_index(segment) or state.index + 1, state.index + 1)
+        first = max(segment.state_before().file_id + 1, state.oldest_file)
+        ids = range(first, int(self._segments.record(stop - 1)[1][0]["file_id"]) + 1)
+        empty = executed_set(state.flavor)
+        best = first - 1 + bisect_left(ids, True, key=lambda at: not accepts(self.executed_at_file_start(at) or empty))
         return self._file(state, best) if best >= state.oldest_file else None
 
     @retry_after_repair

@@ -25,6 +25,7 @@ from kingbus_node.store.errors import (
     StoreError,
 )
 from kingbus_node.store.index import RECORD, RECORD_SIZE, Records, end_offset, is_intact, read_records, set_checks
+from kingbus_node.store.runs import MIN_RUN, find_runs
 from kingbus_node.store.segment import (
     Located,
     SegmentHeader,
@@ -41,6 +42,7 @@ logger = logging.getLogger(__name__)
 
 _DATA = int(Kind.DATA)
 _CHUNK = 4096  # index records handled at once
+_REPLAY_BYTES = 2 << 20  # of a segment, read at once
 _MAX_OPEN = 4
 _REPLACE_TIMEOUT = 10.0  # timeout for the replacement of the log
 _REPLACE_POLL = 0.001
@@ -373,6 +375,23 @@ class Segments:
 
     def replay(self, state: LogState, index: int) -> None:
         """Advance `state` to entry `index`. Raises CorruptLogError if an entry is inconsistent with it."""
+        while index - state.index >= MIN_RUN:
+            segment, first = self.find(state.index + 1), state.index + 1
+            records = read_records(segment.index, first - segment.first_index, min(_CHUNK, index - state.index))
+            if not len(records) or not is_intact(records, first):
+                break
+            records = records[: np.searchsorted(records["offset"], records["offset"][0] + _REPLAY_BYTES)]
+            for run in find_runs(segment.log, records):
+                self._apply_each(state, run.first)
+                assert state.executed is not None  # an entry with events was applied
+                assert state.file is not None
+                state.executed.apply_delta(run.gtids)
+                state.index, state.file = run.last - 1, state.file._replace(end_pos=run.position)
+                self._apply_each(state, run.last)
+            self._apply_each(state, first + len(records) - 1)
+        self._apply_each(state, index)
+
+    def _apply_each(self, state: LogState, index: int) -> None:
         for located, segment in self.entries(state.index + 1, index):
             apply_stored(state, located, segment)
 
