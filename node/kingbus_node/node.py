@@ -58,7 +58,6 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.scrub import Scrub
-from kingbus_node.store.state import KEY_ARCHIVE
 from kingbus_node.util import logging_setup
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.limits import raise_open_file_limit
@@ -380,7 +379,7 @@ class Node:
         if self._archive is not None:
             return self._archive.state.stored
         state = self._log.state
-        return 0 if KEY_ARCHIVE in state.metadata and state.first_index < self._log.first_index else NO_ARCHIVE
+        return 0 if state.metadata.archive is not None and state.first_index < self._log.first_index else NO_ARCHIVE
 
     def is_archived(self, index: int) -> bool:
         return self._archive is not None and self._archive.oldest(index) == index

@@ -16,8 +16,8 @@ from collections.abc import Callable
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.raft.errors import DeadlineError
-from kingbus_node.store import metadata as model
 from kingbus_node.store.entry import Entry, Kind, Meta
+from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 
 _COMMIT_TIMEOUT = 10.0
@@ -30,9 +30,7 @@ class MetadataWriter:
         self._log = log
         self._lock = threading.Lock()
 
-    def update(
-        self, leader_term: LeaderTerm, make: Callable[[model.Metadata], model.Changes], deadline: float
-    ) -> int | None:
+    def update(self, leader_term: LeaderTerm, make: Callable[[Metadata], Changes], deadline: float) -> int | None:
         """Propose the new values that `make` derives from the latest metadata.
 
         Returns the index of the uncommitted entry, or None if nothing changes. Raises ConsensusError or the errors of
@@ -50,7 +48,7 @@ class MetadataWriter:
         finally:
             self._lock.release()
 
-    def commit(self, leader_term: LeaderTerm, make: Callable[[model.Metadata], model.Changes], what: str) -> None:
+    def commit(self, leader_term: LeaderTerm, make: Callable[[Metadata], Changes], what: str) -> None:
         """Propose like `update`, and wait for the commit. `what` names the change in the error after a timeout."""
         deadline = time.monotonic() + _COMMIT_TIMEOUT
         index = self.update(leader_term, make, deadline)
@@ -58,6 +56,3 @@ class MetadataWriter:
             raise DeadlineError(
                 f"{what} was not committed in time, but may still be: check that the cluster has a quorum"
             )
-
-
-Metadata = MetadataWriter

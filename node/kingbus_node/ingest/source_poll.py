@@ -21,7 +21,6 @@ from kingbus_node.source.variables import Listing, is_withheld, list_globals, re
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
-from kingbus_node.store.state import KEY_VARIABLES
 from kingbus_node.wire.errors import ErrorCode
 
 logger = logging.getLogger(__name__)
@@ -54,7 +53,7 @@ class SourcePoll:
     """A thread that polls the source while a reader is connected to it. Call `start` and `stop` once."""
 
     def __init__(self, settings: SourceSettings, log: ReadableLog, propose: Callable[[Change, float], object]) -> None:
-        """`metadata` returns the committed metadata. `propose` is `Metadata.update` for the current term."""
+        """`propose` is `MetadataWriter.update` for the current term."""
         self._settings = settings
         self._log = log
         self._propose = propose
@@ -138,7 +137,7 @@ class SourcePoll:
                 or stored_variables(metadata) == variables
             ):
                 return {}
-            return {KEY_VARIABLES: variables.to_metadata(identity)}
+            return variables.to_metadata(identity)
 
         if change(self._log.state.metadata):
             self._propose(change, time.monotonic() + _TIMEOUT)

@@ -189,7 +189,7 @@ def gtid_purged(connection: SourceConnection) -> GtidSet:
 
 def _missing_domains(state: LogState, connection: SourceConnection) -> dict[str, ForgottenDomain]:
     """Return the forgotten domains, plus the MariaDB domains that the log has and the source now lacks. None is
-    removed, except by `unlogged_after_switch`: a replica that may omit a domain may also do so after a switch.
+    removed, except by `source.metadata_changes`: a replica that may omit a domain may also do so after a switch.
     """
     missing = dict(state.metadata.forgotten_domains)
     known = {domain.last_gtid for domain in missing.values()}

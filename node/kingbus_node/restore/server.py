@@ -27,7 +27,7 @@ from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.config.schema import ServeSettings
 from kingbus_node.restore.target import RestoreError, RestoreTarget, StopPosition, TargetResolver, imports_at
 from kingbus_node.serve.connections import ReplicaReport
-from kingbus_node.serve.dump.mysql_start import KEY_WRITERS, writer_uuids
+from kingbus_node.serve.dump.mysql_start import writer_uuids
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import NoSource, Supervisor
 from kingbus_node.source.gtid_gaps import gtid_list
@@ -35,6 +35,7 @@ from kingbus_node.store.catalogue import CatalogueReader, FileInfo
 from kingbus_node.store.entry import Entry, Kind, Meta, encode, prepare
 from kingbus_node.store.errors import CorruptLogError, PurgedError, RetryLaterError
 from kingbus_node.store.log import Log
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
@@ -223,7 +224,7 @@ class Restore:
         try:
             if rest is not None:
                 _append(log, rest)
-            _append(log, Entry(Kind.STATE, meta=Meta(json={KEY_WRITERS: [*sorted(writer_uuids(state))]})))
+            _append(log, Entry(Kind.STATE, meta=Meta(json=Metadata.writers.to(sorted(writer_uuids(state))))))
             if imported := imports_at(target, log.state, state):  # only now is `log.state` that at the target
                 _append(log, Entry(Kind.STATE, meta=Meta(json=imported)))
             self._choose_start(log)

@@ -31,11 +31,8 @@ from kingbus_node.source.metadata_changes import metadata_changes
 from kingbus_node.source.resume import make_plan
 from kingbus_node.source.settings import Switch
 from kingbus_node.source.variables import list_globals, read_variables
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
-from kingbus_node.store.state import (
-    KEY_SOURCE,
-    KEY_VARIABLES,
-)
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -88,8 +85,10 @@ class Connector:
                 refuse_reused_gtid(log, plan.last_file.format, info, extra)  # a dump by GTID alone would not notice
             variables = self._new_variables(connection, info, same=same)
             changes = metadata_changes(log.state, info, plan, switch)
-            if variables is not None and (KEY_SOURCE in changes or variables != stored_variables(log.state.metadata)):
-                changes[KEY_VARIABLES] = variables.to_metadata(info.identity)
+            if variables is not None and (
+                Metadata.source.name in changes or variables != stored_variables(log.state.metadata)
+            ):
+                changes |= variables.to_metadata(info.identity)
             link = start_dump(connection, plan.command, plan.connect_state, context.wakeup)
             return OpenedDump(link, info, plan, changes)
 
@@ -101,7 +100,7 @@ class Connector:
     def _new_variables(self, connection: SourceConnection, info: SourceInfo, *, same: bool) -> SourceVariables | None:
         """Read the variables of a new or changed source, so that the log has them before that source's first event."""
         state = self._log.state
-        if same and state.metadata.get(KEY_SOURCE) == source_metadata(info, state):
+        if same and state.metadata.source == source_metadata(info, state):
             return None
         # Replication must not depend on them: if reading them breaks this connection, the next one does without.
         self._skip_variables = not self._skip_variables

@@ -89,10 +89,6 @@ class Part(NamedTuple):
     name: str
     first: int
 
-    @staticmethod
-    def parse_list(value: Json) -> list[Part]:
-        return [*decode(Sequence[Part], value)]
-
 
 @dataclass(frozen=True, slots=True)
 class Archive:

@@ -13,8 +13,7 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final
 
-from kingbus_node.store.entry import Json
-from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.metadata import Changes, Metadata, Variables
 
 VariableValue = str | int | float | bool | None  # a bool is 1 or 0 in SELECT, and ON or OFF in SHOW
 
@@ -51,11 +50,11 @@ class SourceVariables:
     """The variables that have no global value, as a new session sees them."""
     utc_offset: int = 0  # seconds by which the source's SYSTEM time zone is ahead of UTC
 
-    def to_metadata(self, identity: str) -> dict[str, Json]:
-        """Encode the variables for the log. `identity` names the server that they were read from."""
+    def to_metadata(self, identity: str) -> Changes:
+        """Return the change that stores the variables. `identity` names the server that they were read from."""
         content = {"global": self.global_values, "session": self.session_values, "utc_offset": self.utc_offset}
         text = json.dumps(content, sort_keys=True, separators=(",", ":"))
-        return {"identity": identity, "zlib": base64.b64encode(zlib.compress(text.encode(), 9)).decode()}
+        return Metadata.variables.to(Variables(identity, base64.b64encode(zlib.compress(text.encode(), 9)).decode()))
 
 
 def stored_variables(metadata: Metadata) -> SourceVariables | None:

@@ -20,7 +20,7 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.cluster.members import MemberKind
-from kingbus_node.cluster.metadata import Metadata
+from kingbus_node.cluster.metadata import MetadataWriter
 from kingbus_node.config.loader import parse
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.failover.controller import FailoverController
@@ -121,7 +121,7 @@ class Cluster:
 class FakeIngest:
     """A fake `IngestManager` that records its calls."""
 
-    metadata: Metadata
+    metadata: MetadataWriter
     calls: list[str] = field(default_factory=list)
     settles: bool = True
     why_not: str | None = None
@@ -220,7 +220,7 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     state.metadata |= {KEY_SETTINGS: seed(config())}
     log = MemoryLog()
     log.folded = state
-    cluster, ingest = Cluster(log), FakeIngest(Metadata(log))
+    cluster, ingest = Cluster(log), FakeIngest(MetadataWriter(log))
     readers = ConnectionTable()
     parts: tuple[Any, Any] = cluster, ingest
     switching = SourceSwitcher(config(), log, *parts, readers.replicas)

@@ -76,7 +76,7 @@ def test_row_logging_warning_names_the_setting(name, value, warns):
 
 def test_variables_of_a_former_source_are_not_used():
     variables = SourceVariables({"a": True, "b": 1, "c": 0.5, "d": None, "e": ""}, {"f": "x"}, utc_offset=3600)
-    metadata = Metadata({"source_variables": variables.to_metadata("uuid:a")})
+    metadata = Metadata(variables.to_metadata("uuid:a"))
     assert stored_variables(metadata | {"source": {"identity": "uuid:a"}}) == variables
     assert stored_variables(metadata | {"source": {"identity": "uuid:b"}}) is None
     assert stored_variables(Metadata({"source": {"identity": "uuid:a"}})) is None

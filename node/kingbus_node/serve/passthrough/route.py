@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
 from dataclasses import dataclass
 
 from kingbus_node.config.loader import ConfigError
@@ -11,9 +10,7 @@ from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.source import settings
 from kingbus_node.source.connection import read_user
 from kingbus_node.source.errors import Refused
-from kingbus_node.source.metadata import first_file_id
-from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_SOURCE
+from kingbus_node.store.metadata import Metadata
 
 
 class UnavailableError(Exception):
@@ -35,18 +32,17 @@ class Route:
         return self.identity, self.since_file, self.settings.endpoints
 
 
-def current_route(config: Config, metadata: Mapping[str, Json], *, writable: bool) -> Route:
+def current_route(config: Config, metadata: Metadata, *, writable: bool) -> Route:
     """Return the route to the source, or raise `UnavailableError`. `writable` is False if failover has fenced it."""
     if not writable and config.source.failover.mode != "off":
         raise UnavailableError("the source is fenced, and no other server has been promoted yet")
-    source = metadata.get(KEY_SOURCE)
-    if not isinstance(source, dict):
+    if not metadata.source.identity:
         raise UnavailableError("the cluster has not reached its source yet")
     try:
         effective = settings.effective_settings(config, metadata)
     except ConfigError as exc:
         raise UnavailableError(str(exc)) from exc
-    return Route(effective, str(source.get("identity")), first_file_id(metadata), reserved_users(effective))
+    return Route(effective, metadata.source.identity, metadata.source.since_file, reserved_users(effective))
 
 
 def reserved_users(source: SourceSettings) -> tuple[str, ...]:
