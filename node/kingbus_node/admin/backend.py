@@ -25,7 +25,6 @@ from kingbus_node.admin.views import (
     Gtid,
     Health,
     QueryConnections,
-    Readiness,
     RepairResult,
     Replica,
     Status,
@@ -92,11 +91,7 @@ class NodeBackend:
     def __post_init__(self) -> None:
         rpc.register(self.cluster, _HEALTH_RPC, lambda request: to_rpc(assess(self.status()), request))
 
-    def readiness(self) -> Readiness:
-        reasons = list(self._unready_reasons())
-        return Readiness(not reasons, reasons)
-
-    def _unready_reasons(self) -> Iterator[str]:
+    def unready_reasons(self) -> Iterator[str]:
         if self.is_stopping():
             yield "the node is stopping"
         if not self.supervisor.workers_ready():
@@ -114,7 +109,7 @@ class NodeBackend:
     def status(self) -> Status:
         config, log, cluster = self.config, self.log, self.cluster
         members, source = admin_status.members(cluster), self.ingest.status()
-        replicas, readiness = self.replicas(), self.readiness()
+        replicas, reasons = self.replicas(), [*self.unready_reasons()]
         state, stats = log.state, log.stats()
         certificates = {tls.cert for tls in (config.raft.tls, config.serve.tls, config.source.tls, config.admin.tls)}
         endpoint = str(first_endpoint(config, state.metadata))
@@ -140,9 +135,9 @@ class NodeBackend:
                 scrubbed=self.scrub.last,
                 low_on_space=cluster.lacks_space,
             ),
-            ready=readiness.ready,
+            ready=not reasons,
             version=__version__,
-            reasons=readiness.reasons,
+            reasons=reasons,
             suspended=cluster.suspended,
             waiting_for=cluster.waiting_for,
             cluster_id=cluster.cluster_id,

@@ -17,6 +17,7 @@ from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.source.errors import Cause
 from kingbus_node.store.entry import Json
+from kingbus_node.util.typed_json import encode
 
 WITH_FINDINGS: Final = "findings"
 """The health RPC's request for a response that includes the findings. Older nodes send None, and cannot parse them."""
@@ -62,11 +63,7 @@ def to_rpc(health: Health, request: object) -> list[Json]:
     """Encode the leader's health as an RPC response, for a node that cannot reach the leader's admin API."""
     if request != WITH_FINDINGS:
         return [health.state, health.text]
-    findings: list[Json] = [
-        {"summary": item.summary, "reason": item.reason, "advice": item.advice, "nodes": [*item.nodes]}
-        for item in health.findings
-    ]
-    return [health.state, health.text, findings]
+    return [health.state, health.text, encode(health.findings)]
 
 
 def from_rpc(response: object) -> Health | None:

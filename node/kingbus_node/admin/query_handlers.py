@@ -55,10 +55,9 @@ class QueryHandlers:
         return web.json_response({"live": True})
 
     async def readyz(self, _request: web.Request) -> web.Response:
-        readiness = await self._probe(self._node.readiness)
-        if readiness.ready:
+        reasons = await self._probe(lambda: [*self._node.unready_reasons()])
+        if not reasons:
             return web.json_response({"ready": True})
-        reasons = list(readiness.reasons)
         return problem(
             HTTPStatus.SERVICE_UNAVAILABLE, "; ".join(reasons), title="Not ready", ready=False, reasons=reasons
         )

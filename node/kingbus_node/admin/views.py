@@ -6,7 +6,7 @@ seconds, and times in Unix seconds. ``None`` means "unknown" or "not applicable"
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Literal, Protocol
@@ -260,14 +260,6 @@ class PurgeResult:
 
 
 @dataclass(frozen=True, slots=True)
-class Readiness:
-    """Whether this node can serve replicas, and the reasons if it cannot."""
-
-    ready: bool
-    reasons: Sequence[str] = ()
-
-
-@dataclass(frozen=True, slots=True)
 class Counters:
     """Totals since the node started, which appear only in metrics."""
 
@@ -312,7 +304,8 @@ class Node(Protocol):
     def status(self) -> Status:
         """Return this node's view of the cluster, with only its own replicas."""
 
-    def readiness(self) -> Readiness: ...
+    def unready_reasons(self) -> Iterable[str]:
+        """Yield why this node cannot serve replicas; nothing if it is ready."""
 
     def counters(self) -> Counters: ...
 

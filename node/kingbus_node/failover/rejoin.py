@@ -44,17 +44,17 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     """
     state, source = topology.state, source_identity(topology.state)
     if not topology.is_polled:
-        raise _conflict("the cluster manages no servers: set up source.failover (docs/failover.md)")
+        raise CommandRejected("the cluster manages no servers: set up source.failover (docs/failover.md)")
     if state.flavor is None or state.executed is None or source is None:
-        raise _conflict("the cluster has read nothing from its source yet: see `kingbus source show`")
+        raise CommandRejected("the cluster has read nothing from its source yet: see `kingbus source show`")
     polled, sources = topology.polls.get(endpoint, LastPoll()).current, source_identities(state)
     if polled is not None and polled.identity != identity:
-        raise _conflict(
+        raise CommandRejected(
             f"{endpoint} is the server {polled.identity} for the cluster, but {identity} for this command. Run it on "
             "a machine where that address leads to the same server"
         )
     if sources.get(server_id) == source or server_id == str(topology.config.serve.server_id):
-        raise _conflict(f"{endpoint} has the server_id {server_id} of the source or the cluster: give it another")
+        raise CommandRejected(f"{endpoint} has the server_id {server_id} of the source or the cluster: give it another")
     # The command deletes the server's channel, so only the settings that the cluster has stored count.
     unpolled = ServerStatus(state.flavor, "", server_id, identity, AccessMode.FENCED, state.executed)
     status, statements, obstacle = replace(polled or unpolled, upstream=None), [], ""
@@ -74,7 +74,7 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
 
 def refuse_source(topology: Topology, name: object, identity: str) -> None:
     if identity == source_identity(topology.state):
-        raise _conflict(f"{name} is the source, perhaps under another name, or has a copy of its data directory")
+        raise CommandRejected(f"{name} is the source, perhaps under another name, or has a copy of its data directory")
 
 
 def rejoin_server(
@@ -95,10 +95,11 @@ def rejoin_server(
         server.fence(topology.deadline())
         status = server.poll()
     if not provisioning and (why := why_not_replica(endpoint, status, topology.state)):
-        raise _conflict(f"{endpoint} {why}")
-    _refuse_errant(topology, endpoint, status)
+        raise CommandRejected(f"{endpoint} {why}")
+    if errant := topology.errant_gtids(status):
+        raise CommandRejected(f"{endpoint} {describe_errant(endpoint, errant)}", own=errant)
     if status.backup:
-        raise _conflict(f"{endpoint} {status.backup}")
+        raise CommandRejected(f"{endpoint} {status.backup}")
     is_configured = topology.replicates_here(status) or topology.is_stranded(endpoint, status)
     upstream = None if is_configured else _upstream(topology, endpoint, status)
     try:
@@ -110,7 +111,7 @@ def rejoin_server(
             text = f"commits on {endpoint} are still waiting for a semi-sync acknowledgement: add --rewind"
         else:
             text = f"{endpoint} cannot be made read-only because of {server.read_only_blockers()}. End that first"
-        raise _conflict(text) from error
+        raise CommandRejected(text) from error
     if status.semi_sync:
         server.disable_semi_sync(topology.deadline())
     with topology.repoint_lock:
@@ -132,18 +133,13 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
         upstream = status.upstream
         if upstream is None or upstream.error or upstream.receiver is not Receiver.CONNECTED:
             why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"
-            raise _conflict(f"{endpoint} does not replicate: {why}. Correct that and try again")
+            raise CommandRejected(f"{endpoint} does not replicate: {why}. Correct that and try again")
         if not topology.is_this_cluster(upstream):
-            raise _conflict(f"{endpoint} replicates from {upstream.address}, which is not this cluster")
+            raise CommandRejected(f"{endpoint} replicates from {upstream.address}, which is not this cluster")
         has_caught_up = log_gtids is None or not status.unapplied_gtids(log_gtids)
         if watched >= (_MIN_WATCH if has_caught_up else _MAX_WATCH):
             return
         time.sleep(_POLL_INTERVAL)
-
-
-def _refuse_errant(topology: Topology, endpoint: Address, status: ServerStatus) -> None:
-    if errant := topology.errant_gtids(status):
-        raise CommandRejected(f"{endpoint} {describe_errant(endpoint, errant)}", own=errant)
 
 
 def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tuple[Upstream, str]:
@@ -155,11 +151,7 @@ def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tu
         missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
     else:
         return upstream, password
-    raise _conflict(
+    raise CommandRejected(
         f"cannot configure replication on {endpoint}: {missing}. Give `kingbus source rejoin --rewind` or --rebuild "
         "the options --user and --password-file"
     )
-
-
-def _conflict(text: str) -> CommandRejected:
-    return CommandRejected(text)

@@ -13,8 +13,10 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.failover.server.channel import quote_name
 from kingbus_node.provision.errors import ProvisionError
 from kingbus_node.provision.floats import SYSTEM_SCHEMAS, read_float_tables
+from kingbus_node.source.checks import flavor_of, version_number
 from kingbus_node.source.connection import SourceConnection
 
 _FILTER: Final = re.compile(r"Replicate_(Wild_)?(Do|Ignore|Rewrite)_(DB|Table|Domain_Ids)")
@@ -47,9 +49,8 @@ class DumpSource:
 def inspect_dump_source(connection: SourceConnection) -> DumpSource:
     """Raise ProvisionError if the server's GTIDs do not say what data it has. Raises SourceError."""
     where = connection.endpoint
-    version = str(connection.query("SELECT VERSION()")[0][0])
-    flavor = Flavor.MARIADB if "MariaDB" in version else Flavor.MYSQL
-    series = tuple(map(int, re.findall(r"\d+", version)[:3]))
+    flavor, version = flavor_of(str(connection.query("SELECT VERSION()")[0][0]))
+    series = version_number(version)
     if flavor is Flavor.MARIADB:
         identity, mode = connection.query("SELECT @@server_id, 'ON'")[0]
         channels = connection.table("SHOW ALL SLAVES STATUS")
@@ -152,7 +153,7 @@ def read_unversioned(connection: SourceConnection) -> Mapping[str, object]:
         found[f"the table {schema}.{table} was created or dropped"] = created
         # A sequence may be ahead in the copy: its binlog events set it, and do not advance it.
         if engine not in _NOT_COPIED_OR_TRANSACTIONAL and kind != "SEQUENCE":
-            name = ".".join(f"`{str(part).replace('`', '``')}`" for part in (schema, table))
+            name = ".".join(quote_name(str(part)) for part in (schema, table))
             checksum = connection.query(f"CHECKSUM TABLE {name}")[0][1]
             found[f"the {engine} table {schema}.{table} was written to"] = (checksum, updated)
     return found

@@ -12,8 +12,9 @@ from enum import StrEnum
 from typing import Any, Final, Self
 
 from kingbus_node.failover.server.channel import quote
+from kingbus_node.failover.server.status import JOURNAL_SCHEMA
 from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.session import JOURNAL_SCHEMA, Session
+from kingbus_node.provision.session import Session
 
 _TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
 

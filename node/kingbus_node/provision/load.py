@@ -11,9 +11,10 @@ import tempfile
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
+from kingbus_node.failover.server.status import PROVISION_LOCK
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import ClientProgram
-from kingbus_node.provision.session import LOCK, LOCK_WAIT_TIMEOUT, Session
+from kingbus_node.provision.session import LOCK_WAIT_TIMEOUT, Session
 from kingbus_node.source.connection import QueryError
 
 SET_BY_DUMPS: Final = ("innodb_stats_auto_recalc", "log_output", "general_log", "slow_query_log")
@@ -57,7 +58,7 @@ def load_dump(
     `tick` is called often, with the number of bytes sent, and may raise an exception to end the load.
     """
     # A client that connects only after its command was killed must not run what is left in its pipe.
-    is_wanted = f"GET_LOCK('{LOAD_LOCK}', 0) AND IS_USED_LOCK('{LOCK}') = {session.id}"
+    is_wanted = f"GET_LOCK('{LOAD_LOCK}', 0) AND IS_USED_LOCK('{PROVISION_LOCK}') = {session.id}"
     preamble = (
         f"SET sql_mode = IF({is_wanted}, '', 'superseded'), sql_log_bin = 0, autocommit = 1, {session.no_time_limit}, "
         f"lock_wait_timeout = {LOCK_WAIT_TIMEOUT}, wait_timeout = 86400, timestamp = {int(taken or 0) or 'DEFAULT'}; "

@@ -13,6 +13,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.failover.server.base import global_privileges, old_variable
 from kingbus_node.failover.server.channel import quote, quote_name
 from kingbus_node.failover.server.statements import Statements
+from kingbus_node.failover.server.status import JOURNAL_SCHEMA, PROVISION_LOCK
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
@@ -21,8 +22,6 @@ from kingbus_node.source.connection import QUERY_TIMEOUT
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.util.addresses import Address
 
-LOCK: Final = "kingbus_provision"
-JOURNAL_SCHEMA: Final = "kingbus_restore"
 FLUSH_PRIVILEGES: Final = "FLUSH LOCAL PRIVILEGES"
 LOCK_WAIT_TIMEOUT: Final = 60
 """Seconds that a statement waits for another session's lock. The default is a year, or a day."""
@@ -163,14 +162,14 @@ class Session:
             self.tick(_POLL_INTERVAL)
         return True
 
-    def lock(self, seconds: int = 5, name: str = LOCK) -> None:
+    def lock(self, seconds: int = 5, name: str = PROVISION_LOCK) -> None:
         """Become the only Kingbus command that works on this server. Raises ProvisionError.
 
-        A cluster does not promote a server that has `LOCK`, so a command that leaves the data alone names another.
+        No server with `PROVISION_LOCK` is promoted, so a command that leaves the data alone names another lock.
         """
-        is_free = f"(IS_FREE_LOCK('{LOCK}') OR IS_USED_LOCK('{LOCK}') = CONNECTION_ID())"
+        is_free = f"(IS_FREE_LOCK('{PROVISION_LOCK}') OR IS_USED_LOCK('{PROVISION_LOCK}') = CONNECTION_ID())"
         if self.value(f"SELECT GET_LOCK('{name}', {seconds})") != "1" or self.value(f"SELECT {is_free}") != "1":
-            holder = self.value(f"SELECT COALESCE(IS_USED_LOCK('{LOCK}'), IS_USED_LOCK('{name}'))")
+            holder = self.value(f"SELECT COALESCE(IS_USED_LOCK('{PROVISION_LOCK}'), IS_USED_LOCK('{name}'))")
             raise ProvisionError(
                 f"another Kingbus command is working on {self.address}, as connection {holder}. Wait for it, or if "
                 f"its machine is gone, run KILL {holder}",

@@ -22,7 +22,8 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION
 from kingbus_node.demo.servers.releases import ensure
 from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
-from kingbus_node.provision.session import LOCK, Session
+from kingbus_node.failover.server.status import PROVISION_LOCK
+from kingbus_node.provision.session import Session
 from kingbus_node.source.login import pinned_keys
 
 MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
@@ -245,9 +246,9 @@ def test_refusals_change_nothing(mariadbs):
     for why, options in refusals.items():
         assert why in prepare(source, options=options, code=1).output
     with closing(candidate.connect()) as other_command:
-        other_command.query(f"DO GET_LOCK('{LOCK}', 0)")
+        other_command.query(f"DO GET_LOCK('{PROVISION_LOCK}', 0)")
         assert "another Kingbus command" in prepare(source, candidate, code=1).output
-        other_command.query(f"DO RELEASE_LOCK('{LOCK}')")
+        other_command.query(f"DO RELEASE_LOCK('{PROVISION_LOCK}')")
     candidate.sql("CREATE USER ''@'127.0.0.1'")
     assert "anonymous account" in prepare(source, candidate, code=1).output
     assert (files(), accounts(source), accounts(candidate)) == ({}, [], [])

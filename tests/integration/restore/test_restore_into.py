@@ -22,9 +22,10 @@ from kingbus_node.demo.servers.compare import table_sums
 from kingbus_node.demo.servers.instance import REPLICATION_USER, Server, text
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.failover.server.status import PROVISION_LOCK
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
-from kingbus_node.provision.session import LOCK, Session
+from kingbus_node.provision.session import Session
 from kingbus_node.restore import into as restore_into
 from kingbus_node.serve.supervisor import Supervisor
 from kingbus_node.source.errors import Disconnected
@@ -310,7 +311,7 @@ def test_killed_replay_continues(accident: Accident, number: signal.Signals) -> 
             finally:
                 first.send_signal(number)
                 holder.query("UNLOCK TABLES")
-    wait_until(lambda: server.value(f"SELECT IS_FREE_LOCK('{LOCK}')") == 1, 60, "the lock to be freed")
+    wait_until(lambda: server.value(f"SELECT IS_FREE_LOCK('{PROVISION_LOCK}')") == 1, 60, "the lock to be freed")
     accident.restore(server, skip=[accident.drop])
     assert table_sums(server) == accident.before[0] | accident.after[0]
     assert (contents(server)[2:], settings(server), channels(server)) == (accident.after[2:], before, [])

@@ -15,7 +15,6 @@ from kingbus_node.admin.views import (
     Gtid,
     Health,
     Member,
-    Readiness,
     RepairResult,
     Replica,
     Serving,
@@ -71,7 +70,7 @@ class FakeNode:
     """A node that returns the values of its fields."""
 
     now: Status = STATUS
-    ready: Readiness = field(default_factory=lambda: Readiness(True))
+    unready: tuple[str, ...] = ()
     killed: list[str] = field(default_factory=list)
     broken: bool = False
     log_directory: Path = Path("/nowhere")
@@ -94,8 +93,8 @@ class FakeNode:
             raise RuntimeError("hunter2")
         return self.now
 
-    def readiness(self) -> Readiness:
-        return self.ready
+    def unready_reasons(self) -> tuple[str, ...]:
+        return self.unready
 
     def counters(self) -> Counters:
         return Counters(source_events=7, sent_bytes=8192, replica_errors={1236: 2})

@@ -24,7 +24,6 @@ from kingbus_node.admin import command_handlers, connection_limit
 from kingbus_node.admin.connection_limit import MAX_CONNECTIONS
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminError, AdminServer
-from kingbus_node.admin.views import Readiness
 from kingbus_node.cluster.forwarding import LeaderlessError
 from kingbus_node.config.schema import AdminSettings, AdminTls
 from kingbus_node.demo.waiting import wait_until
@@ -60,7 +59,7 @@ def test_ready_is_200_and_not_ready_says_why() -> None:
     node = FakeNode()
     with serving(node) as server:
         assert (ask(server, "/livez").status, ask(server, "/readyz").status) == (200, 200)
-        node.ready = Readiness(False, ("nothing was committed yet", "the serve workers are starting"))
+        node.unready = ("nothing was committed yet", "the serve workers are starting")
         answer = ask(server, "/readyz")
         assert ask(server, "/livez").status == 200
     assert answer.status == 503
@@ -367,7 +366,7 @@ def test_status_page_is_self_contained_with_strict_csp() -> None:
 
 
 def test_probes_accept_head() -> None:
-    with serving(FakeNode(ready=Readiness(False, ("because",)))) as server:
+    with serving(FakeNode(unready=("because",))) as server:
         assert [ask(server, path, method="HEAD").status for path in ("/livez", "/readyz", "/")] == [200, 503, 200]
 
 

@@ -451,8 +451,8 @@ class ManagedServer(ABC):
         """Enable semi-sync without a timeout. On a replica this blocks the applier, whose commits wait too."""
         self._set_semi_sync(deadline, self._semi_sync)
 
-    @abstractmethod
-    def disable_semi_sync(self, deadline: float | None = None) -> None: ...
+    def disable_semi_sync(self, deadline: float | None = None) -> None:
+        self._set_semi_sync(deadline, {[*self._semi_sync][-1]: "0"})
 
     def raise_max_connections(self) -> None:
         """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
@@ -482,11 +482,11 @@ class ManagedServer(ABC):
                 raise StillStopping(waiting) from error
             self.execute(deadline, statement)
 
-    @abstractmethod
-    def stop_replication(self, deadline: float | None = None) -> None: ...
+    def stop_replication(self, deadline: float | None = None) -> None:
+        self._control_replication(deadline, f"STOP {self._all_channels}")
 
-    @abstractmethod
-    def start_replication(self, deadline: float | None = None) -> None: ...
+    def start_replication(self, deadline: float | None = None) -> None:
+        self._control_replication(deadline, f"START {self._all_channels}")
 
     @abstractmethod
     def reset_replication(self, deadline: float | None = None) -> None:
@@ -528,6 +528,7 @@ class ManagedServer(ABC):
 
     _short_timeout: ClassVar[str] = ""  # SQL that precedes a statement which must not wait long for a lock
     _show_channels: ClassVar[str]
+    _all_channels: ClassVar[str]  # what follows START and STOP
     _max_readers: ClassVar[int]
     """The most binlog dump threads that this cluster can have on a server, including those of former leaders."""
     _read_only: ClassVar[Mapping[str, str]]

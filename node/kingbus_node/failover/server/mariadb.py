@@ -39,6 +39,7 @@ class MariadbServer(ManagedServer):
     )
     _short_timeout = "SET STATEMENT max_statement_time = 0.5 FOR "
     _show_channels = "SHOW ALL SLAVES STATUS"
+    _all_channels = "ALL SLAVES"
     _max_readers = 3
     _read_only = MappingProxyType({"read_only": "1"})
     _writable = MappingProxyType({"read_only": "0"})
@@ -105,9 +106,6 @@ class MariadbServer(ManagedServer):
         if self._scheduler_state() == "ON":
             self._set(deadline, {"event_scheduler": "0"})  # read_only does not stop events that are defined by root
 
-    def disable_semi_sync(self, deadline: float | None = None) -> None:
-        self._set(deadline, {"rpl_semi_sync_master_enabled": "0"})
-
     def _stop_waits_for(self) -> str:
         # On 11.8, neither STOP SLAVE nor KILL interrupts a receiver that waits for a greeting.
         for row in self._channels():
@@ -116,12 +114,6 @@ class MariadbServer(ManagedServer):
                 node = f"{row['Master_Host']}:{row['Master_Port']}"
                 return f"its connection attempt to {node} to time out (slave_net_timeout is {seconds} s)"
         return super()._stop_waits_for()
-
-    def stop_replication(self, deadline: float | None = None) -> None:
-        self._control_replication(deadline, "STOP ALL SLAVES")
-
-    def start_replication(self, deadline: float | None = None) -> None:
-        self._control_replication(deadline, "START ALL SLAVES")
 
     def reset_replication(self, deadline: float | None = None) -> None:
         names = [quote(row["Connection_name"] or "") for row in self._statements.table(self._show_channels)] or ["''"]

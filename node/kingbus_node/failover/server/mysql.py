@@ -63,6 +63,7 @@ class MysqlServer(ManagedServer):
         "SYSTEM_USER",
     )
     _show_channels = "SHOW REPLICA STATUS"
+    _all_channels = "REPLICA"
     _max_readers = 1  # a new dump thread ends the previous one
     _read_only = MappingProxyType({"super_read_only": "1"})
     _writable = MappingProxyType({"read_only": "0"})  # also clears super_read_only
@@ -186,15 +187,6 @@ class MysqlServer(ManagedServer):
             return False
         finally:
             self.execute(None, f"STOP REPLICA {channel}", f"RESET REPLICA ALL {channel}")
-
-    def disable_semi_sync(self, deadline: float | None = None) -> None:
-        self._set_semi_sync(deadline, {"rpl_semi_sync_source_enabled": "0"})
-
-    def stop_replication(self, deadline: float | None = None) -> None:
-        self._control_replication(deadline, "STOP REPLICA")
-
-    def start_replication(self, deadline: float | None = None) -> None:
-        self._control_replication(deadline, "START REPLICA")
 
     def reset_replication(self, deadline: float | None = None) -> None:
         self.stop_replication(deadline)
