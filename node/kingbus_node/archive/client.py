@@ -59,7 +59,7 @@ class ArchiveClient:
     def set_parts(self, parts: Sequence[Part], *, writes: bool) -> None:
         """Send the archive's current parts to the archive process. `writes` is true on the node that should upload."""
         with self._changed:
-            if (parts, writes) != self._parts:
+            if ([*parts], writes) != self._parts:
                 self._parts = [*parts], writes
                 if (control := self._control) is not None:
                     control.notify(ArchiveCommands.set_parts, *self._parts)

@@ -7,6 +7,7 @@ import os
 import signal
 import socket
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from unit.archive.buckets import catalog_in, upload_all
@@ -73,3 +74,13 @@ def test_archive_process_is_not_taken_for_hung_during_a_slow_upload(tmp_path: Pa
         for _ in range(2):  # any message resets the count of missed heartbeats
             wait_until(lambda last=client.state: client.state is not last, 20, "the next report", interval=0.01)
         assert not client.state.error
+
+
+def test_unchanged_parts_are_not_sent_again(tmp_path: Path) -> None:
+    """Each message restarts the uploader, and discards its progress and its error."""
+    client, control = client_of(tmp_path, url=f"file://{tmp_path}"), Mock()
+    client.child_ready(Mock(), control)
+    control.reset_mock()
+    for parts, writes in (((Part("a", 1),), True), ((Part("a", 1),), True), ([Part("a", 1)], True), ([], False)):
+        client.set_parts(parts, writes=writes)
+    assert [call.args[1:] for call in control.notify.call_args_list] == [([Part("a", 1)], True), ([], False)]
