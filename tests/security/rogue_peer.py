@@ -41,6 +41,7 @@ class RoguePeer:
 
     def __init__(self, node: str, address: str, tls: ssl.SSLContext | None) -> None:
         self._reader = FrameReader(1 << 16)
+        self._replies: list[AppendReply] = []
         self._opened: list[socket.socket] = []
         self._node, self._address, self._tls = node, address, tls
         try:
@@ -81,14 +82,12 @@ class RoguePeer:
         lane.sendall(b"".join(map(bytes, encode_frame(message))))
 
     def _receive(self) -> AppendReply:
-        while True:
-            while (message := self._reader.next()) is not None:
-                if isinstance(message, AppendReply):
-                    return message
+        while not self._replies:
             count = self._control.recv_into(self._reader.space())
             if not count:
                 raise RaftError("the node has closed the connection")
-            self._reader.received(count)
+            self._replies += [message for message in self._reader.received(count) if isinstance(message, AppendReply)]
+        return self._replies.pop(0)
 
     def close(self) -> None:
         for connection in self._opened:

@@ -71,7 +71,7 @@ class JournaledDisk(Disk):
             self._journal.save_hard_state(image.hard_state)
             self._journal.save_identity(image.identity)
             self._log.sync()
-            self._journal.commit(image.recorded_commit)
+            self._log.commit(image.recorded_commit)
             self._load(image)
 
     def purge(self, upto: int) -> None:  # noqa: ARG002
@@ -84,6 +84,7 @@ class JournaledDisk(Disk):
     def record_commit(self, index: int) -> None:
         super().record_commit(index)
         self._journal.commit(index)
+        self._log.flush_mark()
 
     # Storage
 

@@ -10,6 +10,7 @@ import random
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
+from kingbus_node.cluster.driver import Driver
 from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.raft.configuration import Configuration
 from kingbus_node.raft.core import Raft
@@ -412,6 +413,20 @@ class CommitByIndex(LeaderTerm):
         return self._terms.commit_index >= index
 
 
+class AcknowledgeOwnSync(Driver):
+    """Acknowledges the source once the leader's own disk has the entry."""
+
+    def _acknowledgeable_index(self) -> int | None:
+        return None if super()._acknowledgeable_index() is None else self.raft.durable_index
+
+
+class AcknowledgeWhenDeposed(Driver):
+    """Acknowledges the source by the commit index of a later leader."""
+
+    def _acknowledgeable_index(self) -> int | None:
+        return self.raft.readable_index
+
+
 class TransferPreVote(Raft):
     """The target of a leadership transfer starts with a pre-vote, which fails while the leader is alive."""
 
@@ -548,6 +563,8 @@ MUTATIONS: dict[str, Mutation] = {
         7,
         ("honest answers",),
     ),
+    "acknowledge-own-sync": Mutation(Rules(driver_class=AcknowledgeOwnSync), 3, ("honest semi-sync",)),
+    "acknowledge-when-deposed": Mutation(Rules(driver_class=AcknowledgeWhenDeposed), 3, ("honest semi-sync",)),
     "serve-while-behind": Mutation(Rules(lease_class=ServeWhileBehind), 3, ("late, never wrong",)),
     "count-from-now": Mutation(Rules(lease_class=CountFromNow), 40, ("late, never wrong",)),
     "trust-new-leaders": Mutation(_leadership(TrustNewLeaders), 47, ("late, never wrong",)),

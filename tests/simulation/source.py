@@ -3,14 +3,17 @@
 The source has an endless sequence of transactions. Each has one or more parts, and each part is one entry. The reader
 is a reduced `kingbus_node.ingest.manager` on the real `LeaderTerm`. It starts when the leader term is ready, cancels
 what an earlier leader left open, resumes after the last complete committed transaction, and ends with the term. The
-ledger
-checks the result: complete transactions, each once, in the source's order.
+ledger checks the result: complete transactions, each once, in the source's order.
+
+For a transaction of one part, the reader lends its connection to the real `Driver`, as `kingbus_node.source.live` does.
 """
 
 from __future__ import annotations
 
 import random
 from typing import TYPE_CHECKING
+
+from kingbus_node.store.entry import Entry, Kind
 
 if TYPE_CHECKING:
     from kingbus_node.cluster.leader_term import LeaderTerm
@@ -95,6 +98,7 @@ class Reader:
         self.node = node
         self.leader_term = leader_term
         self._next: tuple[int, int] | None = None  # a transaction, and the part that comes next
+        self._unacknowledged: list[tuple[int, bytes]] = []  # the entries that the driver has pulled
 
     def poll(self) -> None:
         """Take one step if possible, and schedule the next."""
@@ -123,6 +127,13 @@ class Reader:
             self._next = known.done + 1, 1
         number, at = self._next
         parts = source.parts(number)
+        driver = self.node.driver
+        if parts == 1 and self.leader_term is self.node.terms.current:
+            if driver.feed is not self:
+                driver.attach(self, self.leader_term)
+            source.world.act(self.node, lambda: setattr(driver, "feed_readable", True))
+            return
+        driver.detach(self)
         if at > 1 and source.rng.random() < 0.15:
             source.world.log(f"the source's connection is cut inside transaction {number}")
             if self._cancel():
@@ -137,3 +148,24 @@ class Reader:
     def _write(self, data: bytes) -> bool:
         world = self.source.world
         return world.act(self.node, lambda: world.offer(self.node, self.leader_term, data)) is not None
+
+    # `cluster.driver.Feed`
+
+    def pull(self, offer) -> bool:
+        number, _ = self._next
+        if self.source.parts(number) > 1:
+            return False
+        data = part(number, 1, 1, self.source.next_serial())
+        index = offer(Entry(Kind.DATA, payload=data))
+        if index is not None:
+            self._unacknowledged.append((index, data))
+            self._next = number + 1, 1
+        return index is not None
+
+    def committed(self, index: int) -> bool:
+        while self._unacknowledged and self._unacknowledged[0][0] <= index:
+            self.source.world.check_acknowledged(self.node, self.leader_term.term, *self._unacknowledged.pop(0))
+        return True
+
+    def dropped(self) -> None:
+        self._unacknowledged.clear()

@@ -9,7 +9,7 @@ import pytest
 from support.paths import ROOT
 
 import kingbus_node.raft
-from kingbus_node.cluster import leader_term
+from kingbus_node.cluster import driver, leader_term
 from kingbus_node.ingest import manager as leader
 from kingbus_node.serve import read_lease
 
@@ -51,6 +51,7 @@ def test_rule_docstrings_name_their_failing_seed_or_case() -> None:
         Path(read_lease.__file__),
         Path(leader.__file__),
         Path(leader_term.__file__),
+        Path(driver.__file__),
         *sorted(Path(kingbus_node.raft.__file__).parent.glob("*.py")),
     ]:
         text = " ".join(source.read_text().split())

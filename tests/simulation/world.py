@@ -8,10 +8,10 @@ from __future__ import annotations
 import heapq
 import random
 from bisect import bisect_left
-from collections.abc import Callable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from kingbus_node.cluster.driver import Driver
 from kingbus_node.cluster.leader_term import LeaderTerm, LeaderTermTracker
 from kingbus_node.raft.configuration import Configuration, Member, MemberRole
 from kingbus_node.raft.core import Raft
@@ -50,6 +50,7 @@ class Rules:
     reader_class: type[Reader] = Reader
     lease_class: type[ReadLease] = ReadLease
     tracker_class: type[LeaderTermTracker] = LeaderTermTracker
+    driver_class: type[Driver] = Driver
 
 
 @dataclass(slots=True)
@@ -71,7 +72,6 @@ class Node:
     clock_ahead: float
     checked_commit: int = 0
     paused_until: float = 0.0
-    syncing: bool = False
     alive: bool = True
     armed: float = float("inf")
     peers: set[str] = field(default_factory=set)
@@ -84,15 +84,20 @@ class Node:
     """Proposals whose outcome is still unknown: the leader term, the index and the data."""
     terms: LeaderTermTracker = field(init=False)
 
-    # `cluster.leader_term.Driver`
+    driver: Driver = field(init=False)
 
-    lock: AbstractContextManager[None] = field(default_factory=nullcontext)
-    now: Callable[[], float] = lambda: 0.0
+    # `cluster.driver.Host`
 
-    def push(self) -> None:
-        """Do nothing: the world sends pending messages after every step."""
+    send: Callable[[Sequence[tuple[str, Message]]], None] = field(init=False)
 
-    wake = push
+    def publish(self, index: int) -> int:
+        self.disk.record_commit(index)
+        return index
+
+    # `cluster.leader_term.Owner`
+
+    def call(self, request: Callable[[], object]) -> object:
+        return request()
 
     def fail(self, error: Exception) -> None:
         """Raise the error: I/O errors are not simulated."""
@@ -251,9 +256,10 @@ class World:
         node = Node(
             address, disk, raft, rng, ahead, checked_commit=disk.first_index - 1, greeted_as=raft.data_dir.label
         )
-        node.now = lambda: self.clock(node)
-        node.terms = self.rules.tracker_class(node, raft.readable_index, 1 << 30, lambda: NotLeaderError(None))
+        node.send = lambda messages: self._send(node, messages)
+        node.terms = self.rules.tracker_class(raft, node, raft.readable_index, 1 << 30, lambda: NotLeaderError(None))
         node.terms.add_term_listener(lambda leader_term: setattr(node, "work", leader_term))
+        node.driver = self.rules.driver_class(raft, node.terms, node, lambda entry: Text(bytes(entry.payload)))
         self.nodes[address] = node
         self._after_step(node)
         self._report_progress(node)
@@ -451,25 +457,34 @@ class World:
 
     def _after_step(self, node: Node) -> None:
         raft = node.raft
-        node.terms.refresh()
-        node.terms.notify_listeners()
         self.disk_faults.refresh(node.address)
         self._reconnect_if_changed(node)
-        for peer, message in raft.messages(self.clock(node)):
-            self.network.send(node.address, peer, message, self.now, self._arrived)
-        if raft.needs_sync and not node.syncing:
-            self._sync(node)
+        while True:  # as in `loop`, a round follows at once while the driver has more to do
+            if node.driver.act(self.clock(node)):
+                self._sync(node)
+            if node.driver.deadline:
+                break
         new = raft.is_leader and raft.term not in self.ledger.leaders and not node.disk.diverged
         self.ledger.check(node, self.disks)
         self._committed_at += [self.now] * (self.ledger.length - len(self._committed_at))
         if new:
             self.on_leader(node)
-        node.disk.record_commit(raft.readable_index)
-        node.terms.committed(raft.readable_index)
-        node.terms.refresh()
-        node.terms.notify_listeners()
         self._check_proposals(node)
         self._arm_timer(node)
+
+    def _send(self, node: Node, messages: Sequence[tuple[str, Message]]) -> None:
+        for peer, message in messages:
+            self.network.send(node.address, peer, message, self.now, self._arrived)
+
+    def check_acknowledged(self, node: Node, term: int, index: int, data: bytes) -> None:
+        """Check that the entry that `node` acknowledges to the source is durable on a majority."""
+        entry, voters = Text(data).to_entry(index, term), node.raft.configuration.voters
+        holders = [voter for voter in voters if self.disks[voter].was_durable(entry)]
+        if 2 * len(holders) <= len(voters) and not node.disk.diverged:
+            raise ViolationError(
+                f"honest semi-sync: {node.address} acknowledges entry {index}, which is on the disks of {holders} "
+                f"out of {voters}"
+            )
 
     def _check_proposals(self, node: Node) -> None:
         """Check that every proposal that a leader term reports as committed really is."""
@@ -506,14 +521,12 @@ class World:
             if self._trace is not None:
                 self.trace(f"{sender} -> {receiver}: {describe(message)}")
             try:
-                self._step(node, lambda: node.raft.step(sender, message, self.clock(node)))
+                self._step(node, lambda: node.driver.receive(sender, message, self.clock(node)))
             except ProtocolError as error:
                 self.log(f"{receiver} ends its connection to {sender}: {error}")
                 self._break(node, sender)
 
     def _sync(self, node: Node) -> None:
-        node.syncing = True
-        node.raft.sync_started()
         ticket = node.disk.sync_started()
         profile = self.disk_profile
         seconds = self.rng.expovariate(1 / profile.usual) * (100 if self.rng.random() < profile.slow else 1)
@@ -525,13 +538,13 @@ class World:
                 self.at(node.paused_until, finished)
                 return
             node.disk.sync_finished(ticket)
-            node.syncing = False
-            self._step(node, lambda: node.raft.sync_finished(self.clock(node)))
+            self._step(node, lambda: node.driver.synced(self.clock(node)))
 
         self.after(seconds, finished)
 
     def _arm_timer(self, node: Node) -> None:
-        when = node.raft.deadline - node.clock_ahead + 1e-6  # rounding must not wake it too early
+        deadline = min(node.raft.deadline, node.driver.deadline)  # a scripted case may have changed the first
+        when = deadline - node.clock_ahead + 1e-6  # rounding must not wake it too early
         if when >= node.armed and node.armed > self.now:
             return
         node.armed = when
@@ -576,10 +589,9 @@ class World:
         data = b"p%d " % self.proposed + b"x" * size
         return self.act(node, lambda: self.offer(node, node.terms.leader_term(), data))
 
-    @staticmethod
-    def offer(node: Node, leader_term: LeaderTerm, data: bytes) -> int:
+    def offer(self, node: Node, leader_term: LeaderTerm, data: bytes) -> int:
         """Propose an entry that holds `data`. May raise `ConsensusError`."""
-        index, _ = leader_term.offer([Text(data)])
+        index = leader_term.offer([Text(data)], self.clock(node))
         node.proposed.append((leader_term, index, data))
         return index
 

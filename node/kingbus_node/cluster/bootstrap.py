@@ -48,7 +48,7 @@ class Bootstrapper:
     def __init__(
         self, loop: Loop, journal: Journal, terms: LeaderTermTracker, membership: Membership, listens_at: Address
     ) -> None:
-        self._loop, self._raft, self._journal = loop, loop.raft, journal
+        self._call, self._raft, self._journal = loop.inbox.call, loop.raft, journal
         self._name, self._own_cluster = loop.name, loop.options.own_cluster
         self._terms, self._membership = terms, membership
         # On loopback no attempt is left pending: a connection is accepted or refused at once.
@@ -71,8 +71,8 @@ class Bootstrapper:
             return NewCluster(identity.cluster, identity.incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
         self._await_peers(deadline)
-        with self._loop.lock:
-            self._raft.bootstrap(cluster_id or str(uuid.uuid4()), self._name, voters, time.monotonic())
+        cluster_id = cluster_id or str(uuid.uuid4())
+        self._call(lambda: self._raft.bootstrap(cluster_id, self._name, voters, time.monotonic()))
         return self._await_leadership(deadline)
 
     def _check_incarnation(self, incarnation: int | None) -> None:
@@ -86,8 +86,7 @@ class Bootstrapper:
         """Raise ChangeRefusedError unless `cluster_id` could be bootstrapped on this node now. See `bootstrap`."""
         self._check_incarnation(incarnation)
         check_bootstrap(cluster_id, self._own_cluster)
-        with self._loop.lock:
-            self._raft.check_new()
+        self._call(self._raft.check_new)
 
     def bootstrap_staged(self, staged: StagedLog, cluster_id: str, deadline: float) -> NewCluster:
         """Like `bootstrap`, from a staged log whose last configuration has only this node. May raise StoreError.
@@ -95,8 +94,7 @@ class Bootstrapper:
         The caller must have called `check_new` at least `CLAIM_SECONDS` ago.
         """
         install = partial(self._journal.install_with_identity, staged)
-        with self._loop.lock:
-            self._raft.bootstrap_staged(cluster_id, staged.state.term, install, time.monotonic())
+        self._call(lambda: self._raft.bootstrap_staged(cluster_id, staged.state.term, install, time.monotonic()))
         return self._await_leadership(deadline)
 
     def _await_peers(self, deadline: float) -> None:
@@ -108,18 +106,20 @@ class Bootstrapper:
         if (reason := cluster_mismatch(self._raft.data_dir.identity.cluster, self._own_cluster)) is not None:
             raise ChangeRefusedError(f"cannot bootstrap: {reason}")
         self._await_peers(deadline)
-        with self._loop.lock:
+
+        def force() -> None:
             raft, now = self._raft, time.monotonic()
             members = [member.address for member in raft.configuration.members]
             if self._own_cluster is not None and is_copy(raft.address, members):
                 for peer in sorted(raft.peers):  # the loop closes these links, because the cluster id changes
                     raft.disconnected(peer, now)
             raft.force_new_cluster(successor_id(raft.data_dir.identity.cluster), self._name, now)
+
+        self._call(force)
         return self._await_leadership(deadline)
 
     def _await_leadership(self, deadline: float) -> NewCluster:
         """Wait until this node is the leader, which the next command may require, and return the result."""
-        self._loop.wake()
         terms = self._terms
         if not terms.wait(lambda: terms.current is not None or terms.failure is not None, deadline):
             reason = self._raft.suspended or self._journal.low_space_reason or "check whether its disk is full"

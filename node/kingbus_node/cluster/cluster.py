@@ -1,13 +1,12 @@
 """The interface between Raft and the rest of the node.
 
-`raft.core` makes the decisions and `loop` drives it. The leader proposes through its `leader_term`, and `members`
-reports on the members. A single-node cluster runs the same code, and is its own quorum.
+`raft.core` and `driver` make the decisions, and `loop` runs them. The leader proposes through its `leader_term`, and
+`members` reports on the members. A single-node cluster runs the same code, and is its own quorum.
 """
 
 from __future__ import annotations
 
 import logging
-import math
 import random
 import secrets
 import socket
@@ -24,7 +23,8 @@ from kingbus_node.cluster.bootstrap import (
     run_standalone,
     update_sole_address,
 )
-from kingbus_node.cluster.feed import Feed
+from kingbus_node.cluster.driver import Feed
+from kingbus_node.cluster.inbox import Inbox
 from kingbus_node.cluster.journal import Journal
 from kingbus_node.cluster.leader_term import CommitListener, LeaderTerm, LeaderTermTracker, TermListener
 from kingbus_node.cluster.log_transfer import STREAM, CopyProgress, SegmentServer
@@ -61,8 +61,8 @@ class Cluster:
         name: str,
         options: ClusterOptions,
         *,
-        on_sync: Callable[[float], None] | None = None,
-        on_commit: Callable[[float], None] | None = None,
+        on_sync: Callable[[float], None] = lambda _: None,
+        on_commit: Callable[[float], None] = lambda _: None,
         on_corruption: Callable[[], None] = lambda: None,
         listener: socket.socket | None = None,
     ) -> None:
@@ -85,7 +85,6 @@ class Cluster:
         self._name = name
         self._address = options.address or str(self.listens_at)
         self._options = options
-        self._on_commit = on_commit
         self.bootstrap_advice: Callable[[], str] = lambda: ""
         """Returns advice for a new node's status to show instead of suggesting `kingbus init`; empty for none."""
         update_sole_address(journal, self._address, name, listens=listening is not None)
@@ -101,28 +100,31 @@ class Cluster:
         self._raft = raft
         self._journal = journal
 
-        self._contact = -math.inf
-        self._loop = Loop(log, journal, raft, name, options, self, on_sync)
-        self._terms = LeaderTermTracker(self._loop, log.commit_index, options.max_in_flight, self._not_leader)
-        self._table = MemberTable(self._loop, self._terms)
+        self._inbox = inbox = Inbox()
+        self._terms = terms = LeaderTermTracker(raft, inbox, log.commit_index, options.max_in_flight, self._not_leader)
         self._transport = Transport(
             listening,
             self._address,
             self._greeting,
-            self._loop.offer,
+            lambda link: inbox.post(lambda: self._loop.peers.add(link)),
             tls=tls,
             timeout=max(5.0, 3 * options.election_timeout),
             is_member=self._is_peer,
         )
+        self._loop: Loop = Loop(
+            log, journal, terms, inbox, self._transport, name, options, on_sync=on_sync, on_commit=on_commit
+        )
+        self._table = MemberTable(self._loop, terms)
         listens = listening is not None
         self._membership = Membership(self._loop, self._terms, self._table, self._transport, listens=listens)
         self._bootstrapper = Bootstrapper(self._loop, journal, self._terms, self._membership, self.listens_at)
-        self.repairer = Repairer(log, journal, self._loop, self._terms, self._table, self.open_stream, on_corruption)
+        self.repairer = Repairer(log, journal, terms, self._table, self.open_stream, on_corruption)
         journal.on_corruption = self.repairer.report
         log.on_corruption = self.repairer.on_read_error
         self._segments = SegmentServer(log, options.copy_rate, self.repairer.report)
         self._transport.serve_streams(STREAM, self._segments.serve)
-        self._loop.start(self._transport)
+        self._loop.on_corrupt_entries = self.repairer.notify_peer
+        self._loop.start()
         self.repairer.start()
         if raft.data_dir.is_new:
             logger.info("%s", self._table.waiting_for())
@@ -188,15 +190,14 @@ class Cluster:
         return self._raft.data_dir.is_new
 
     def _advice_if_new(self) -> str:
-        with self._loop.lock:
-            claimed = any(greeting.cluster for greeting in self._loop.greetings.values())
+        claimed = any(greeting.cluster for greeting in self._table.greetings())
         return self.bootstrap_advice() if self.is_new and not claimed and self._options.own_cluster is None else ""
 
     # Leader terms
 
     def leader_term(self) -> LeaderTerm:
         """Return the current leader term. Raises NotLeaderError, ConsensusClosedError or ConsensusFailedError."""
-        return self._terms.fresh_leader_term()
+        return self._terms.leader_term()
 
     def add_term_listener(self, listener: TermListener) -> None:
         """Call `listener` now and on every change: with a leader term when it is ready, and with None when it ends.
@@ -213,12 +214,11 @@ class Cluster:
     @contextmanager
     def attach_feed(self, leader_term: LeaderTerm, feed: Feed) -> Iterator[None]:
         """Have the Raft loop drive `feed` for the length of the block, or until it calls `Feed.dropped`."""
-        self._loop.feed.attach(feed, leader_term)
+        self._inbox.post(lambda: self._loop.attach(feed, leader_term))
         try:
-            self._loop.wake()
             yield
         finally:
-            self._loop.feed.detach(feed)
+            self._inbox.call(lambda: self._loop.detach(feed))
 
     def _not_leader(self) -> NotLeaderError:
         leader = self.leader
@@ -236,8 +236,7 @@ class Cluster:
     @property
     def known_commit_index(self) -> int:
         """The last entry that may be committed; never below ``commit_index``. See ``Raft.known_commit_index``."""
-        with self._loop.lock:
-            return self._raft.known_commit_index
+        return self._inbox.call(lambda: self._raft.known_commit_index)
 
     @property
     def last_index(self) -> int:
@@ -279,12 +278,12 @@ class Cluster:
     @property
     def has_quorum_contact(self) -> bool:
         """Whether this node had quorum contact within the last election timeout, as leader or through its leader."""
-        return time.monotonic() - self._contact <= self._raft.settings.election_timeout
+        return time.monotonic() - self._terms.contact <= self._raft.settings.election_timeout
 
     @property
     def contact(self) -> float:
         """A lower bound on the `time.monotonic` of the last ``Raft.quorum_contact``. Listeners may read it."""
-        return self._contact
+        return self._terms.contact
 
     @property
     def suspended(self) -> str | None:
@@ -301,7 +300,7 @@ class Cluster:
 
     def suspend(self, reason: str | None) -> None:
         """Transfer the leadership and stop campaigning, until called with None. A bad disk does this by itself."""
-        self._loop.suspend(reason)
+        self._inbox.post(lambda: self._loop.suspend(reason))
 
     # Membership: see `Membership` for the commands
 
@@ -321,7 +320,7 @@ class Cluster:
         return self._membership.transfer(name, deadline)
 
     def address_of(self, name: str) -> str | None:
-        return self._table.address_of(name)
+        return self._table.find(name)
 
     def info_of(self, name: str) -> Mapping[str, str]:
         """Return the `ClusterOptions.info` from the last greeting of this member (name or address); empty if none."""
@@ -362,8 +361,7 @@ class Cluster:
         return address == raft.leader or raft.configuration.get(address) is not None
 
     def _greeting(self, purpose: Purpose, link: int, receiver: str) -> Hello:
-        with self._loop.lock:
-            greeting = self._raft.greeting(receiver)
+        greeting = self._inbox.call(lambda: self._raft.greeting(receiver))
         return Hello(
             purpose=purpose,
             link=link,
@@ -377,30 +375,6 @@ class Cluster:
             history=greeting.history,
         )
 
-    # The methods of `loop.Observer`
-
-    def changed(self, raft: Raft) -> None:
-        self._contact = raft.quorum_contact
-        self._terms.refresh()
-
-    def committed(self, index: int) -> None:
-        done = self._terms.committed(index)
-        if self._on_commit is not None:
-            now = time.monotonic()
-            for proposal in done:
-                for _ in range(proposal.count):
-                    self._on_commit(now - proposal.time)
-
-    def on_corrupt_entries(self, address: str, entry: int) -> None:
-        self.repairer.notify_peer(address, entry)
-
-    def notify_listeners(self) -> None:
-        self._terms.notify_listeners()
-
-    def failed(self, error: Exception) -> None:
-        self._contact = -math.inf
-        self._terms.shut_down(error)
-
     # Shutdown
 
     def close(self) -> None:
@@ -411,7 +385,6 @@ class Cluster:
         self._transport.close()
         self.repairer.close()
         self._loop.close()
-        self._contact = -math.inf
         self._terms.shut_down()
 
 

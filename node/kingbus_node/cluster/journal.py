@@ -10,14 +10,15 @@ the socket without passing through this process. Only a small last entry is sent
 Memory does not grow with the log. Terms are read from the ``.idx`` files. Only the start of the last term is cached,
 which answers nearly every lookup.
 
-``syncer`` does the syncing. All methods are called under the core's lock, except ``commit``. So a commit may apply a
-purge and remove entries that a proposer's thread is about to send, which then gets ``PurgedError``.
+``syncer`` does the syncing. Only the core's owner changes the journal. The archive may remove old segments at any time,
+so a read can raise ``PurgedError``.
 """
 
 from __future__ import annotations
 
 import json
 import shutil
+import time
 from collections.abc import Callable, Sequence
 
 import numpy as np
@@ -80,19 +81,21 @@ class Journal:
     def __init__(self, log: Log, *, min_free_bytes: int = DEFAULT_MIN_FREE) -> None:
         """Sync the log: the core takes all entries present at start-up for durable. Raises StoreError."""
         self._log = log
-        self._space = DiskSpace(log.directory, min_free_bytes, disk_full_at=lambda: log.disk_full_at)
+        self._space = DiskSpace(log.directory, min_free_bytes)
         self.copying = False
         self.corrupt_tail = 0
         """The index of a corrupt uncommitted entry, which prevents this node from replicating its log; 0 if none."""
         self.on_corruption: Callable[[int], None] = lambda _entry: None
         """A callback that receives the index of an unreadable entry. It must not block."""
         log.sync()
+        self.last_index = log.last_index
         self._commit_floor = log.commit_index
         self._identity = load_identity(log.directory, holds_log=log.last_index > 0)
         self._last_read: tuple[int, int, Sequence[Entry]] | None = None  # the last read: index, max_bytes, result
         self._proposed: tuple[Entry] | None = None  # a copy of the last entry, if it is small and was made here
-        self._last_term_start = 0
+        self._last_term_start = self._last_term = 0
         self._find_last_term()
+        self.check_space()
 
     # Reading
 
@@ -102,13 +105,16 @@ class Journal:
         return self._log.retained_index
 
     @property
-    def last_index(self) -> int:
-        return self._log.last_index
-
-    @property
     def commit_floor(self) -> int:
         """The commit index that was stored beside the log when it was opened; never beyond the durable entries."""
         return self._commit_floor
+
+    def check_space(self) -> None:
+        """Bring `writable` and `low_on_space` up to date. They do not ask the disk themselves."""
+        self._space.check(time.monotonic(), self._log.disk_full_at)
+
+    def report_corruption(self, entry: int) -> None:
+        self.on_corruption(entry)
 
     @property
     def writable(self) -> bool:
@@ -151,12 +157,12 @@ class Journal:
             )
 
     def term_at(self, index: int) -> int | None:
-        if index == self._log.last_index:
-            return self._log.last_term
+        if index == self.last_index or self._last_term_start <= index == self.last_index - 1:  # never purged
+            return self._last_term
         if not self.first_index - 1 <= index <= self.last_index:
             return None
         if index >= self._last_term_start:
-            return self._log.last_term
+            return self._last_term
         try:
             return self._log.term_of(index)
         except PurgedError:
@@ -166,7 +172,7 @@ class Journal:
         """Return the last index up to `index` whose term is at most `term`, by binary search: terms never decrease."""
         low, high = self.first_index - 1, min(index, self.last_index)
         if high >= self._last_term_start:
-            if self._log.last_term <= term:
+            if self._last_term <= term:
                 return max(low, high)
             high = self._last_term_start - 1
         while low < high:
@@ -219,9 +225,11 @@ class Journal:
 
         A corrupt or misplaced entry raises CorruptEntryError if it is from a peer, and otherwise InvalidEntryError.
         """
-        before, term = self.last_index, self._log.last_term
         try:
-            self._log.append([_to_stored_entry(entry) for entry in entries])
+            self.last_index = self._log.append(list(map(_to_stored_entry, entries)))
+        except LogFullError:
+            self.check_space()
+            raise
         except InvalidEntryError as error:
             if all(isinstance(entry, LocalEntry) for entry in entries):
                 raise
@@ -230,9 +238,9 @@ class Journal:
         self._proposed = None
         if len(entries) == 1 and isinstance(only := entries[0], LocalEntry) and only.size <= _MAX_BUFFERED_READ:
             self._proposed = (Entry(only.index, only.term, only.kind, (b"".join(only.parts),), only.size),)
-        for index, entry in enumerate(entries, before + 1):
-            if entry.term != term:
-                self._last_term_start, term = index, entry.term
+        for entry in entries:
+            if entry.term != self._last_term:
+                self._last_term_start, self._last_term = entry.index, entry.term
 
     def truncate_from(self, index: int) -> None:
         """Remove the entries from `index` on, or raise StoreError if one is committed. LogFailedError is fatal."""
@@ -240,12 +248,14 @@ class Journal:
         if index <= self.corrupt_tail:
             self.corrupt_tail = 0
         self._log.truncate_from(index)
+        self.last_index = self._log.last_index
         if index <= self._last_term_start:
             self._find_last_term()
 
-    def commit(self, index: int, *, defer_mark: bool = False) -> None:
-        """Publish the entries up to ``Raft.readable_index`` to readers: see `Log.commit`. Raises StoreError."""
-        self._log.commit(index, defer_mark=defer_mark)
+    def commit(self, index: int) -> int:
+        """Publish the entries up to `index` to readers, and return the log's commit index: see `Log.commit`."""
+        self._log.commit(index, defer_mark=True)
+        return self._log.commit_index
 
     # Snapshots
 
@@ -345,9 +355,9 @@ class Journal:
         self._identity = identity
 
     def _find_last_term(self) -> None:
-        """Find the first retained entry of the log's last term."""
-        self._last_term_start = self.last_index + 1  # disables the cache for the search below
-        last, term = self.last_index, self._log.last_term
+        """Read the end of the log after it was cut or replaced, and find the first retained entry of its last term."""
+        self.last_index, self._last_term = last, term = self._log.last_index, self._log.last_term
+        self._last_term_start = last + 1  # disables the cache for the search below
         self._last_term_start = self.last_at_most(last, term - 1) + 1 if last >= self.first_index else last
 
 

@@ -9,13 +9,12 @@ has no sockets, disk or thread of its own, so the simulator runs it unchanged (`
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager
-from dataclasses import dataclass
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar
 
 from kingbus_node.cluster.journal import Draft
 from kingbus_node.raft.configuration import Configuration
@@ -39,61 +38,35 @@ from kingbus_node.store.errors import InvalidEntryError, StoreError
 QUORUM_RETRY_SECONDS: Final = 3.0
 """Seconds to retry a membership change that would lose the quorum: a new leader may not have heard from all voters."""
 _RETRY_SECONDS: Final = 0.2
-_MAX_INLINE_SEND: Final = 64 << 10
-"""A lone proposal of up to this many bytes is sent to the followers from the proposer's thread."""
+
+T = TypeVar("T")
 
 
-class Driver(Protocol):
-    """The driver of a Raft core: a `loop.Loop`, or a simulated node."""
+class Owner(Protocol):
+    """The way to the owner of a Raft core: an `inbox.Inbox`, or a simulated node."""
 
-    @property
-    def raft(self) -> Raft:
-        """The core, to be used while `lock` is held."""
+    def call(self, request: Callable[[], T], /) -> T:
+        """Have the owner call `request`, and return its result or raise its error."""
 
-    @property
-    def lock(self) -> AbstractContextManager[None]: ...
-
-    def now(self) -> float:
-        """Return the time on the core's clock."""
-
-    def push(self) -> None:
-        """Send the core's messages, from this thread if possible."""
-
-    def wake(self) -> None:
-        """Have the driver's own thread send the core's messages."""
-
-    def fail(self, error: Exception) -> None:
-        """Stop the driver, because the log has failed."""
-
-
-@dataclass(slots=True)
-class _Proposed:
-    """An uncommitted proposal: its last index, its size in bytes, its number of entries, and when it was made."""
-
-    index: int
-    cost: int
-    count: int
-    time: float
+    def fail(self, error: Exception, /) -> None:
+        """Stop the owner, because the log has failed."""
 
 
 class LeaderTerm:
     """The handle for proposing entries during one term as leader. Once it has ended, its methods raise ConsensusError.
 
-    Thread-safe, but term and commit listeners must not call it.
+    Thread-safe, except for `offer`. Term and commit listeners must not call it.
     """
 
     def __init__(self, terms: LeaderTermTracker, leadership: Leadership, term: int) -> None:
         self.term = term
         self.ended = False
+        self.leadership = leadership
+        """The core's state for this leader term."""
         self._terms = terms
-        self._driver = terms.driver
-        self._leadership = leadership
+        self._raft, self._owner = terms.raft, terms.owner
         self._in_flight = 0
-        self._proposed: deque[_Proposed] = deque()
-
-    def is_of(self, leadership: Leadership | None) -> bool:
-        """Return whether `leadership` is the core's state for this leader term."""
-        return self._leadership is leadership
+        self._proposed: deque[tuple[int, int, int, float]] = deque()  # uncommitted: last index, bytes, entries, time
 
     # Proposing
 
@@ -111,28 +84,29 @@ class LeaderTerm:
         from_source = any(entry.kind is Kind.DATA for entry in entries)
         self._reserve(cost)
         try:
-            index, is_idle = self._propose(drafts, cost, from_source=from_source)
+            while True:
+                version = self._terms.version
+                try:
+                    return self._owner.call(lambda: self.offer(drafts, time.monotonic(), cost, from_source=from_source))
+                except ChangeRefusedError:  # a transfer or a full disk: soon the node either steps down or resumes
+                    self._terms.wait_for_change(version, 1.0)
         except BaseException:
             with self._terms.changed:
                 self._in_flight -= cost
                 self._terms.changed.notify_all()
             raise
-        if is_idle and cost <= _MAX_INLINE_SEND:
-            self._driver.push()
-        else:
-            self._driver.wake()
-        return index
 
     def _reserve(self, cost: int) -> None:
         """Wait until `cost` more bytes fit within `max_in_flight`, and reserve them."""
-        terms = self._terms
-        with terms.changed:
-            # A proposal larger than the limit is admitted when nothing else is in flight.
+
+        def reserve() -> bool:
             self.check()
-            while self._in_flight and self._in_flight + cost > terms.max_in_flight:
-                terms.changed.wait()
-                self.check()
+            if self._in_flight and self._in_flight + cost > self._terms.max_in_flight:  # one alone may be larger
+                return False
             self._in_flight += cost
+            return True
+
+        self._terms.wait(reserve, math.inf)
 
     def check(self) -> None:
         """Raise an error if this leader term accepts no more proposals."""
@@ -140,57 +114,36 @@ class LeaderTerm:
         if self.ended:
             raise self._terms.not_leader_error()
 
-    def _propose(self, drafts: Sequence[Proposal], cost: int, *, from_source: bool) -> tuple[int, bool]:
-        while True:
-            version = self._terms.version
-            try:
-                return self.offer(drafts, cost, from_source=from_source)
-            except ChangeRefusedError:  # a transfer or a full disk: soon the node either steps down or resumes
-                self._terms.wait_for_change(version, 1.0)
-
-    def offer(self, drafts: Sequence[Proposal], cost: int = 0, *, from_source: bool = False) -> tuple[int, bool]:
-        """Append `drafts` without waiting. Raises ChangeRefusedError if the leader cannot accept them now.
-
-        Returns their last index, and whether all earlier entries are committed, so that batching would gain nothing.
-        """
-        with self._driver.lock:
-            self._check()
-            if from_source:
-                self._check_free_space()
-            raft, now = self._driver.raft, self._driver.now()
-            try:
-                index = raft.propose(drafts, now)
-            except InvalidEntryError:
-                raise
-            except StoreError as error:
-                raise self._fail_driver(error) from error
-            with self._terms.changed:
-                self._proposed.append(_Proposed(index, cost, len(drafts), now))
-            return index, index - len(drafts) <= raft.commit_index
+    def offer(self, drafts: Sequence[Proposal], now: float, cost: int = 0, *, from_source: bool = False) -> int:
+        """Append `drafts` and return their last index, in the core's owner. Raises ChangeRefusedError if not now."""
+        self._check(from_source)
+        try:
+            index = self._raft.propose(drafts, now)
+        except InvalidEntryError:
+            raise
+        except StoreError as error:
+            raise self._fail_owner(error) from error
+        self._proposed.append((index, cost, len(drafts), now))
+        return index
 
     def check_free_space(self) -> None:
         """Raise NoSpaceError if `propose` would refuse entries from the source."""
-        with self._driver.lock:
-            self._check()
-            self._check_free_space()
+        self._owner.call(lambda: self._check(needs_space=True))
 
-    def _check_free_space(self) -> None:
-        """Raise NoSpaceError if this disk, or too many others, are nearly full. The caller holds the core's lock."""
-        if self._driver.raft.storage.low_on_space:
-            raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
-        if self._leadership.quorum_lacks_space():
-            raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
-
-    def _fail_driver(self, error: StoreError) -> ConsensusFailedError:
-        """Stop the driver after a log failure, so that this node stops leading. Return the error to raise."""
-        self._driver.fail(error)
-        return ConsensusFailedError(f"this node can no longer commit: {error}")
-
-    def _check(self) -> None:
-        """Like `check`, but consult the core, which is the first to know. The caller holds the core's lock."""
-        if not self.is_of(self._driver.raft.leadership):
+    def _check(self, needs_space: bool = False) -> None:
+        """Like `check`, in the core's owner. With `needs_space`, refuse if this disk or too many others are full."""
+        if self._raft.leadership is not self.leadership:
             self._terms.refresh()
         self.check()
+        if needs_space and self._raft.storage.low_on_space:
+            raise NoSpaceError(f"{NO_SPACE}: this node's disk is full")
+        if needs_space and self.leadership.quorum_lacks_space():
+            raise NoSpaceError(f"{NO_SPACE}: the disks of too many other nodes are full")
+
+    def _fail_owner(self, error: StoreError) -> ConsensusFailedError:
+        """Stop the Raft loop after a log failure, so that this node stops leading. Return the error to raise."""
+        self._owner.fail(error)
+        return ConsensusFailedError(f"this node can no longer commit: {error}")
 
     # The outcome of proposals
 
@@ -201,16 +154,7 @@ class LeaderTerm:
 
     @property
     def last_index(self) -> int:
-        return self._driver.raft.storage.last_index
-
-    def acknowledgeable_index(self) -> int | None:
-        """Return the last entry that is committed and on this disk, or None once this node has lost the leadership.
-
-        For the Raft loop's thread. It may be ahead of `commit_index`, which also waits for the state of the log.
-        """
-        raft = self._driver.raft
-        index = raft.readable_index  # read first: only a later leader can commit other entries at this leader's indexes
-        return index if raft.leadership is self._leadership and not self.ended else None
+        return self._raft.storage.last_index
 
     def is_committed(self, index: int) -> bool:
         """Return whether this term's entry `index` is committed and readable; OutcomeUnknownError if it may be lost.
@@ -218,7 +162,7 @@ class LeaderTerm:
         After the term has ended, the core's commit index proves nothing: the next leader may have committed a different
         entry at that index. Simulation: ``commit-by-index``, seed 7.
         """
-        is_certain = not self.ended or index <= self._leadership.committed
+        is_certain = not self.ended or index <= self.leadership.committed
         if is_certain and self._terms.commit_index >= index:
             return True
         self._terms.check()
@@ -235,9 +179,8 @@ class LeaderTerm:
 
         A read-modify-write in this term then starts from the latest state, unless another local thread also writes.
         """
-        with self._driver.lock:
-            self._check()
-            last = self.last_index
+        self._owner.call(self._check)
+        last = self.last_index
         try:
             is_committed = self.wait_committed(last, deadline)
         except OutcomeUnknownError as error:  # the caller has proposed nothing yet, so nothing is undecided
@@ -246,13 +189,12 @@ class LeaderTerm:
             raise DeadlineError("the leader's log was not committed in time: check that the cluster has a quorum")
         self.check()
 
-    def committed(self, index: int) -> list[_Proposed]:
-        """Release and return the proposals that are committed up to `index`. The caller holds ``changed``."""
-        done: list[_Proposed] = []
-        while self._proposed and self._proposed[0].index <= index:
-            done.append(self._proposed.popleft())
-            self._in_flight -= done[-1].cost
-        return done
+    def committed(self, index: int) -> None:
+        """Release the proposals that are committed up to `index`. The caller holds ``changed``."""
+        while self._proposed and self._proposed[0][0] <= index:
+            _, cost, count, proposed_at = self._proposed.popleft()
+            self._in_flight -= cost
+            self._terms.commit_seconds += [self._raft.now - proposed_at] * count
 
     @property
     def all_committed(self) -> bool:
@@ -263,22 +205,21 @@ class LeaderTerm:
 
     def change_members(self, make: Callable[[Configuration], Configuration], deadline: float) -> None:
         """Commit the result of `make(current configuration)`. Raises ChangeRefusedError or DeadlineError."""
-        index, retry_until = 0, min(deadline, time.monotonic() + QUORUM_RETRY_SECONDS)
-        while not index:
-            version, refusal = self._terms.version, None
-            with self._driver.lock:
-                self._check()
-                raft = self._driver.raft
-                wanted = make(raft.configuration)
-                try:
-                    index = raft.propose_configuration(wanted, self._driver.now())
-                except ChangeRefusedError as error:
-                    refusal = error
-                except StoreError as error:
-                    raise self._fail_driver(error) from error
-            if refusal is not None:
-                self._await_change(version, retry_until if isinstance(refusal, QuorumLossError) else deadline, refusal)
-        self._driver.wake()
+
+        def propose() -> int | ChangeRefusedError:
+            self._check()
+            wanted = make(self._raft.configuration)  # a refusal by `make` is final
+            try:
+                return self._raft.propose_configuration(wanted, time.monotonic())
+            except ChangeRefusedError as refusal:
+                return refusal
+            except StoreError as error:
+                raise self._fail_owner(error) from error
+
+        retry_until, version = min(deadline, time.monotonic() + QUORUM_RETRY_SECONDS), self._terms.version
+        while not isinstance(index := self._owner.call(propose), int):
+            self._await_change(version, retry_until if isinstance(index, QuorumLossError) else deadline, index)
+            version = self._terms.version
         if not self.wait_committed(index, deadline):
             raise DeadlineError("the membership change was not committed in time; it may still take effect")
 
@@ -297,9 +238,9 @@ CommitListener = Callable[[int], None]
 
 
 class LeaderTermTracker:
-    """The leadership and commit state that other threads can read without the core's lock.
+    """The leadership and commit state that any thread can read and wait for. Only the core's owner updates it.
 
-    ``changed`` guards it and is notified of every change. Lock order: the core's lock first, then ``changed``.
+    ``changed`` guards it, and is notified of every change.
 
     :param commit_index: the log's commit index at start-up
     :param max_in_flight: the uncommitted bytes beyond which `LeaderTerm.propose` blocks
@@ -309,12 +250,23 @@ class LeaderTermTracker:
     leader_term_class: type[LeaderTerm] = LeaderTerm
 
     def __init__(
-        self, driver: Driver, commit_index: int, max_in_flight: int, not_leader_error: Callable[[], NotLeaderError]
+        self,
+        raft: Raft,
+        owner: Owner,
+        commit_index: int,
+        max_in_flight: int,
+        not_leader_error: Callable[[], NotLeaderError],
     ) -> None:
-        self.driver = driver
+        self.raft, self.owner = raft, owner
         self.max_in_flight = max_in_flight
         self.not_leader_error = not_leader_error
-        self.changed = threading.Condition()
+        self._lock = threading.RLock()
+        self.changed = threading.Condition(self._lock)
+        self._waiters = 0
+        self.contact = -math.inf
+        """A lower bound on the time of the last `Raft.quorum_contact`."""
+        self.commit_seconds: deque[float] = deque()
+        """The seconds from proposal to commit of each entry, until the owner takes them for the metrics."""
         self.commit_index = commit_index
         self.current: LeaderTerm | None = None
         self.leader: str | None = None
@@ -328,59 +280,56 @@ class LeaderTermTracker:
         self.closing = self.closed = False
         self._seen: tuple[object, ...] = ()
         self._elected = (0, "")  # the term and address of the last known leader
-        self._notify_lock = threading.RLock()  # serializes listener calls, and keeps them in order
         self._commit_listeners: list[CommitListener] = []
         self._term_listeners: list[TermListener] = []
-        self._notifications: deque[LeaderTerm | None] = deque()
-        self._last_queued: LeaderTerm | None = None  # the last value appended to _notifications
-        self._notified: LeaderTerm | None = None
+        self._notified: LeaderTerm | None = None  # as the term listeners last heard
 
-    # Updates from the core
+    # Updates from the core, by its owner
 
     def refresh(self) -> None:
-        """Update this state from the core. The caller holds the core's lock, so this must be quick."""
-        raft = self.driver.raft
-        leadership = raft.leadership
-        if self.failure is not None or self.closed:
-            return  # the stopped core's state is stale
+        """Update this state from the core, and notify the term listeners."""
+        raft = self.raft
+        leadership, configured_at = raft.leadership, raft.configuration_index
         target = None if leadership is None else leadership.transfer_target
         is_ready = leadership is not None and self.commit_index >= leadership.noop_index
-        configured = raft.configuration_index, raft.configuration_index <= raft.commit_index
+        configured = configured_at, configured_at <= raft.commit_index
         seen = (leadership, is_ready, raft.term, raft.leader, target, raft.suspended, configured)
-        if seen == self._seen:
+        if seen == self._seen or self.failure is not None or self.closed:  # a stopped core's state is stale
             return
         with self.changed:
-            self._seen = seen
+            self._seen, self.contact = seen, raft.quorum_contact
             self.version += 1
             self.leader, self.transfer_target = raft.leader, target
             if raft.leader is not None and (raft.term, raft.leader) != self._elected:
                 self._elected = (raft.term, raft.leader)
                 self.leader_changes += 1
-            if self.current is not None and not self.current.is_of(leadership):
-                self._end()
+            if self.current is not None and self.current.leadership is not leadership:
+                self.current.ended, self.current = True, None
             if leadership is not None and self.current is None:
                 self.current = self.leader_term_class(self, leadership, raft.term)
-            if is_ready and not raft.configuration.expected_voters:
-                self._queue_notification(self.current)
             self.changed.notify_all()
+        if self._notified is not self.current:
+            self._notify(None)
+            self._notify(self.current if is_ready and not raft.configuration.expected_voters else None)
 
-    def _end(self) -> None:
-        """End the current leader term. The caller holds ``changed``."""
-        if self.current is not None:
-            self.current.ended = True
-            self.current = None
-        self._queue_notification(None)
+    def _notify(self, leader_term: LeaderTerm | None) -> None:
+        if leader_term is not self._notified:
+            self._notified = leader_term
+            for listener in self._term_listeners:
+                listener(leader_term)
 
-    def committed(self, index: int) -> list[_Proposed]:
-        """Publish the commit index, notify the listeners, and return this term's newly committed proposals."""
-        with self.changed:
+    def committed(self, index: int) -> None:
+        """Publish the commit index, and notify the listeners."""
+        with self._lock:
             self.commit_index = index
-            done = [] if self.current is None else self.current.committed(index)
-            self.changed.notify_all()
-        with self._notify_lock:
-            for listener in self._commit_listeners:
-                listener(index)
-        return done
+            if self.current is not None:
+                self.current.committed(index)
+            if self._waiters:
+                self.changed.notify_all()
+        for listener in self._commit_listeners:
+            listener(index)
+        if self._notified is not self.current:
+            self.refresh()  # the leader term may be ready
 
     def shut_down(self, failure: Exception | None = None) -> None:
         """Record that the core has stopped, because of `failure` or because it was closed."""
@@ -388,10 +337,13 @@ class LeaderTermTracker:
             self.failure = self.failure or failure
             self.closed = self.closed or failure is None
             self.version += 1
-            self.leader = None
-            self._end()
+            self.leader, self.contact = None, -math.inf
+            if self.current is not None:
+                self.current.ended, self.current = True, None
             self.changed.notify_all()
-        self.notify_listeners()
+        self._notify(None)
+
+    # For any thread
 
     def close(self, timeout: float) -> bool:
         """Refuse new proposals, and give pending ones `timeout` seconds to commit. Return False if already closing."""
@@ -400,16 +352,8 @@ class LeaderTermTracker:
                 return False
             self.closing = True
             self.changed.notify_all()
-            self.changed.wait_for(lambda: self.current is None or self.current.all_committed, timeout)
+        self.wait(lambda: self.current is None or self.current.all_committed, time.monotonic() + timeout)
         return True
-
-    # Queries and waiting
-
-    def fresh_leader_term(self) -> LeaderTerm:
-        """Refresh from the core, and return the current leader term. The caller must not hold the core's lock."""
-        with self.driver.lock:
-            self.refresh()
-        return self.leader_term()
 
     def leader_term(self) -> LeaderTerm:
         """Return the current leader term. Raises NotLeaderError, or the errors of `check`."""
@@ -435,39 +379,27 @@ class LeaderTermTracker:
     def wait(self, condition: Callable[[], bool], deadline: float) -> bool:
         """Wait for a `condition` that ``changed`` guards, and which may raise. Return False at `deadline`."""
         with self.changed:
-            return self.changed.wait_for(condition, max(0.0, deadline - time.monotonic()))
+            self._waiters += 1
+            try:
+                return self.changed.wait_for(condition, min(deadline - time.monotonic(), threading.TIMEOUT_MAX))
+            finally:
+                self._waiters -= 1
 
     def wait_for_change(self, version: int, seconds: float) -> bool:
         """Wait until the state is newer than `version`, or proposals are no longer accepted. False on a timeout."""
-        with self.changed:
-            return self.changed.wait_for(
-                lambda: self.version != version or self.failure is not None or self.closing or self.current is None,
-                seconds,
-            )
+        return self.wait(
+            lambda: self.version != version or self.failure is not None or self.closing or self.current is None,
+            time.monotonic() + seconds,
+        )
 
     # Listeners: see `Cluster`
 
     def add_commit_listener(self, listener: CommitListener) -> None:
-        with self._notify_lock:
-            self._commit_listeners.append(listener)
+        self._commit_listeners.append(listener)
 
     def add_term_listener(self, listener: TermListener) -> None:
-        with self._notify_lock:
+        def add() -> None:
             self._term_listeners.append(listener)
             listener(self._notified)
 
-    def _queue_notification(self, leader_term: LeaderTerm | None) -> None:
-        """Queue a notification for the listeners. The caller holds ``changed``."""
-        if leader_term is not self._last_queued:
-            self._last_queued = leader_term
-            self._notifications.append(leader_term)
-
-    def notify_listeners(self) -> None:
-        """Deliver queued notifications. Call it without the core's lock, and before anything more is committed."""
-        if not self._notifications:
-            return
-        with self._notify_lock:
-            while self._notifications:
-                self._notified = self._notifications.popleft()
-                for listener in self._term_listeners:
-                    listener(self._notified)
+        self.owner.call(add)

@@ -186,9 +186,9 @@ def _read(
 
 
 class Copier:
-    """Copies the leader's segments to this node. Only the loop's thread, which `wake` wakes, may call its methods.
+    """Copies the leader's segments to this node. Only the Raft loop may call its methods.
 
-    ``progress`` may be read from any thread.
+    `on_end` is called in the copy's thread once `result` is ready. ``progress`` may be read from any thread.
     """
 
     def __init__(
@@ -196,14 +196,14 @@ class Copier:
         log: Log,
         journal: Journal,
         open_stream: OpenStream,
-        wake: Callable[[], None],
+        on_end: Callable[[], None],
         *,
         min_entries: int = MIN_ENTRIES_TO_COPY,
     ) -> None:
         self._log = log
         self._journal = journal
         self._open_stream = open_stream
-        self._wake = wake
+        self._on_end = on_end
         self._min_entries = min_entries
         self._stopping = threading.Event()
         self._abandoned = threading.Event()
@@ -285,11 +285,6 @@ class Copier:
         self._thread = thread
         return True
 
-    @property
-    def ended(self) -> bool:
-        """Whether a copy has ended and its ``result`` is ready."""
-        return self._thread is not None and not self._thread.is_alive()
-
     def result(self) -> tuple[StagedLog | None, tuple[str, Install] | None]:
         """Return the copied log and the held-back (peer, snapshot), either may be None, and reset for the next copy."""
         found = self._staged, self._held_snapshot
@@ -314,7 +309,7 @@ class Copier:
                 if self._abandoned.is_set() or self._stopping.wait(0.2 * attempt):
                     return
         finally:
-            self._wake()
+            self._on_end()
 
     def _copy(self, peer: str) -> StagedLog | None:
         with segment_stream(peer, self._open_stream) as (connection, responses):

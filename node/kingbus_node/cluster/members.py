@@ -9,6 +9,7 @@ from typing import Literal
 
 from kingbus_node.cluster.leader_term import LeaderTermTracker
 from kingbus_node.cluster.loop import Loop
+from kingbus_node.cluster.transport.hello import Hello
 from kingbus_node.raft.configuration import Member, MemberRole
 from kingbus_node.raft.errors import ChangeRefusedError
 from kingbus_node.raft.expected_cluster import waiting_message
@@ -59,31 +60,29 @@ class MemberTable:
     """Looks up the members' names, addresses and status, in the Raft configuration and the peers' greetings."""
 
     def __init__(self, loop: Loop, terms: LeaderTermTracker) -> None:
-        self._loop, self._raft, self._terms = loop, loop.raft, terms
+        self._loop, self._raft, self._peers, self._terms = loop, loop.raft, loop.peers, terms
 
-    # These methods take the loop's lock; `Cluster` documents them
+    # `Cluster` documents these methods
 
     def members(self) -> list[MemberStatus]:
-        with self._loop.lock:
-            return [self._status(member) for member in self._raft.configuration.members]
-
-    def address_of(self, name: str) -> str | None:
-        with self._loop.lock:
-            return self.find(name)
+        return self._loop.inbox.call(lambda: [self._status(member) for member in self._raft.configuration.members])
 
     def info_of(self, name: str) -> Mapping[str, str]:
-        with self._loop.lock:
-            address = self.find(name)
-            if address == self._raft.address:
-                return self._loop.options.info
-            greeting = self._loop.greetings.get(address or "")
-            return {} if greeting is None else greeting.info
+        address = self.find(name)
+        if address == self._raft.address:
+            return self._loop.options.info
+        greeting = self._peers.greetings.get(address or "")
+        return {} if greeting is None else greeting.info
+
+    def greetings(self) -> list[Hello]:
+        return list(self._peers.greetings.values())
 
     def waiting_for(self) -> str:
-        raft = self._raft
-        with self._loop.lock:
-            data_dir, configuration, links = raft.data_dir, raft.configuration, set(self._loop.links)
-            greetings = dict(self._loop.greetings)
+        return self._loop.inbox.call(self._waiting_for)
+
+    def _waiting_for(self) -> str:
+        raft, links, greetings = self._raft, self._peers.links, self._peers.greetings
+        data_dir, configuration = raft.data_dir, raft.configuration
         member, assigned = configuration.get(raft.address), self._loop.options.own_cluster
         if data_dir.is_new and assigned is not None:
             return waiting_message(assigned)
@@ -132,15 +131,13 @@ class MemberTable:
             "--force-new-cluster` on the node with the most recent log; entries that only they held are lost"
         )
 
-    # These methods do not take the loop's lock
-
     @property
     def leader(self) -> str | None:
         address = self._terms.leader
         return None if address is None else self.name_of(address)
 
     def find(self, name: str) -> str | None:
-        """Return the address of the member with this name or address, or None. The caller holds the loop's lock.
+        """Return the address of the member with this name or address, or None.
 
         Raises ChangeRefusedError if several members have the name.
         """
@@ -156,7 +153,7 @@ class MemberTable:
         """Return a node's name from its greeting, else from the configuration, else its address."""
         if address == self._raft.address:
             return self._loop.name
-        greeting = self._loop.greetings.get(address)
+        greeting = self._peers.greetings.get(address)
         if greeting is not None:
             return greeting.name
         member = self._raft.configuration.get(address)
@@ -165,10 +162,10 @@ class MemberTable:
     def _status(self, member: Member) -> MemberStatus:
         raft, address = self._raft, member.address
         is_local = address == raft.address
-        link = self._loop.links.get(address)
+        link = self._peers.links.get(address)
         leadership = raft.leadership
         progress = leadership.progress.get(address) if leadership is not None else None
-        traffic = self._loop.traffic(address)
+        traffic = self._peers.traffic(address)
         voter = member.role is MemberRole.VOTER
         return MemberStatus(
             name=self.name_of(address),

@@ -32,7 +32,7 @@ class Membership:
         A voter joins as a learner, and is promoted when it has caught up (`MemberStatus.joining`). The second voter is
         promoted only together with a third. Once the node connects, its own configured name and priority apply.
         """
-        address, leader_term = str(Address.parse(address)), self._terms.fresh_leader_term()
+        address, leader_term = str(Address.parse(address)), self._terms.leader_term()
         name = self._check_joining_node(name, address, deadline)
         if role == "witness":
             priority = min(priority, -1)
@@ -69,8 +69,7 @@ class Membership:
                 f"cannot add {address}: {str(error) or type(error).__name__}. "
                 "Check that the node is running, and that this is its Raft address (raft.listen or raft.advertise)"
             ) from error
-        with self._loop.lock:
-            members = self._raft.configuration.members
+        members = self._raft.configuration.members
         owners = {self._raft.data_dir.identity.incarnation: self._loop.name} | {
             m.incarnation: m.name for m in members if m.address != address
         }
@@ -85,24 +84,23 @@ class Membership:
 
         Raises ChangeRefusedError for an unknown member, the last voter, or a removal that would lose the quorum.
         """
-        self._terms.fresh_leader_term().change_members(
-            lambda members: members.without(self._require_address(name)), deadline
-        )
+        self._terms.leader_term().change_members(lambda members: members.without(self._require_address(name)), deadline)
 
     def transfer(self, name: str | None, deadline: float) -> str:
         """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
-        leader_term, terms = self._terms.fresh_leader_term(), self._terms
-        with self._loop.lock:
-            chosen = self._raft.transfer(None if name is None else self._require_address(name), time.monotonic())
+        leader_term, terms = self._terms.leader_term(), self._terms
+
+        def start() -> str:
+            target = self._raft.transfer(None if name is None else self._require_address(name), time.monotonic())
             terms.refresh()
-        self._loop.wake()
+            return target
 
         def is_settled() -> bool:
             if not leader_term.ended:
                 return terms.transfer_target is None
             return terms.leader is not None or terms.failure is not None or terms.closed
 
-        chosen_name = self._table.name_of(chosen)
+        chosen_name = self._table.name_of(self._loop.inbox.call(start))
         if not terms.wait(is_settled, deadline):
             raise DeadlineError(f"leadership transfer to {chosen_name} timed out; it may still complete")
         leader = self._table.leader
@@ -116,12 +114,10 @@ class Membership:
             if self._terms.current is None:
                 leader = self._table.leader or "unknown"
                 raise ChangeRefusedError(f"only the leader can lower the number of voters to {voters}: it is {leader}")
-            self._terms.fresh_leader_term().change_members(
-                lambda members: replace(members, expected_voters=voters), deadline
-            )
+            self._terms.leader_term().change_members(lambda members: replace(members, expected_voters=voters), deadline)
 
     def _require_address(self, name: str) -> str:
-        """Return the address of the member with this name or address. The caller holds the loop's lock."""
+        """Return the address of the member with this name or address."""
         address = self._table.find(name)
         if address is None:
             names = ", ".join(self._table.name_of(member.address) for member in self._raft.configuration.members)

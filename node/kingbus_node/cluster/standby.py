@@ -12,6 +12,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from kingbus_node.cluster.inbox import Inbox
+
 SHORT_SYNC_SECONDS: Final = 0.01
 """A sync that takes longer is slow: the standby thread may take over, and the next sync goes to the sync thread."""
 
@@ -20,35 +22,24 @@ class Standby:
     """The thread that runs the Raft loop's rounds while the loop's own is in a slow sync. Only one runs at a time.
 
     :param run_round: runs one round without syncing, and returns False if the loop is ending
-    :param wake: ends the wait in the current round
-    :param fail: receives what `run_round` has raised
+    :param inbox: the loop's inbox, to end the wait in the current round or the loop
     :param interval: seconds between two checks
     """
 
-    def __init__(
-        self,
-        run_round: Callable[[], bool],
-        wake: Callable[[], None],
-        fail: Callable[[Exception], None],
-        interval: float,
-    ) -> None:
+    def __init__(self, run_round: Callable[[], bool], inbox: Inbox, interval: float) -> None:
         self._run_round = run_round
-        self._wake = wake
-        self._fail = fail
+        self._inbox = inbox
         self._interval = interval
         self._turn = threading.Lock()  # held by the loop's own thread, except during `cover`
         self._turn.acquire()
         self._sync_start: float | None = None
         self._stopped = threading.Event()
-        self._thread = threading.Thread(target=self._run, name="raft-standby", daemon=True)
-
-    def start(self) -> None:
-        self._thread.start()
+        self.thread = threading.Thread(target=self._run, name="raft-standby", daemon=True)
 
     def stop(self) -> None:
         """End the thread. For the loop's own thread, outside `cover`."""
         self._stopped.set()
-        self._thread.join()
+        self.thread.join()
 
     def cover(self, sync: Callable[[], bool]) -> bool:
         """Call `sync` and return its result. If it is slow, the standby thread runs the rounds meanwhile."""
@@ -59,7 +50,7 @@ class Standby:
         finally:
             self._sync_start = None
             if not self._turn.acquire(blocking=False):
-                self._wake()
+                self._inbox.wake()
                 self._turn.acquire()
 
     def _run(self) -> None:
@@ -69,7 +60,7 @@ class Standby:
                 if started is not None and time.monotonic() - started > SHORT_SYNC_SECONDS:
                     self._take_over(started)
         except Exception as error:  # noqa: BLE001 - the loop's own thread raises it
-            self._fail(error)
+            self._inbox.fail(error)
 
     def _take_over(self, started: float) -> None:
         """Run rounds until the sync that began at `started` has returned."""

@@ -1,8 +1,7 @@
 """The thread that syncs the log for bulk writes and slow disks. The Raft loop does short syncs itself.
 
-The loop requests a sync whenever ``Raft.needs_sync`` is true, and continues. One fsync covers everything appended
-before it starts (group commit), so batches grow on a slow disk. The follow-up work (``done``) runs in this thread,
-because every thread that has to be woken adds to the latency of a small entry.
+The loop requests a sync and continues. One fsync covers everything appended before it starts (group commit), so batches
+grow on a slow disk.
 
 The thread waits on an eventfd. Writing to that releases the GIL, so the sync starts at once. A thread woken by a Python
 lock or queue would have to wait for the GIL until the requester is idle.
@@ -15,6 +14,7 @@ import os
 import select
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 
 from kingbus_node.store.errors import LogFullError
@@ -28,35 +28,26 @@ _FULL_SECONDS = 0.5  # between attempts while the disk is full
 class Syncer:
     """The sync thread. All callbacks run in it.
 
-    :param done: is called after each sync, and returns whether to start another at once
+    :param done: is called after each sync
     :param failed: receives an error from the disk or from ``done``. The thread then ends; the node must stop and reopen
         its log
-    :param on_sync: receives the seconds that each sync took, for metrics
     """
 
-    def __init__(
-        self,
-        log: Log,
-        done: Callable[[], bool],
-        failed: Callable[[Exception], None],
-        on_sync: Callable[[float], None] | None = None,
-    ) -> None:
+    def __init__(self, log: Log, done: Callable[[], None], failed: Callable[[Exception], None]) -> None:
         self._log = log
         self._done = done
         self._failed = failed
-        self._on_sync = on_sync
+        self.seconds: deque[float] = deque()
+        """The duration of each sync, until the owner takes it for the metrics."""
         self.last_seconds = 0.0
         self._event = os.eventfd(0, os.EFD_CLOEXEC)
-        self._open = threading.Lock()  # keeps the eventfd from being closed during a write
-        self._closing = self._closed = False
+        self._closing = False
         self._thread = threading.Thread(target=self._run, name="log-sync", daemon=True)
         self._thread.start()
 
     def request(self) -> None:
         """Start a sync of everything that was appended before this call."""
-        with self._open:
-            if not self._closed:
-                os.eventfd_write(self._event, 1)
+        os.eventfd_write(self._event, 1)
 
     def sync_inline(self) -> bool:
         """Sync in the calling thread, instead of `request`. Returns False if the disk is full; this class's thread then
@@ -72,24 +63,20 @@ class Syncer:
         self._closing = True
         self.request()
         self._thread.join()
-        with self._open:
-            self._closed = True
-            os.close(self._event)
+        os.close(self._event)
 
     def _run(self) -> None:
         try:
             while True:
                 os.eventfd_read(self._event)
+                while not self._closing and not self._try_sync():
+                    self._pause()
                 if self._closing:
                     return
-                while self._sync():
-                    pass
+                self._done()
         except Exception as error:
             logger.exception("cannot sync the log to disk: %s", error)
             self._failed(error)
-
-    def _sync(self) -> bool:
-        return self._done() if self._try_sync() else self._pause()
 
     def _try_sync(self, *, defer_mark: bool = False) -> bool:
         """Sync the log. Returns False if the disk is full."""
@@ -101,13 +88,11 @@ class Syncer:
             logger.debug("cannot sync the log to disk yet: %s", error)
             return False
         self.last_seconds = time.monotonic() - started
-        if self._on_sync is not None:
-            self._on_sync(self.last_seconds)
+        self.seconds.append(self.last_seconds)
         return True
 
-    def _pause(self) -> bool:
-        """Pause while the disk is full, and return whether to retry."""
+    def _pause(self) -> None:
+        """Pause while the disk is full, or until `close`."""
         waiting = select.poll()
         waiting.register(self._event, select.POLLIN)
         waiting.poll(1000 * _FULL_SECONDS)
-        return not self._closing

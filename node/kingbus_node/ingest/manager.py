@@ -28,7 +28,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from kingbus_node.cluster.feed import Feed
+from kingbus_node.cluster.driver import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.cluster.metadata import MetadataWriter

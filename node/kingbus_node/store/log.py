@@ -78,7 +78,10 @@ class _Pending:
 
 
 class Log:
-    """The log of one node, created by `open`. Thread-safe."""
+    """The log of one node, created by `open`. Thread-safe.
+
+    `last_index`, `durable_index` and `commit_index` are the last entries appended, synced and published; 0 for none.
+    """
 
     def __init__(self, directory: Path, segment_bytes: int, lock: FileHandle) -> None:
         self._directory = directory
@@ -92,7 +95,8 @@ class Log:
         self.on_drop: Callable[[], None] = lambda: None
         """Called after segments are removed. Their space is not freed while a process has them open."""
         self._failure: OSError | None = None
-        self._disk_full_at = float("-inf")
+        self.disk_full_at = float("-inf")
+        """When a write last failed because the disk was full (`time.monotonic`); minus infinity if never."""
         self._closed = False
         self._last_read_error = ""
         self._recent = RecentEntries()  # changed under the append lock
@@ -111,15 +115,15 @@ class Log:
                 )
             ActiveSegment.create(directory, SegmentHeader(1, 0, LogState().to_json()))
         tail = recover_tail(directory, mark)
-        self._commit_index = 0  # lags the state's index until the commit's derived writes are done
-        self._segments = Segments(directory, lambda: self._commit_index)
+        self.commit_index = 0  # lags the state's index until the commit's derived writes are done
+        self._segments = Segments(directory, lambda: self.commit_index)
         oldest = self._segments.oldest
         marked = 0 if mark is None else min(tail.last_index, mark.commit_index)
-        self._commit_index = commit_index = max(oldest - 1, marked)
+        self.commit_index = commit_index = max(oldest - 1, marked)
         self.corrupt_segments = repair_indexes(self._segments, tail)
         """First indexes of the segments that were found truncated or corrupt when the log was opened."""
         self._active = ActiveSegment(directory, tail.first_index, tail.end)
-        self._last_index = self._durable_index = tail.last_index
+        self.last_index = self.durable_index = tail.last_index
         state = self._segments.state_at(commit_index)
         self._applier = CommitApplier(directory, self._segments, state)
         self._visible_index = state.visible_index
@@ -191,27 +195,14 @@ class Log:
         return max(self._applier.state.first_index, self._segments.oldest)
 
     @property
-    def last_index(self) -> int:
-        """The last entry appended; 0 for an empty log."""
-        return self._last_index
-
-    @property
     def last_term(self) -> int:
         """The term of the last entry; 0 for an empty log."""
         return self._tail.term
 
     @property
-    def durable_index(self) -> int:
-        return self._durable_index
-
-    @property
     def unsynced_bytes(self) -> int:
         active = self._active
         return active.end - active.synced_end
-
-    @property
-    def commit_index(self) -> int:
-        return self._commit_index
 
     @property
     def visible_index(self) -> int:
@@ -222,11 +213,6 @@ class Log:
     def failure(self) -> OSError | None:
         """The disk error that made the log unusable until it is reopened. For a full disk, see `disk_full_at`."""
         return self._failure
-
-    @property
-    def disk_full_at(self) -> float:
-        """When a write last failed because the disk was full (`time.monotonic`); minus infinity if never."""
-        return self._disk_full_at
 
     @property
     def state(self) -> LogState:
@@ -336,8 +322,8 @@ class Log:
     def state_at(self, index: int) -> LogState:
         """Return the state after entry `index` (at least ``first_index - 1``). Raises PurgedError or StoreError."""
         self._check_usable()
-        if index > self._last_index:
-            raise StoreError(f"entry {index} does not exist: the last entry is {self._last_index}")
+        if index > self.last_index:
+            raise StoreError(f"entry {index} does not exist: the last entry is {self.last_index}")
         return self._segments.state_at(index)
 
     # Writing
@@ -350,14 +336,14 @@ class Log:
         """
         with self._append_lock:
             self._check_usable()
-            before = self._last_index
+            before = self.last_index
             pending = _Pending(self._active)
             try:
                 for entry in entries:
                     index, header = self._tail.index + 1, entry.header
                     if header.index != index:
                         raise InvalidEntryError(f"expected entry {index}, found entry {header.index}")
-                    unsynced = index - 1 - self._durable_index
+                    unsynced = index - 1 - self.durable_index
                     if header.unsynced != unsynced:
                         header = Header._make((*header[:-1], unsynced))
                     count = index - self._active.first_index
@@ -383,12 +369,12 @@ class Log:
             except BaseException:
                 self._undo(before + 1)
                 raise
-            return self._last_index
+            return self.last_index
 
     def _flush(self, pending: _Pending) -> None:
         if pending.rows:
             self._active.write(pending.buffers, pending.rows, pending.end)
-            self._last_index = pending.last_index
+            self.last_index = pending.last_index
             self._recent.add(pending.recent)
 
     def seal(self) -> None:
@@ -398,9 +384,9 @@ class Log:
 
     def _roll(self) -> None:
         """Sync and finish the active segment, then start the next one."""
-        self._active.seal(self._durable_index)
-        self._durable_index = self._last_index
-        first = self._last_index + 1
+        self._active.seal(self.durable_index)
+        self.durable_index = self.last_index
+        first = self.last_index + 1
         header = SegmentHeader(first, self._tail.term, self._tail.to_json())
         self._active = ActiveSegment.create(self._directory, header)
         self._segments.add(first)
@@ -414,22 +400,22 @@ class Log:
         with self._sync_lock:
             with self._append_lock:
                 self._check_usable()
-                target, active, end = self._last_index, self._active, self._active.end
-                if target <= self._durable_index:
-                    return self._durable_index
+                target, active, end = self.last_index, self._active, self._active.end
+                if target <= self.durable_index:
+                    return self.durable_index
                 try:
                     active.pad(self._segment_bytes)
                 except OSError as error:
                     raise self._fail(error, "preallocating the log") from error
             try:
-                active.make_durable(end, self._durable_index)
+                active.make_durable(end, self.durable_index)
                 with self._append_lock:
                     # The tail may have been truncated during the sync.
-                    self._durable_index = max(self._durable_index, min(target, self._last_index))
-                    if defer_mark and self._durable_index == self._last_index:
-                        active, last = self._active, self._last_index
+                    self.durable_index = max(self.durable_index, min(target, self.last_index))
+                    if defer_mark and self.durable_index == self.last_index:
+                        active, last = self._active, self.last_index
                         self._marks.defer(
-                            Mark(active.first_index, active.end, last, self._tail.term, self._commit_index)
+                            Mark(active.first_index, active.end, last, self._tail.term, self.commit_index)
                         )
                     else:
                         self._try_write_mark(self._write_mark)
@@ -437,14 +423,14 @@ class Log:
                 with self._append_lock, contextlib.suppress(OSError):
                     active.trim()  # the padding may be what did not fit
                 raise self._write_error(error, "syncing the log") from error
-            return self._durable_index
+            return self.durable_index
 
     def flush_mark(self) -> None:
         """Write the durability mark that `sync` or `commit` has deferred, if any. Raises LogFailedError."""
         with self._commit_lock:
             self._check_usable()
             try:
-                self._try_write_mark(lambda: self._marks.record_commit(self._commit_index))
+                self._try_write_mark(lambda: self._marks.record_commit(self.commit_index))
             except OSError as error:
                 raise self._fail(error, "writing the durability mark") from error
 
@@ -458,10 +444,10 @@ class Log:
         """
         with self._commit_lock:
             self._check_usable()
-            if index <= self._commit_index:
+            if index <= self.commit_index:
                 return self._visible_index
-            if index > self._last_index:
-                raise StoreError(f"cannot commit entry {index}: the last entry is {self._last_index}")
+            if index > self.last_index:
+                raise StoreError(f"cannot commit entry {index}: the last entry is {self.last_index}")
             try:
                 self._applier.apply(index, self._recent)
                 if self._flush_pending():
@@ -484,7 +470,7 @@ class Log:
     def _publish(self, defer_mark: bool) -> None:
         state = self._applier.state
         self._watermark.publish(state.visible_index, state.index)
-        self._commit_index, self._visible_index = state.index, state.visible_index
+        self.commit_index, self._visible_index = state.index, state.visible_index
         if not defer_mark or self._applier.purged:
             self._try_write_mark(lambda: self._marks.record_commit(state.index))
         if self._applier.purged:
@@ -502,7 +488,7 @@ class Log:
         """Durably remove entry `index` and all later ones. Raises StoreError if any of them is committed."""
         with self._sync_lock, self._append_lock:
             self._check_usable()
-            if index > self._last_index:
+            if index > self.last_index:
                 return
             if index <= self._applier.state.index:
                 raise StoreError(
@@ -524,14 +510,14 @@ class Log:
         tail = self._segments.state_at(index - 1)  # first, so that nothing is truncated if this hits corruption
         self._recent.evict_from(index)
         self._active.trim()
-        if index <= self._last_index:
+        if index <= self.last_index:
             segment, record = self._segments.record(index)
             keep, offset = segment.first_index, int(record[0]["offset"])
-            if self._durable_index >= index:
-                self._durable_index = index - 1
+            if self.durable_index >= index:
+                self.durable_index = index - 1
                 # Move the mark back first, durably: it must never point past the end of the log.
                 term = self.term_of(index - 1)
-                self._marks.write(Mark(keep, offset, index - 1, term, min(self._commit_index, index - 1)), durable=True)
+                self._marks.write(Mark(keep, offset, index - 1, term, min(self.commit_index, index - 1)), durable=True)
             dropped = [first for first in self._segments.first_indexes if first > keep]
             for first in reversed(dropped):
                 self._unlink(first)
@@ -540,7 +526,7 @@ class Log:
                 fsync_directory(self._directory)
                 self._active = ActiveSegment(self._directory, keep, offset)
             self._active.truncate(index, offset)
-            self._last_index = index - 1
+            self.last_index = index - 1
         self._tail = tail
 
     def reset(self, state: LogState) -> None:
@@ -576,7 +562,7 @@ class Log:
         self._recent.evict_from(0)
         self._marks = MarkFile(self._directory)
         self._active = ActiveSegment(self._directory, newest)
-        self._last_index = self._durable_index = self._commit_index = state.index
+        self.last_index = self.durable_index = self.commit_index = state.index
         self._tail, self._visible_index = state.copy(), state.visible_index
         self._applier.reset(state)
         self._write_mark(durably=True)
@@ -592,9 +578,9 @@ class Log:
         """
         with self._sync_lock, self._append_lock, self._commit_lock:
             self._check_usable()
-            if state.index < self._last_index or state.index <= self._applier.state.index:
+            if state.index < self.last_index or state.index <= self._applier.state.index:
                 raise StoreError(
-                    f"a copy that ends at entry {state.index} cannot replace this log, which ends at {self._last_index}"
+                    f"a copy that ends at entry {state.index} cannot replace this log, which ends at {self.last_index}"
                 )
             try:
                 begin_install(self._directory, first_indexes)
@@ -664,7 +650,7 @@ class Log:
         with self._commit_lock:
             self._check_usable()
             try:
-                self._drop_before(min(index, self._commit_index + 1))
+                self._drop_before(min(index, self.commit_index + 1))
             except OSError as error:
                 raise self._fail(error, "removing purged segments") from error
 
@@ -690,15 +676,15 @@ class Log:
 
     def _write_mark(self, *, durably: bool = False) -> None:
         """Record how far the log is durable. The caller holds the append lock, or the log is still being opened."""
-        index = self._durable_index
+        index = self.durable_index
         active = self._active
-        if index == self._last_index:
+        if index == self.last_index:
             offset, term = active.end, self._tail.term
         elif index >= active.first_index:
             offset, term = active.end_and_term_of(index)
         else:
             return  # a newer segment exists, which already proves that this one is durable
-        commit_index = min(index, self._commit_index)
+        commit_index = min(index, self.commit_index)
         self._marks.write(Mark(active.first_index, offset, index, term, commit_index), durable=durably)
 
     def _try_write_mark(self, write: Callable[[], None]) -> None:
@@ -713,8 +699,8 @@ class Log:
     def _check_exists(self, index: int) -> int:
         if index < self.first_index:
             raise PurgedError(f"entry {index} was purged: the oldest retained is {self.first_index}")
-        if index > self._last_index:
-            raise StoreError(f"entry {index} does not exist: the last entry is {self._last_index}")
+        if index > self.last_index:
+            raise StoreError(f"entry {index} does not exist: the last entry is {self.last_index}")
         return index
 
     def _check_usable(self) -> None:
@@ -728,9 +714,9 @@ class Log:
         if error.errno not in durable.NO_SPACE:
             return self._fail(error, action)
         now = time.monotonic()
-        if now - self._disk_full_at > _WARN_INTERVAL:
+        if now - self.disk_full_at > _WARN_INTERVAL:
             logger.warning("out of disk space while %s in %s: %s", action, self._directory, error)
-        self._disk_full_at = now
+        self.disk_full_at = now
         return LogFullError(f"out of disk space while {action} in {self._directory}: {error}")
 
     def _fail(self, error: OSError, action: str) -> LogFailedError:

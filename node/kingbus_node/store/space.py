@@ -10,8 +10,6 @@ second, because that is the only way in which a quota shows.
 from __future__ import annotations
 
 import os
-import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -22,53 +20,33 @@ _COMMAND_RESERVE: Final = 8 << 20  # free bytes that commands need; fewer if the
 
 
 class DiskSpace:
-    """The free space on one directory's disk. Thread-safe, because each attribute is only ever replaced whole."""
+    """The free space on one directory's disk. One thread calls `check`; any may read the result."""
 
-    def __init__(
-        self,
-        directory: Path,
-        min_free_bytes: int,
-        *,
-        grace: float = GRACE,
-        clock: Callable[[], float] = time.monotonic,
-        disk_full_at: Callable[[], float] = lambda: float("-inf"),
-    ) -> None:
-        """`grace`: seconds for retention to free space, while between half and all of `min_free_bytes` is free.
-        `disk_full_at`: returns when a write last failed for lack of space, by `clock`.
-        """
+    def __init__(self, directory: Path, min_free_bytes: int, *, grace: float = GRACE) -> None:
+        """`grace`: seconds for retention to free space, while between half and all of `min_free_bytes` is free."""
         self.directory = directory
         self.min_free_bytes = min_free_bytes
+        self.low = False
+        """Whether reading from the source should stop."""
+        self.exhausted = False
+        """Whether there is no space even for the log entries of admin commands, such as a purge."""
         self._grace = grace
-        self._clock = clock
-        self._last_check = (float("-inf"), False, False)  # the last check: time, low, exhausted
+        self._checked_at = float("-inf")
         self._low_since: float | None = None
-        self._disk_full_at = disk_full_at
 
     def free_bytes(self) -> int:
         """Return the bytes available to an unprivileged user."""
         disk = os.statvfs(self.directory)
         return disk.f_bavail * disk.f_frsize
 
-    @property
-    def low(self) -> bool:
-        """Whether reading from the source should stop. Cheap: checks the disk at most 20 times a second."""
-        return self._check()[0]
-
-    @property
-    def exhausted(self) -> bool:
-        """Whether there is no space even for the log entries of admin commands, such as a purge."""
-        return self._check()[1]
-
-    def _check(self) -> tuple[bool, bool]:
-        now = self._clock()
-        if now - self._disk_full_at() < _WRITE_FAILURE_HOLD:
-            self._last_check = (now, True, True)
-        checked_at, low, exhausted = self._last_check
-        if now - checked_at >= _CHECK_INTERVAL:
-            free = self.free_bytes()
-            low, exhausted = self._is_low(now, free, low), free < min(self.min_free_bytes // 8, _COMMAND_RESERVE)
-            self._last_check = (now, low, exhausted)
-        return low, exhausted
+    def check(self, now: float, disk_full_at: float) -> None:
+        """Update `low` and `exhausted`, at most 20 times a second. A write last failed at `disk_full_at`."""
+        if now - disk_full_at < _WRITE_FAILURE_HOLD:
+            self._checked_at, self.low, self.exhausted = now, True, True
+        elif now - self._checked_at >= _CHECK_INTERVAL:
+            self._checked_at, free = now, self.free_bytes()
+            self.low = self._is_low(now, free, self.low)
+            self.exhausted = free < min(self.min_free_bytes // 8, _COMMAND_RESERVE)
 
     def _is_low(self, now: float, free: int, was_low: bool) -> bool:
         minimum = self.min_free_bytes

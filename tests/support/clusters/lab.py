@@ -91,10 +91,7 @@ class Node:
 
     def campaign(self) -> None:
         """Start an election without waiting for the timeout."""
-        loop = self.cluster._loop
-        with loop.lock:
-            loop.raft.skip_election_delay()
-        loop.wake()
+        self.cluster._inbox.call(self.cluster._raft.skip_election_delay)
 
     def lose_disk(self) -> None:
         """Delete the data directory of a stopped node."""

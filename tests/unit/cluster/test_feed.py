@@ -11,7 +11,6 @@ import pytest
 from support.clusters.disk_faults import LONG_ELECTION_TIMEOUT, FaultyDisks
 from support.clusters.lab import TIMEOUT, Lab, note, notes
 
-from kingbus_node.cluster.feed import Offer
 from kingbus_node.demo.waiting import wait_until
 
 
@@ -32,7 +31,7 @@ class Texts:
         self.acknowledged = index
         return True
 
-    def pull(self, offer: Offer) -> bool:
+    def pull(self, offer) -> bool:
         try:
             text = self._socket.recv(1000).decode()
         except BlockingIOError:

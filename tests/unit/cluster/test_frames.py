@@ -8,6 +8,7 @@ import mmap
 import struct
 from collections.abc import Sequence
 from pathlib import Path
+from zlib import crc32
 
 import pytest
 from hypothesis import given
@@ -22,7 +23,6 @@ from kingbus_node.cluster.transport.frames import (
     FrameReader,
     Ping,
     Pong,
-    decode_frame,
     encode_frame,
 )
 from kingbus_node.raft.errors import ProtocolError
@@ -95,10 +95,8 @@ def read(reader: FrameReader, data: bytes, pieces: Sequence[int]) -> list[Framed
         count = min(len(space), pieces[turn % len(pieces)], len(data) - at)
         assert count > 0
         space[:count] = data[at : at + count]
-        reader.received(count)
         at, turn = at + count, turn + 1
-        while (message := reader.next()) is not None:
-            found.append(plain(message))
+        found += [plain(message) for message in reader.received(count)]
     return found
 
 
@@ -122,7 +120,7 @@ def test_corrupt_frames_are_refused_or_harmless(messages: list[Framed], data: st
 @given(st.binary(min_size=1, max_size=200))
 def test_random_frame_heads_are_refused_or_harmless(head: bytes) -> None:
     with contextlib.suppress(ProtocolError):
-        decode_frame(memoryview(head), len(head))
+        read(FrameReader(64), struct.pack("<III", len(head), 0, crc32(head)) + head, [64])
 
 
 @pytest.mark.fuzz
@@ -166,9 +164,9 @@ def test_long_frame_is_not_recopied_for_each_piece() -> None:
             copied += at
         count = min(len(space), 1000, len(stream) - at)
         space[:count] = stream[at : at + count]
-        reader.received(count)
+        messages = reader.received(count)
         at, following = at + count, address + count
-    assert reader.next() is not None
+    assert len(messages) == 1
     assert copied < 2 * len(stream)
 
 

@@ -93,11 +93,8 @@ def carried(messages: Sequence[Message]) -> Iterator[Message]:
                 space = reader.space()
                 count = min(len(space), len(data) - at)
                 space[:count] = data[at : at + count]
-                reader.received(count)
                 at += count
-                found = reader.next()
-                if found is not None:
-                    yield found  # type: ignore[misc]
+                yield from reader.received(count)
 
 
 @pytest.mark.fuzz

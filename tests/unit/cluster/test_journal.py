@@ -15,7 +15,7 @@ from random import Random
 
 import pytest
 from unit.store.kills import abandon, finishes_before_kill
-from unit.store.samples import CANCEL, NOOP, Source, executed, write
+from unit.store.samples import CANCEL, NOOP, Source, executed
 
 from kingbus_node.cluster import syncer as syncers
 from kingbus_node.cluster.journal import (
@@ -81,6 +81,7 @@ class Disk:
     def commit(self) -> None:
         self.log.sync()
         self.journal.commit(self.journal.last_index)
+        self.log.flush_mark()
 
 
 @pytest.fixture
@@ -242,7 +243,8 @@ def test_configurations_survive_restarts_purges_and_truncations(disk: Disk) -> N
     disk.propose(*(disk.source.transaction() for _ in range(60)), disk.source.end_of_file(), disk.source.file())
     disk.propose(*(disk.source.transaction() for _ in range(20)))
     disk.commit()
-    write(disk.log, disk.log.purge_entry(2))
+    disk.propose(disk.log.purge_entry(2))
+    disk.commit()
     assert disk.journal.first_index == disk.log.state.first_index > 23
     disk.propose(*[NOOP] * 5)
     four = disk.control(Kind.CONFIGURATION, FOUR.encode())
@@ -294,7 +296,8 @@ def purged(disk: Disk) -> None:
         disk.propose(disk.source.fragment(last=True), *(disk.source.transaction() for _ in range(number)))
         disk.propose(disk.source.end_of_file(), disk.source.file(), disk.source.transaction(), term=2)
     disk.commit()
-    write(disk.log, disk.log.purge_entry(3), term=2)
+    disk.propose(disk.log.purge_entry(3), term=2)
+    disk.commit()
     disk.propose(*(disk.source.transaction() for _ in range(20)), term=3)
     disk.commit()
 
@@ -458,13 +461,7 @@ def unexpected(failure: Exception) -> None:
 
 def test_sync_is_reported_when_done_and_covers_the_request(disk: Disk) -> None:
     reached: queue.SimpleQueue[int] = queue.SimpleQueue()
-    seconds: list[float] = []
-
-    def done() -> bool:
-        reached.put(disk.log.durable_index)
-        return False
-
-    syncer = Syncer(disk.log, done, unexpected, seconds.append)
+    syncer = Syncer(disk.log, lambda: reached.put(disk.log.durable_index), unexpected)
     for count in range(1, 4):
         disk.propose(*[NOOP] * count)
         assert disk.log.durable_index < disk.journal.last_index
@@ -472,25 +469,7 @@ def test_sync_is_reported_when_done_and_covers_the_request(disk: Disk) -> None:
         assert reached.get(timeout=30) == disk.journal.last_index
     syncer.close()
     assert reached.empty()
-    assert len(seconds) == 3
-
-
-def test_next_sync_starts_at_once_if_more_was_appended(disk: Disk) -> None:
-    reached: queue.SimpleQueue[int] = queue.SimpleQueue()
-
-    def done() -> bool:
-        reached.put(disk.log.durable_index)
-        if disk.journal.last_index < 3:
-            disk.propose(NOOP)
-            return True
-        return False
-
-    syncer = Syncer(disk.log, done, unexpected)
-    disk.propose(NOOP)
-    syncer.request()
-    assert [reached.get(timeout=30) for _ in range(3)] == [1, 2, 3]
-    syncer.close()
-    assert reached.empty()
+    assert len(syncer.seconds) == 3
 
 
 def test_sync_failure_is_reported(disk: Disk, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -518,11 +497,7 @@ def test_sync_is_retried_after_enospc(disk: Disk, monkeypatch: pytest.MonkeyPatc
         tried.release()
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    def done() -> bool:
-        reached.put(disk.log.durable_index)
-        return False
-
-    syncer = Syncer(disk.log, done, unexpected)
+    syncer = Syncer(disk.log, lambda: reached.put(disk.log.durable_index), unexpected)
     disk.propose(NOOP)
     with monkeypatch.context() as patch:
         patch.setattr(durable, "fdatasync", full)

@@ -4,23 +4,19 @@ from __future__ import annotations
 
 import os
 import socket
-import threading
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
-from kingbus_node.cluster.loop import (
-    MAX_SCALING,
-    FairLock,
-    election_timeout,
-)
+from kingbus_node.cluster.peers import Peers
 from kingbus_node.cluster.transport.frames import Framed, Ping, Pong, encode_frame
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.links import Lane, Link, LinkError
 from kingbus_node.cluster.transport.transport import NewLink
-from kingbus_node.demo.waiting import wait_until
+from kingbus_node.cluster.upkeep import MAX_SCALING, election_timeout
 from kingbus_node.raft.errors import ProtocolError
 from kingbus_node.raft.messages import Append, Entry, Install, Kind, TimeoutNow
 from kingbus_node.store.durable import FileHandle, FileSlice
@@ -104,12 +100,21 @@ def _connected(control: socket.socket, bulk: socket.socket | None = None) -> New
     return NewLink(theirs, ours, 1, control, bulk or control)
 
 
-def test_entries_and_snapshots_use_the_bulk_lane(pair: tuple[socket.socket, socket.socket]) -> None:
-    link = Link(_connected(*pair), 1 << 20, 0.0)
-    assert link.lane_for(Append(1, 0, 0, 0, 0, (Entry(1, 1, Kind.DATA, (b"x" * 1000,), 1000),))) is link.bulk
-    assert link.lane_for(Install(1, 0, 1, 1, b"", b"{}")) is link.bulk
-    for message in (Append(1, 0, 0, 0, 7), TimeoutNow(1), Ping(1), Pong(1)):
-        assert link.lane_for(message) is link.control
+@pytest.mark.parametrize(
+    ("message", "is_bulk"),
+    [
+        (Append(1, 0, 0, 0, 0, (Entry(1, 1, Kind.DATA, (b"x" * 1000,), 1000),)), True),
+        (Install(1, 0, 1, 1, b"", b"{}"), True),
+        *((message, False) for message in (Append(1, 0, 0, 0, 7), TimeoutNow(1), Ping(1), Pong(1))),
+    ],
+)
+def test_entries_and_snapshots_use_the_bulk_lane(
+    pair: tuple[socket.socket, socket.socket], message: Framed, is_bulk: bool
+) -> None:
+    peers = Peers(Mock(), Mock(), Mock())
+    link = peers.links["b:1"] = Link(_connected(*pair), 1 << 20, 0.0)
+    peers.send([("b:1", message)])
+    assert (bool(link.bulk.sent_bytes), bool(link.control.sent_bytes)) == (is_bulk, not is_bulk)
 
 
 def test_the_round_trip_is_smoothed(pair: tuple[socket.socket, socket.socket]) -> None:
@@ -137,26 +142,6 @@ def test_election_timeouts_cover_ten_round_trips(
     trips: list[float], quorum: int, to_leader: float, seconds: float
 ) -> None:
     assert election_timeout(1.0, trips, quorum, to_leader) == pytest.approx(seconds)
-
-
-def test_fair_lock_holder_cannot_overtake_a_waiter() -> None:
-    lock = FairLock()
-    order: list[str] = []
-
-    def take_turn(name: str) -> None:
-        with lock:
-            order.append(name)
-
-    # A plain lock goes to its last holder unless the waiter wakes up very fast, so one round could pass by luck.
-    for _ in range(50):
-        order.clear()
-        waiter = threading.Thread(target=take_turn, args=("waiter",), daemon=True)
-        with lock:
-            waiter.start()
-            wait_until(lock._next.locked, 60, "the waiter to be next in line", interval=0.001)
-        take_turn("holder")
-        waiter.join(60)
-        assert order == ["waiter", "holder"]
 
 
 @pytest.mark.parametrize("encrypted", [False, True])

@@ -51,7 +51,7 @@ class Peer:
 
 
 def linked(loop: Loop, number: int) -> bool:
-    link = loop.links.get(PEER)
+    link = loop.peers.links.get(PEER)
     return link is not None and link.number == number
 
 
@@ -59,12 +59,14 @@ def test_link_may_close_and_reconnect_in_one_loop_iteration(cluster: Cluster) ->
     loop: Loop = cluster._loop
     first, second = Peer(cluster, 1), Peer(cluster, 2)
     try:
-        loop.offer(first.connected)
-        wait_until(lambda: linked(loop, 1), 30, "the first link")
-        with loop.lock:  # blocks the loop, so that it sees both events in its next iteration
-            loop.wake()
+        loop.inbox.call(lambda: loop.peers.add(first.connected))
+        assert linked(loop, 1)
+
+        def close_and_reconnect() -> None:  # in the loop's thread, so that it sees both events in its next round
             first.close()
-            loop.offer(second.connected)
+            loop.inbox.post(lambda: loop.peers.add(second.connected))
+
+        loop.inbox.call(close_and_reconnect)
         wait_until(lambda: linked(loop, 2), 30, "the second link")
         source = Source()
         assert cluster.leader_term().wait_committed(

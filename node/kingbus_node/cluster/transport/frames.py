@@ -80,28 +80,23 @@ def encode_frame(message: Framed) -> list[Part]:
     return [head, *tail]
 
 
-def decode_frame(frame: memoryview, head_length: int) -> Framed:
-    """Decode a frame without its first `FRAME_SIZE` bytes; entries are views of it. Raises ProtocolError."""
-    if head_length and frame[0] >= 0x80:
-        try:
-            if frame[0] == _PROGRESS_PING:
-                _, clock, *progress = _PROGRESS.unpack(frame)
-                return Ping(clock, DurableProgress(*progress))
-            kind, clock = _KEEPALIVE.unpack(frame)
-        except struct.error as error:
-            raise ProtocolError(f"cannot decode a frame of {len(frame)} bytes: {error}") from error
-        if kind not in (_PING, _PONG):
-            raise ProtocolError(f"unknown frame type {kind:#x}")
-        return Ping(clock) if kind == _PING else Pong(clock)
-    return decode(frame)
+def _decode_keepalive(frame: memoryview) -> Ping | Pong:
+    try:
+        if frame[0] == _PROGRESS_PING:
+            _, clock, *progress = _PROGRESS.unpack(frame)
+            return Ping(clock, DurableProgress(*progress))
+        kind, clock = _KEEPALIVE.unpack(frame)
+    except struct.error as error:
+        raise ProtocolError(f"cannot decode a frame of {len(frame)} bytes: {error}") from error
+    if kind not in (_PING, _PONG):
+        raise ProtocolError(f"unknown frame type {kind:#x}")
+    return Ping(clock) if kind == _PING else Pong(clock)
 
 
 class FrameReader:
     """The receive buffer of one connection, which splits the bytes into frames. ::
 
-        count = socket.recv_into(reader.space())
-        reader.received(count)
-        while (message := reader.next()) is not None: ...
+        messages = reader.received(socket.recv_into(reader.space()))
 
     A message's buffers are valid until the next call to ``space``.
 
@@ -113,6 +108,7 @@ class FrameReader:
         self._size = size
         self._buffer = _allocate(size)
         self._start = self._end = 0
+        self._wanted = FRAME_SIZE  # the size of the next frame, once its lengths have arrived
         self._reads_left = 0
 
     def space(self) -> memoryview:
@@ -121,7 +117,7 @@ class FrameReader:
         if not pending and not self._reads_left and len(self._buffer) == self._size:  # the common case: short messages
             self._start = self._end = 0
             return self._buffer
-        wanted, size = self._frame_size(), len(self._buffer)
+        wanted, size = self._wanted, len(self._buffer)
         if wanted > self._size:
             self._reads_left = _KEEP_READS
             size = max(size, wanted)
@@ -144,34 +140,25 @@ class FrameReader:
         buffer[:pending] = self._buffer[self._start : self._end]
         self._buffer, self._start, self._end = buffer, 0, pending
 
-    def received(self, count: int) -> None:
-        """Record that `count` bytes were written to ``space``."""
+    def received(self, count: int) -> list[Framed]:
+        """Take `count` bytes written to ``space``, and return the completed messages. Raises ProtocolError."""
         self._end += count
-
-    def next(self) -> Framed | None:
-        """Return the next complete message, or None. Raises ProtocolError if the frame is invalid."""
-        if self._end - self._start < FRAME_SIZE:
-            return None
-        wanted = self._frame_size()
-        if self._end - self._start < wanted:
-            return None
-        head_length, _, crc = _FRAME.unpack_from(self._buffer, self._start)
-        frame = self._buffer[self._start + FRAME_SIZE : self._start + wanted]
-        if crc32(frame[:head_length]) != crc:
-            raise ProtocolError("a frame does not match its checksum")
-        self._start += wanted
-        return decode_frame(frame, head_length)
-
-    def _frame_size(self) -> int:
-        """Return the size of the next frame, or `FRAME_SIZE` until its lengths have arrived."""
-        if self._end - self._start < FRAME_SIZE:
-            return FRAME_SIZE
-        head, tail, _ = _FRAME.unpack_from(self._buffer, self._start)
-        if not 0 < head <= MAX_HEAD or tail > MAX_TAIL:
-            raise ProtocolError(
-                f"invalid frame lengths {head} and {tail}: expected 1 to {MAX_HEAD} and 0 to {MAX_TAIL}"
-            )
-        return FRAME_SIZE + int(head) + int(tail)
+        messages: list[Framed] = []
+        while self._end - self._start >= FRAME_SIZE:
+            head, tail, crc = _FRAME.unpack_from(self._buffer, self._start)
+            if not 0 < head <= MAX_HEAD or tail > MAX_TAIL:
+                raise ProtocolError(
+                    f"invalid frame lengths {head} and {tail}: expected 1 to {MAX_HEAD} and 0 to {MAX_TAIL}"
+                )
+            self._wanted = FRAME_SIZE + head + tail
+            if self._end - self._start < self._wanted:
+                break
+            frame = self._buffer[self._start + FRAME_SIZE : self._start + self._wanted]
+            if crc32(frame[:head]) != crc:
+                raise ProtocolError("a frame does not match its checksum")
+            self._start, self._wanted = self._start + self._wanted, FRAME_SIZE
+            messages.append(decode(frame) if frame[0] < 0x80 else _decode_keepalive(frame))
+        return messages
 
 
 def _allocate(size: int) -> memoryview:

@@ -8,16 +8,15 @@ from __future__ import annotations
 
 import socket
 import ssl
-import threading
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
 from kingbus_node.cluster.transport.frames import Framed, FrameReader
 from kingbus_node.cluster.transport.transport import NewLink
 from kingbus_node.raft.errors import RaftError
-from kingbus_node.raft.messages import Append, Install, Part
+from kingbus_node.raft.messages import Part
 from kingbus_node.store.durable import FileSlice
 from kingbus_node.util.tls_errors import clear_tls_errors
 
@@ -27,7 +26,6 @@ MAX_CONTROL_QUEUE: Final = 4 << 20
 _MAX_BUFFERS: Final = 256  # sendmsg(2) takes at most 1024
 _MAX_RECEIVE: Final = 4 << 20
 _MAX_FILE_READ: Final = 1 << 20
-_TLS_RECORD: Final = 16 << 10  # a full record is usually followed by another one
 
 
 class LinkError(RaftError):
@@ -41,18 +39,14 @@ class Lane:
         self.connection = connection
         self.fd = connection.fileno()
         self._tls = isinstance(connection, ssl.SSLSocket)
-        # One thread may send while another receives, but a TLS connection is not thread-safe.
-        self._lock = threading.Lock()
         self._reader = FrameReader(buffer)
         self._limit = limit
         self._queue: deque[memoryview | FileSlice] = deque()
         self.queued = 0
         self.blocked = False
         """Whether the socket's send buffer is full."""
-        self.polling_writable = False
-        """Whether the loop is polling the socket for writability. The loop maintains it."""
         self.unread = False
-        """Whether there may be buffered input that epoll will not report."""
+        """Whether there may be buffered input that poll will not report."""
         self.sent_bytes = 0
         self.received_bytes = 0
 
@@ -65,15 +59,14 @@ class Lane:
         if self._queue or len(frame) > 1 or type(data) is not bytes:
             return frame
         try:
-            with self._lock:
-                count = self.connection.send(data)
+            count = self.connection.send(data)
         except OSError:
             clear_tls_errors()
             return frame
         self.sent_bytes += count
         return [] if count == len(data) else [data[count:]]
 
-    def queue(self, parts: list[Part]) -> None:
+    def queue(self, parts: Sequence[Part]) -> None:
         """Append `parts` to the send queue. Raises LinkError if the queue exceeds its limit."""
         queue = self._queue
         for part in parts:
@@ -94,8 +87,7 @@ class Lane:
         self.blocked = False
         while self._queue and not self.blocked:
             try:
-                with self._lock:
-                    count = self._send()
+                count = self._send()
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                 self.blocked = True
             except OSError:
@@ -135,35 +127,31 @@ class Lane:
             count -= len(first)
             queue.popleft()
 
-    def receive(self) -> Iterator[Framed]:
-        """Yield received messages, possibly not all: see ``unread``. Each is valid until the next is requested.
+    def receive(self) -> list[Framed]:
+        """Return some of the messages that have arrived: see ``unread``. They are valid until the next call.
 
         Raises OSError, ProtocolError, or LinkError if the peer has closed the connection.
         """
         self.unread = False
-        total = 0
-        while total < _MAX_RECEIVE:
+        stop = self.received_bytes + _MAX_RECEIVE
+        while True:
             try:
-                with self._lock:
-                    count = self.connection.recv_into(self._reader.space())
+                count = self.connection.recv_into(self._reader.space())
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                return
+                return []
             except OSError:
                 clear_tls_errors()
                 raise
             if count == 0:
                 clear_tls_errors()  # OpenSSL answers an unexpected end with an alert, which can hit a broken pipe
                 raise LinkError("the peer closed the connection")
-            total += count
             self.received_bytes += count
-            self._reader.received(count)
-            while (message := self._reader.next()) is not None:
-                yield message
-            if not isinstance(self.connection, ssl.SSLSocket) or (
-                count < _TLS_RECORD and not self.connection.pending()
-            ):
-                return  # epoll reports any further data
-        self.unread = True
+            messages = self._reader.received(count)
+            if not isinstance(self.connection, ssl.SSLSocket):
+                return messages
+            if messages or self.received_bytes >= stop:  # TLS delivers a long frame one record at a time
+                self.unread = bool(self.connection.pending())
+                return messages
 
     def close(self) -> None:
         self.connection.close()
@@ -181,13 +169,10 @@ class Link:
         self.bulk = Lane(connected.bulk, buffer=BULK_BUFFER, limit=window)
         self.lanes = (self.control, self.bulk)
         """The control lane comes first."""
+        self.closed = False
         self.last_received = now
         self.round_trip: float | None = None
         """The smoothed round-trip time in seconds."""
-
-    def lane_for(self, message: Framed) -> Lane:
-        bulk = message.entries if isinstance(message, Append) else isinstance(message, Install)
-        return self.bulk if bulk else self.control
 
     def add_round_trip(self, round_trip: float) -> None:
         """Add a round-trip sample in seconds, smoothed as in RFC 6298."""
@@ -195,5 +180,6 @@ class Link:
         self.round_trip = round_trip if before is None else before + (round_trip - before) / 8
 
     def close(self) -> None:
+        self.closed = True
         self.control.close()
         self.bulk.close()
