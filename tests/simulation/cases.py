@@ -12,6 +12,7 @@ from kingbus_node.raft.settings import Settings
 
 from .disk import Image
 from .network import Profile
+from .source import Reader, Source
 from .world import DiskProfile, Node, Rules, World
 
 
@@ -234,6 +235,21 @@ def removed_leader(rules: Rules) -> None:
     world.run_until(lambda: world.disks[n1].durable(index) is not None, 0.5)
     world.kill(n1, power=False)
     world.run(0.05)
+    world.end()
+
+
+def deposed_feed(rules: Rules) -> None:
+    """A leader reads a transaction that no follower receives, and the next leader commits another entry there."""
+    world = ScriptedWorld(3, rules)
+    n1, n2, n3 = sorted(world.nodes)
+    first = world.nodes[n1]
+    world.hold(n1, n2, n3)
+    reader = Reader(Source(world, pace=1.0), first, first.terms.leader_term())
+    reader._next = next(number for number in range(1, 100) if reader.source.parts(number) == 1), 1
+    reader._step()
+    assert first.disk.last_index > first.raft.commit_index
+    world.elect(n2)
+    world.run(0.5)
     world.end()
 
 
@@ -553,6 +569,7 @@ def majority_lost(rules: Rules) -> None:
 CASES: dict[str, Callable[[Rules], None]] = {
     "older-term": older_term,
     "old-answer": old_answer,
+    "deposed-feed": deposed_feed,
     "two-changes": two_changes,
     "changes-at-once": changes_at_once,
     "unsynced-lost": unsynced_lost,

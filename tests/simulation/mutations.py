@@ -555,7 +555,7 @@ MUTATIONS: dict[str, Mutation] = {
     "keep-the-old-id": Mutation(_disk(KeepTheOldId), "majority-lost", SAFETY),
     "lead-at-once": Mutation(_raft(LeadAtOnce), "solo-disk", SAFETY),
     "send-unsynced-promotion": Mutation(_raft(SendUnsyncedPromotion), "one-to-three", SAFETY),
-    "leave-open": Mutation(Rules(reader_class=LeaveOpen), 3, SAFETY),
+    "leave-open": Mutation(Rules(reader_class=LeaveOpen), 10, SAFETY),
     "read-at-once": Mutation(Rules(reader_class=ReadAtOnce), 10, SAFETY),
     "read-on": Mutation(Rules(reader_class=ReadOn), 24, SAFETY),
     "commit-by-index": Mutation(
@@ -564,10 +564,12 @@ MUTATIONS: dict[str, Mutation] = {
         ("honest answers",),
     ),
     "acknowledge-own-sync": Mutation(Rules(driver_class=AcknowledgeOwnSync), 3, ("honest semi-sync",)),
-    "acknowledge-when-deposed": Mutation(Rules(driver_class=AcknowledgeWhenDeposed), 3, ("honest semi-sync",)),
+    "acknowledge-when-deposed": Mutation(
+        Rules(driver_class=AcknowledgeWhenDeposed), "deposed-feed", ("honest semi-sync",)
+    ),
     "serve-while-behind": Mutation(Rules(lease_class=ServeWhileBehind), 3, ("late, never wrong",)),
-    "count-from-now": Mutation(Rules(lease_class=CountFromNow), 40, ("late, never wrong",)),
-    "trust-new-leaders": Mutation(_leadership(TrustNewLeaders), 47, ("late, never wrong",)),
+    "count-from-now": Mutation(Rules(lease_class=CountFromNow), 14, ("late, never wrong",)),
+    "trust-new-leaders": Mutation(_leadership(TrustNewLeaders), 86, ("late, never wrong",)),
     "stale-sole-voter": Mutation(_raft(StaleSoleVoter), "slow-copy", ("late, never wrong",)),
     "serve-before-commit": Mutation(_raft(ServeBeforeCommit), 5, ("late, never wrong",)),
     "transfer-prevote": Mutation(_raft(TransferPreVote), 0, ("liveness",)),

@@ -147,7 +147,7 @@ class Driver:
 
         A later leader may commit other entries at this leader's indexes.
 
-        Simulation: ``acknowledge-own-sync``, seed 3; ``acknowledge-when-deposed``, seed 3.
+        Simulation: ``acknowledge-own-sync``, seed 3; ``acknowledge-when-deposed``, case deposed-feed.
         """
         return self.raft.readable_index if self.raft.leadership is self._feed_term.leadership else None
 

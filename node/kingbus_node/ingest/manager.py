@@ -4,7 +4,7 @@ The rules:
 
 1. Work starts when the leader term's first entry is committed, so that all earlier commits are known here. The leader
    cancels any transaction that its predecessor left open, proposes missing cluster metadata, and starts a new reader at
-   the end of the committed log. Simulation: ``leave-open``, seed 3; ``read-at-once``, seed 10.
+   the end of the committed log. Simulation: ``leave-open``, seed 10; ``read-at-once``, seed 10.
 2. After the term ends, its reader's proposals are rejected (see `cluster.leader_term`) and the reader is not notified
    of commits, because another leader may fill an index that it proposed. So it never acknowledges an uncommitted event.
    Its thread is stopped shortly afterwards. Simulation: ``read-on``, seed 24.

@@ -369,7 +369,7 @@ class Leadership:
         `sent` on its clock and arrived at `arrived` on ours, so the result can only be too early. A new leader reports
         no contact until it knows the commit index, or a follower could wrongly consider itself caught up.
 
-        Simulation: ``trust-new-leaders``, seed 47.
+        Simulation: ``trust-new-leaders``, seed 86.
         """
         contact = 0.0
         if progress.last_response is not None and self.ready:
