@@ -62,8 +62,8 @@ class AcknowledgeUnsynced(Raft):
 class CountUnsynced(Leadership):
     """Correction 4: the leader counts its own unsynced entries toward the quorum."""
 
-    def _match_index(self, voter: str) -> int:
-        return self._storage.last_index if voter == self._raft.address else super()._match_index(voter)
+    def _majority_match(self, own: int) -> int:
+        return super()._majority_match(self._storage.last_index)
 
 
 class ForgetVote(Disk):
@@ -232,7 +232,7 @@ class KeepTruncatedConfiguration(Raft):
     def _truncate_from(self, index: int) -> None:
         kept = list(self._configurations)
         super()._truncate_from(index)
-        self._configurations = [(min(at, index - 1), configuration) for at, configuration in kept]
+        self._set_configurations([(min(at, index - 1), configuration) for at, configuration in kept])
 
 
 class SyncCoversReplaced(Raft):

@@ -84,7 +84,7 @@ class Driver:
     def receive(self, peer: str, message: Message, now: float) -> None:
         """Process a peer's message, and acknowledge as soon as it completes a majority. Raises as `Raft.step` does."""
         self.raft.step(peer, message, now)
-        if self.feed is not None:
+        if self.feed is not None and self.raft.durable_index > self._acknowledged:
             self._acknowledge(self.feed, now)
 
     def synced(self, now: float) -> None:
@@ -114,7 +114,7 @@ class Driver:
     def act(self, now: float) -> bool:
         """Act on the round's events, most urgent first. Return True if the host must sync the log and call `synced`."""
         raft = self.raft
-        if self.feed is not None:
+        if self.feed is not None and (raft.durable_index > self._acknowledged or raft.leadership is None):
             self._acknowledge(self.feed, now)
         if self.feed is not None and self.feed_readable and self._acknowledged >= raft.storage.last_index:
             self.feed_readable, self._announce_at = False, 0.0
@@ -164,7 +164,7 @@ class Driver:
             self._host.send(messages)
 
     def _publish(self) -> None:
-        readable, visible = self.raft.readable_index, self._terms.commit_index
+        readable, visible = min(self.raft.commit_index, self.raft.durable_index), self._terms.commit_index
         if readable > visible:
             self._published = min(readable, max(self._published, visible) + _PUBLISH_SLICE)
             index = min(readable, self._host.publish(self._published))  # an installed snapshot is visible as a whole

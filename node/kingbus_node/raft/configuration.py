@@ -102,7 +102,7 @@ class Configuration:
 
     def majority_value(self, values: Sequence[float]) -> float:
         """Return the greatest value that a majority has reached, given one value per voter."""
-        return sorted(values, reverse=True)[self.quorum - 1]
+        return sorted(values)[(len(values) - 1) // 2]
 
     def with_member(self, member: Member) -> Configuration:
         """Return a copy with `member` added, replacing any member at the same address."""

@@ -19,7 +19,7 @@ The rules, with their sections in Ongaro's dissertation and the code that enforc
 10. A node takes part only if its persistent state is intact, and only with the incarnation that the configuration
     records for it (3.8): ``incarnation``, ``_has_right_incarnation``.
 
-The driver (``cluster.loop`` or the simulator) supplies every input: ``step`` for a message, ``tick`` at ``deadline``,
+The driver (``cluster.driver`` and its host) supplies every input: ``step`` for a message, ``tick`` at ``deadline``,
 ``connected`` and ``disconnected``, ``propose``, ``propose_configuration``, and ``sync_started`` and ``sync_finished``
 around a sync. After each input it sends what ``messages`` returns and reads ``commit_index``. Times are monotonic
 seconds.
@@ -107,6 +107,11 @@ class Raft:
     leadership_class: type[Leadership] = Leadership
     data_dir_class: type[DataDirectory] = DataDirectory
 
+    configuration: Configuration
+    """The configuration in effect: the last one in the log, committed or not."""
+    configuration_index: int
+    """The index of the entry that holds `configuration`; 0 for the bootstrap configuration."""
+
     def __init__(self, address: str, storage: Storage, settings: Settings, rng: random.Random, now: float) -> None:
         self.address = address
         self.storage = storage
@@ -124,10 +129,6 @@ class Raft:
         self.suspended: str | None = None
         self._rng = rng
         self._syncing: int | None = None
-        self._configurations: list[tuple[int, Configuration]] = [
-            (0, self.data_dir.initial_members),
-            *storage.configurations(),
-        ]
         self._votes: dict[str, bool] = {}
         self._greetings: dict[str, Greeting] = {}
         self._peer_progress: dict[str, dict[int, DurableProgress]] = {}  # by peer and incarnation, most recent last
@@ -143,23 +144,12 @@ class Raft:
         self._notified_retired: set[int] = set()  # retired incarnations that `take_retired_peers` has already returned
         self.campaign_start = now
         self._outbox: list[tuple[str, Message]] = []
-        self._prune_configurations()
-        self.data_dir.update_admission(self.configuration)
+        self._set_configurations([(0, self.data_dir.initial_members), *storage.configurations()])
         self._election_deadline = self._random_deadline()
         if self.configuration.voters == (address,):
             self._election_deadline += STARTUP_DELAY
 
     # State that the driver reads
-
-    @property
-    def configuration(self) -> Configuration:
-        """The configuration in effect: the last one in the log, committed or not."""
-        return self._configurations[-1][1]
-
-    @property
-    def configuration_index(self) -> int:
-        """The index of the entry that holds `configuration`; 0 for the bootstrap configuration."""
-        return self._configurations[-1][0]
 
     @property
     def has_unsynced_growth(self) -> bool:
@@ -332,7 +322,7 @@ class Raft:
 
     def tick(self, now: float) -> None:
         """Advance the clock, and act on the heartbeat or election timeout if it is due."""
-        self._advance(now)
+        self.now = max(self.now, now)
         if self.leadership is not None:
             self.leadership.tick()
         elif self.now >= self._election_deadline:
@@ -350,7 +340,7 @@ class Raft:
         :raises DivergedError: the logs conflict at or below the commit index
         :raises OutdatedLogError: the peer is a leader, and this node must discard its outdated log
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         from_leader = isinstance(message, _FROM_LEADER)
         if from_leader and self.data_dir.identity.outdated:
             raise OutdatedLogError(f"this data directory is an old copy, and leader {peer} has the current log")
@@ -378,7 +368,7 @@ class Raft:
         Otherwise a node restored from a backup could vote twice in a term, or be counted for entries that it no longer
         has, or make its leader probe forever for an entry that it once acknowledged.
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         if self.is_outdated(peer, greeting):
             logger.warning("peer %s reports that this data directory is an old copy or is no longer a voter", peer)
             self.data_dir.reincarnate(self._rng.getrandbits(63) | 1)
@@ -393,7 +383,7 @@ class Raft:
 
     def disconnected(self, peer: str, now: float) -> None:
         """Register that the connection to `peer` is closed, and that messages in flight are lost."""
-        self._advance(now)
+        self.now = max(self.now, now)
         self.peers.discard(peer)
         self._greetings.pop(peer, None)
         if self.leadership is not None:
@@ -412,7 +402,7 @@ class Raft:
 
     def sync_finished(self, now: float) -> None:
         """Record that the sync has finished, and acknowledge or commit the entries that it covered."""
-        self._advance(now)
+        self.now = max(self.now, now)
         reached, self._syncing = self._syncing, None
         if reached is None or reached <= self.durable_index:
             return
@@ -429,7 +419,7 @@ class Raft:
 
     def propose(self, proposals: Sequence[Proposal], now: float) -> int:
         """Append `proposals`, and return the index of the last. Raises NotLeaderError or ChangeRefusedError."""
-        self._advance(now)
+        self.now = max(self.now, now)
         try:
             return self._require_leadership().propose(proposals)
         except LogFullError as error:
@@ -437,7 +427,7 @@ class Raft:
 
     def propose_configuration(self, wanted: Configuration, now: float) -> int:
         """Append a new configuration and return its index. See ``Leadership.propose_configuration``."""
-        self._advance(now)
+        self.now = max(self.now, now)
         try:
             return self._require_leadership().propose_configuration(wanted)
         except LogFullError as error:
@@ -445,12 +435,12 @@ class Raft:
 
     def transfer(self, target: str | None, now: float) -> str:
         """Start a leadership transfer to `target`, or to the best voter, and return the target's address."""
-        self._advance(now)
+        self.now = max(self.now, now)
         return self._require_leadership().transfer(target)
 
     def suspend(self, reason: str | None, now: float) -> None:
         """Give up the leadership and stop campaigning for `reason`, such as a full disk. None lifts the suspension."""
-        self._advance(now)
+        self.now = max(self.now, now)
         self.suspended = reason
 
     def messages(self, now: float, *, announce: bool = True) -> list[tuple[str, Message]]:
@@ -458,7 +448,7 @@ class Raft:
 
         The term, vote and acknowledgements that they reveal are already durable.
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         if self.leadership is not None:
             self.leadership.flush(announce=announce)
         out, self._outbox = self._outbox, []
@@ -472,10 +462,10 @@ class Raft:
         `expected_voters`: see `Configuration`. Raises the errors of `check_new`. An empty log never triggers this; only
         a command does. Simulation: ``auto-bootstrap``, seed 3.
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         self.check_new()
         self.data_dir.bootstrap(cluster, name, expected_voters)
-        self._configurations = [(0, self.data_dir.initial_members)]
+        self._set_configurations([(0, self.data_dir.initial_members)])
         self.skip_election_delay()
 
     def bootstrap_staged(
@@ -485,7 +475,7 @@ class Raft:
 
         `install` atomically installs that log and the given identity, and returns the arguments for `log_installed`.
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         self.check_new()
         self._become_follower(term, None)
         members = install(replace(self.data_dir.identity, admitted=True, cluster=cluster))
@@ -523,7 +513,7 @@ class Raft:
         Entries that only the others held are lost, and the new id `cluster` keeps those nodes out. Raises
         ChangeRefusedError if there is a leader or a quorum, or this node has no log or cannot write.
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         if self._has_leader():
             raise ChangeRefusedError(f"no new cluster is needed: {self.leader or 'another node'} is the leader")
         if not self.storage.last_index:
@@ -582,7 +572,7 @@ class Raft:
         them, so no client was told of them, even if followers hold them. An entry of an older term may have been
         committed and acknowledged by an earlier leader.
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         if self.leadership is None or index <= self.commit_index or self.storage.term_at(index) != self.term:
             return False
         self.step_down()
@@ -746,8 +736,12 @@ class Raft:
         self._on_leader_message(peer, message.clock)
         # Keep the commit index: it may arrive ahead of the entries, and it stays valid under any later leader.
         self._leader_commit = max(self._leader_commit, message.commit)
-        if message.is_heartbeat:
-            self._record_quorum_contact(message.prev_term)
+        if not message.prev_index and not message.entries:  # no consistency check
+            self.commit_to(min(self._leader_commit, self._received))
+            if message.clock:  # a heartbeat, and not only a commit notification
+                self._record_quorum_contact(message.prev_term)
+                self._reply(peer)
+            return
         if not self._matches(message.prev_index, message.prev_term):
             self._reply(peer, rejected=message.prev_index, rejected_term=message.prev_term)
             return
@@ -762,8 +756,7 @@ class Raft:
             return
         self._received = max(self._received, message.prev_index + len(message.entries))
         self.commit_to(min(self._leader_commit, self._received))
-        is_commit_notice = not message.clock and not message.prev_index and not message.entries
-        if not is_commit_notice and (not new or self.durable_index >= self._received):
+        if not new or self.durable_index >= self._received:
             self._reply(peer)
 
     def _on_install(self, peer: str, message: Install) -> None:
@@ -780,8 +773,7 @@ class Raft:
         """Reset the in-memory state after the log in storage was durably replaced."""
         self._syncing = None if self._syncing is None else last_index
         self.durable_index = last_index
-        self._configurations = [(configured_at, configuration)]
-        self.data_dir.update_admission(configuration)
+        self._set_configurations([(configured_at, configuration)])
 
     def log_installed(self, configured_at: int, configuration: Configuration | None, now: float) -> None:
         """Continue from a log that the driver has copied from a member, outside Raft, and durably installed.
@@ -789,7 +781,7 @@ class Raft:
         That log must hold only committed entries, and be no shorter than the old one. This node must not be the leader.
         `configured_at` is the index of `configuration`; they are 0 and None for the bootstrap configuration.
         """
-        self._advance(now)
+        self.now = max(self.now, now)
         last = self.storage.last_index
         self._on_log_replaced(last, configured_at, configuration or self.data_dir.initial_members)
         self._received = max(self._received, last)
@@ -820,7 +812,7 @@ class Raft:
     def _matches(self, index: int, term: int) -> bool:
         """Return whether this log matches the leader's at `index`. Committed entries always must (3.6.3)."""
         if not index:
-            return True  # no consistency check: a heartbeat, or the start of the log
+            return True  # the start of the log
         own = self.storage.term_at(index)
         if index <= self.commit_index and own is not None and own != term:
             raise self._conflict_error(
@@ -874,9 +866,7 @@ class Raft:
         self.durable_index = min(self.durable_index, index - 1)
         if self._syncing is not None:
             self._syncing = min(self._syncing, index - 1)
-        while self.configuration_index >= index:
-            self._configurations.pop()
-        self.data_dir.update_admission(self.configuration)
+        self._set_configurations([known for known in self._configurations if known[0] < index])
 
     def _apply_configurations(self, entries: Sequence[Entry]) -> None:
         """Put the configurations among `entries` into effect, committed or not (4.1).
@@ -887,8 +877,14 @@ class Raft:
         for entry in entries:
             if entry.kind is Kind.CONFIGURATION:
                 configuration = Configuration.decode(self.storage.control_body(entry))
-                self._configurations.append((entry.index, configuration))
-                self.data_dir.update_admission(configuration)
+                self._set_configurations([*self._configurations, (entry.index, configuration)])
+
+    def _set_configurations(self, known: list[tuple[int, Configuration]]) -> None:
+        """Put the last of `known`, the log's configurations with their indexes, into effect."""
+        self._configurations = known
+        self._prune_configurations()
+        self.configuration_index, self.configuration = known[-1]
+        self.data_dir.update_admission(self.configuration)
 
     def append_own(self, entries: Sequence[Entry]) -> None:
         """Append entries created on this node, and put their configurations into effect as a follower would."""
@@ -924,7 +920,8 @@ class Raft:
         """Advance the commit index to `index`, which the leader has found to be durable on a majority."""
         if index > self.commit_index:
             self.commit_index = index
-            self._prune_configurations()
+            if len(self._configurations) > 1:
+                self._prune_configurations()
 
     def _prune_configurations(self) -> None:
         """Keep only the last committed configuration, which a truncation may restore, and the later ones."""
@@ -968,10 +965,6 @@ class Raft:
 
     def _term_at(self, index: int) -> int:
         return self.storage.term_at(index) or 0
-
-    def _advance(self, now: float) -> None:
-        if now > self.now:
-            self.now = now
 
     def _random_deadline(self) -> float:
         return self.now + self.settings.election_timeout * (1 + self._rng.random())

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from operator import attrgetter
 from typing import Protocol
 
 from kingbus_node.raft.configuration import Configuration, MemberRole
@@ -23,6 +24,7 @@ from kingbus_node.util.standalone import node_label
 logger = logging.getLogger(__name__)
 
 _REPLICATE = Mode.REPLICATE
+_IS_FULL, _SIZE = attrgetter("full"), attrgetter("size")
 _PROMPT_BYTES = 64 << 10
 """With at most this many bytes in flight, the commit index sent with entries needs no separate notification."""
 
@@ -41,11 +43,9 @@ class Core(Protocol):
     durable_index: int
     peers: set[str]
     suspended: str | None
+    configuration: Configuration
+    configuration_index: int
 
-    @property
-    def configuration(self) -> Configuration: ...
-    @property
-    def configuration_index(self) -> int: ...
     @property
     def has_unsynced_growth(self) -> bool: ...
     @property
@@ -73,18 +73,14 @@ class Leadership:
         self._timeout_now_sent = False
         self._must_step_down = False
         self._elected_at = raft.now
-        self._next_heartbeat = raft.now + raft.settings.heartbeat_interval
+        self.deadline = raft.now + raft.settings.heartbeat_interval
+        """The time of the next heartbeat, at which ``tick`` is due."""
         self._preferred: tuple[str, float] | None = None
 
     @property
     def ready(self) -> bool:
         """Whether an entry of this term is committed. Only then is the leader's commit index current (6.4)."""
         return self._raft.commit_index >= self.noop_index
-
-    @property
-    def deadline(self) -> float:
-        """The time at which ``tick`` is due."""
-        return self._next_heartbeat
 
     def start(self) -> None:
         """Append the no-op entry of this term. Committing it also commits the entries of earlier terms (6.4)."""
@@ -124,8 +120,8 @@ class Leadership:
         if sent > progress.contact:
             progress.contact = sent
             progress.round_trip = self._raft.now - sent
-        if reply.sent:
-            progress.last_response = self._raft.now, reply.sent / 1e6
+        if reply.hint_index and not reply.rejected:  # the follower's clock
+            progress.last_response = self._raft.now, reply.hint_index / 1e6
         if progress.full and not reply.full:
             progress.connect(self._storage.last_index)
         progress.full = reply.full
@@ -163,7 +159,7 @@ class Leadership:
         followers still get the existing entries, and short new ones. Simulation: ``skip-low-space``, case all-full.
         """
         raft = self._raft
-        if not self._storage.low_on_space and not any(progress.full for progress in self.progress.values()):
+        if not self._storage.low_on_space and not any(map(_IS_FULL, self.progress.values())):
             return False
         reachable = [
             voter for voter in raft.configuration.voters if self.counts(voter) and not self._is_unreachable(voter)
@@ -190,18 +186,16 @@ class Leadership:
 
     def _majority_contact(self) -> float:
         """Return the last quorum contact, or the election time if later: a new leader gets a full election timeout."""
-        configuration = self._raft.configuration
-        return configuration.majority_value([self._last_contact(v) for v in configuration.voters])
-
-    def _last_contact(self, voter: str) -> float:
-        return self._raft.now if voter == self._raft.address else self.progress[voter].contact
+        raft = self._raft
+        contacts = [raft.now if v == raft.address else self.progress[v].contact for v in raft.configuration.voters]
+        return raft.configuration.majority_value(contacts)
 
     # Timers
 
     def tick(self) -> None:
         """Check the quorum, send heartbeats, and start any leadership transfer or membership change that is due."""
         raft = self._raft
-        if raft.now < self._next_heartbeat:
+        if raft.now < self.deadline:
             return
         if self.quorum_lost():
             logger.warning(
@@ -211,7 +205,7 @@ class Leadership:
             )
             raft.step_down()
             return
-        self._next_heartbeat = raft.now + raft.settings.heartbeat_interval
+        self.deadline = raft.now + raft.settings.heartbeat_interval
         for progress in self.progress.values():
             if progress.connected:
                 progress.probe_sent = False
@@ -231,27 +225,29 @@ class Leadership:
     def maybe_commit(self) -> None:
         """Commit the last entry that is durable on a majority, if it is of this term (3.6.2, figure 3.7)."""
         raft = self._raft
-        configuration = raft.configuration
-        index = int(configuration.majority_value([self._match_index(v) for v in configuration.voters]))
+        index = self._majority_match(raft.durable_index)
         if index > raft.commit_index and self._is_of_this_term(index):
             raft.commit_to(index)
             self.committed = index
-            if raft.address not in configuration.voters and raft.commit_index >= raft.configuration_index:
+            if raft.address not in raft.configuration.voters and raft.commit_index >= raft.configuration_index:
                 self._step_down_removed()
 
     def _is_of_this_term(self, index: int) -> bool:
         """Return whether counting replicas may commit `index`. Simulation: ``commit-older-terms``, case older-term."""
         return self._storage.term_at(index) == self._raft.term
 
-    def _match_index(self, voter: str) -> int:
-        """Return the matchIndex of `voter`: the last entry of this leader's log that is durable there.
+    def _majority_match(self, own: int) -> int:
+        """Return the last entry of this leader's log that is durable on a majority. `own` is its own matchIndex.
 
         The leader writes in parallel with its followers, so it counts itself only once its own write is durable
         (10.2.1), or a committed entry could be lost with the power. Simulation: ``count-unsynced``, seed 0.
         """
-        if voter == self._raft.address:
-            return self._raft.durable_index
-        return self.progress[voter].match if self.counts(voter) else 0
+        raft = self._raft
+        matches = [
+            own if voter == raft.address else progress.match if (progress := self.progress[voter]).counts else 0
+            for voter in raft.configuration.voters
+        ]
+        return int(raft.configuration.majority_value(matches))
 
     def flush(self, *, announce: bool = True) -> None:
         """Send each follower the entries that fit its window, and the commit index if it has advanced.
@@ -263,7 +259,7 @@ class Leadership:
             if progress.connected:
                 if progress.next <= last or progress.full or progress.mode is not _REPLICATE:
                     self._send_entries(progress)
-                if announce:
+                if announce and progress.commit_sent < self._raft.commit_index:
                     self._send_commit(progress)
         if self.transfer_target is not None:
             self._send_timeout_now()
@@ -281,10 +277,12 @@ class Leadership:
             progress.probe_sent = True
             raft.send(
                 progress.address,
-                Append(raft.term, self._clock_micros(), progress.next - 1, prev_term, raft.commit_index),
+                Append(raft.term, int(raft.now * 1e6), progress.next - 1, prev_term, raft.commit_index),
             )
             progress.commit_sent = raft.commit_index
-        last = storage.last_index if not raft.has_unsynced_growth else raft.configuration_index - 1
+        last = storage.last_index
+        if raft.configuration_index > raft.durable_index and raft.has_unsynced_growth:
+            last = raft.configuration_index - 1
         while (
             progress.mode is Mode.REPLICATE
             and progress.next <= last
@@ -305,9 +303,9 @@ class Leadership:
                 return
             raft.send(
                 progress.address,
-                Append(raft.term, self._clock_micros(), progress.next - 1, prev_term, raft.commit_index, entries),
+                Append(raft.term, int(raft.now * 1e6), progress.next - 1, prev_term, raft.commit_index, entries),
             )
-            size = sum([entry.size for entry in entries])
+            size = sum(map(_SIZE, entries))
             if progress.in_flight_bytes + size <= _PROMPT_BYTES:
                 progress.commit_sent = raft.commit_index
             progress.sent(entries[-1].index, size)
@@ -322,8 +320,7 @@ class Leadership:
         only if it is as far along as the majority. An entry that it refused is retried after an election timeout.
         """
         raft = self._raft
-        majority = raft.configuration.majority_value([self._match_index(voter) for voter in raft.configuration.voters])
-        if progress.match < majority or not self.quorum_lacks_space():
+        if progress.match < self._majority_match(raft.durable_index) or not self.quorum_lacks_space():
             return True
         if progress.mode is Mode.REPLICATE and progress.received < progress.next - 1:
             if raft.now - progress.last_attempt < raft.settings.election_timeout:
@@ -349,7 +346,7 @@ class Leadership:
         raft.send(
             progress.address,
             Install(
-                raft.term, self._clock_micros(), snapshot.index, snapshot.term, configuration.encode(), snapshot.state
+                raft.term, int(raft.now * 1e6), snapshot.index, snapshot.term, configuration.encode(), snapshot.state
             ),
         )
         logger.info("%s needs purged entries: sent it a snapshot at entry %d", progress.address, snapshot.index)
@@ -359,8 +356,7 @@ class Leadership:
 
         Waiting would delay its replicas by half a heartbeat interval. Simulation: ``commit-with-heartbeat``, seed 2.
         """
-        if progress.commit_sent < self._raft.commit_index:
-            self._send_empty_append(progress, 0)
+        self._send_empty_append(progress, 0)
 
     def _heartbeat(self, progress: Progress) -> None:
         """Send a heartbeat. It has no consistency check, so it may overtake entries in flight.
@@ -375,7 +371,7 @@ class Leadership:
         if progress.last_response is not None and self.ready:
             arrived, sent = progress.last_response
             contact = sent - max(0.0, arrived - self.quorum_contact())
-        self._send_empty_append(progress, self._clock_micros(), max(1, int(contact * 1e6)))
+        self._send_empty_append(progress, int(self._raft.now * 1e6), max(1, int(contact * 1e6)))
 
     def _send_empty_append(self, progress: Progress, clock: int, contact: int = 0) -> None:
         raft = self._raft
@@ -613,6 +609,3 @@ class Leadership:
             raise ChangeRefusedError(f"leadership is being transferred to {self.transfer_target}: try again shortly")
         if self._raft.suspended is not None or not self._storage.writable:
             raise ChangeRefusedError(f"the leader cannot write: {self._raft.suspended or 'its disk is full'}")
-
-    def _clock_micros(self) -> int:
-        return int(self._raft.now * 1e6)

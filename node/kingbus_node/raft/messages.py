@@ -108,11 +108,6 @@ class Append(NamedTuple):
     commit: int
     entries: tuple[Entry, ...] = ()
 
-    @property
-    def is_heartbeat(self) -> bool:
-        """Whether this message is neither a probe nor a commit notification, and has no entries."""
-        return self.clock > 0 and not self.prev_index and not self.entries
-
 
 class AppendReply(NamedTuple):
     """The response to `Append` and `Install`. It is sent once any new entries are durable.
@@ -139,11 +134,6 @@ class AppendReply(NamedTuple):
     incarnation: int
     admitted: bool
     full: bool
-
-    @property
-    def sent(self) -> int:
-        """The sender's clock in microseconds, or 0 if the response does not carry it."""
-        return 0 if self.rejected else self.hint_index
 
 
 @dataclass(frozen=True, slots=True)
@@ -244,18 +234,15 @@ def decode(data: Buffer) -> Message:
     """Decode exactly one message, or raise ProtocolError. Its entries are views of `data`."""
     view = memoryview(data)
     try:
-        message = _decode(view)
+        if view[0] == _APPEND_REPLY_TYPE:
+            message: Message = AppendReply(*_APPEND_REPLY.unpack(view)[1:])
+        else:
+            message = _decode_append(view) if view[0] == _APPEND_TYPE else _decode_rare(view)
     except (struct.error, ValueError, IndexError) as error:
         raise ProtocolError(f"cannot decode a Raft message of {len(view)} bytes: {error}") from error
     if max(_NUMBERS_OF[type(message)](message)) > MAX_NUMBER:
         raise ProtocolError(f"{type(message).__name__} message has a term or index above {MAX_NUMBER}")
     return message
-
-
-def _decode(view: memoryview) -> Message:
-    if view[0] == _APPEND_REPLY_TYPE:
-        return AppendReply._make(_APPEND_REPLY.unpack(view)[1:])
-    return _decode_append(view) if view[0] == _APPEND_TYPE else _decode_rare(view)
 
 
 def _decode_rare(view: memoryview) -> Message:

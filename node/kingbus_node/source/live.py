@@ -26,7 +26,7 @@ Lender: TypeAlias = Callable[["LiveIngest"], AbstractContextManager[None]]
 
 
 class LiveIngest:
-    """One period in which the Raft loop drives a dump. Implements `cluster.feed.Feed`.
+    """One period in which the Raft loop drives a dump. Implements `cluster.driver.Feed`.
 
     `on_commit` updates the statistics, after the acknowledgement. `returned` is set when the reader's thread must take
     the connection back.

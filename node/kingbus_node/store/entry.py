@@ -279,7 +279,7 @@ class Encoded(NamedTuple):
 
     def at(self, index: int, term: int) -> Encoded:
         header = self.header  # runs for every entry, and is several times as fast as `_replace`
-        return Encoded(Header._make((*header[:4], index, term, *header[6:])), self.meta, self.body)
+        return Encoded(Header(*header[:4], index, term, *header[6:]), self.meta, self.body)
 
 
 def prepare(entry: Entry) -> Encoded:
@@ -348,11 +348,10 @@ def _verify(data: Buffer, offset: int) -> tuple[Header, memoryview]:
     header = parse_header(data, offset)
     if isinstance(header, str):
         raise InvalidEntryError(header)
-    view = memoryview(data)[offset + HEADER_SIZE : offset + header.size]
-    if len(view) != header.body_len:
-        raise InvalidEntryError(
-            f"entry {header.index} is truncated: its body has {len(view)} of {header.body_len} bytes"
-        )
+    length = header.body_len
+    view = memoryview(data)[offset + HEADER_SIZE : offset + HEADER_SIZE + length]
+    if len(view) != length:
+        raise InvalidEntryError(f"entry {header.index} is truncated: its body has {len(view)} of {length} bytes")
     crc = crc32(view)
     if crc != header.body_crc:
         raise InvalidEntryError(

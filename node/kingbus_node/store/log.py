@@ -27,7 +27,7 @@ from kingbus_node.store.active import ActiveSegment
 from kingbus_node.store.catalogue import Catalogue, CatalogueReader, FileInfo
 from kingbus_node.store.commits import CommitApplier
 from kingbus_node.store.durable import FileHandle, FileSlice, HardState, fsync_directory
-from kingbus_node.store.entry import Encoded, Entry, Header, Kind, Meta
+from kingbus_node.store.entry import Encoded, Entry, Kind, Meta
 from kingbus_node.store.entry_offsets import EntryLocation, RecentEntries, RecentEntry, locate_in_index
 from kingbus_node.store.errors import (
     CorruptLogError,
@@ -345,9 +345,9 @@ class Log:
                         raise InvalidEntryError(f"expected entry {index}, found entry {header.index}")
                     unsynced = index - 1 - self.durable_index
                     if header.unsynced != unsynced:
-                        header = Header._make((*header[:-1], unsynced))
-                    count = index - self._active.first_index
-                    if count and (pending.end + header.size > self._segment_bytes or count >= SEGMENT_ENTRIES):
+                        header = header._replace(unsynced=unsynced)
+                    count, size = index - self._active.first_index, header.size
+                    if count and (pending.end + size > self._segment_bytes or count >= SEGMENT_ENTRIES):
                         self._flush(pending)
                         self._roll()
                         pending = _Pending(self._active)
@@ -356,7 +356,7 @@ class Log:
                     pending.rows.append(derive_record(located, self._tail))
                     pending.buffers += (header.encode(), *entry.body)
                     pending.recent.append(RecentEntry(header, entry.meta, self._active.first_index, pending.end))
-                    pending.end = located.end
+                    pending.end += size
                     pending.last_index = index
                 self._flush(pending)
             except OSError as error:
