@@ -159,7 +159,7 @@ class Journal:
     def term_at(self, index: int) -> int | None:
         if index == self.last_index or self._last_term_start <= index == self.last_index - 1:  # never purged
             return self._last_term
-        if not self.first_index - 1 <= index <= self.last_index:
+        if index > self.last_index or index < self.first_index - 1:
             return None
         if index >= self._last_term_start:
             return self._last_term

@@ -42,7 +42,7 @@ logger = logging.getLogger(__name__)
 
 _INLINE_BYTES: Final = 128 << 10
 """More unsynced bytes go to the sync thread, so that the loop receives the next ones meanwhile."""
-_BOOKKEEPING_SECONDS: Final = 0.01
+_BOOKKEEPING_SECONDS: Final = 0.02
 """How long after a sync the mark, the free space, the quorum contact and the metrics are brought up to date."""
 _KEEPALIVES: Final = (Ping, Pong)
 

@@ -49,7 +49,7 @@ class CommitApplier:
 
     def apply(self, index: int, recent: RecentEntries) -> None:
         """Apply the entries up to `index`, which are committed. Raises OSError."""
-        self._snapshot, file_id = None, self.state.file_id
+        self._snapshot, file = None, self.state.file
         while self.state.index < index and (entry := recent.find(self.state.index + 1)) is not None:
             header = entry.header
             if header.kind == _DATA and not header.flags & Flag.FILE_START:  # changes nothing but the state
@@ -59,7 +59,7 @@ class CommitApplier:
         if self.state.index < index:
             for located, segment in self._segments.entries(self.state.index + 1, index):
                 self._apply(located.header, partial(apply_stored, self.state, located, segment))
-        if self.state.file_id != file_id:
+        if self.state.file is not None and (file is None or self.state.file.id != file.id):
             # Sync before the mark records this commit, because `Log.open` trusts any intact record.
             self._pending.append(self._catalogue.sync)
 

@@ -469,8 +469,9 @@ class Log:
 
     def _publish(self, defer_mark: bool) -> None:
         state = self._applier.state
-        self._watermark.publish(state.visible_index, state.index)
-        self.commit_index, self._visible_index = state.index, state.visible_index
+        visible = state.visible_index
+        self._watermark.publish(visible, state.index)
+        self.commit_index, self._visible_index = state.index, visible
         if not defer_mark or self._applier.purged:
             self._try_write_mark(lambda: self._marks.record_commit(state.index))
         if self._applier.purged:
