@@ -134,6 +134,19 @@ def older_term(rules: Rules) -> None:
     world.end()
 
 
+def rival_candidates(rules: Rules) -> None:
+    """Two nodes that cannot reach each other ask the third for its vote at the same time."""
+    world = ScriptedWorld(3, rules, empty=True)
+    n1, n2, _ = sorted(world.nodes)
+    for address, rival in ((n1, n2), (n2, n1)):
+        world.hold(address, rival)
+        node = world.nodes[address]
+        node.raft._election_deadline = world.clock(node)
+        world._arm_timer(node)
+    world.run(0.2)
+    world.end()
+
+
 def old_answer(rules: Rules) -> None:
     """An acknowledgement is in flight while its leader is deposed, loses the acknowledged entries, and leads again."""
     world = ScriptedWorld(5, rules)
@@ -568,6 +581,7 @@ def majority_lost(rules: Rules) -> None:
 
 CASES: dict[str, Callable[[Rules], None]] = {
     "older-term": older_term,
+    "rival-candidates": rival_candidates,
     "old-answer": old_answer,
     "deposed-feed": deposed_feed,
     "two-changes": two_changes,

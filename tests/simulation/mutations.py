@@ -519,12 +519,12 @@ MUTATIONS: dict[str, Mutation] = {
     "acknowledge-unsynced": Mutation(_raft(AcknowledgeUnsynced), 0, SAFETY),
     "count-unsynced": Mutation(_leadership(CountUnsynced), 0, SAFETY),
     "forget-vote": Mutation(Rules(disk_class=ForgetVote), 3, SAFETY),
-    "vote-twice": Mutation(_raft(VoteTwice), 145, SAFETY),
+    "vote-twice": Mutation(_raft(VoteTwice), "rival-candidates", SAFETY),
     "vote-for-any-log": Mutation(_raft(VoteForAnyLog), 1, SAFETY),
     "commit-older-terms": Mutation(_leadership(CommitOlderTerms), "older-term", SAFETY),
     "count-old-responses": Mutation(_raft(CountOldResponses), "old-answer", SAFETY),
     "skip-pre-vote": Mutation(_raft(SkipPreVote), 2, ("disturbance",)),
-    "always-vote": Mutation(_raft(AlwaysVote), 3, ("disturbance",)),
+    "always-vote": Mutation(_raft(AlwaysVote), 4, ("disturbance",)),
     "lead-alone": Mutation(_leadership(LeadAlone), 0, ("stale leader",)),
     "skip-low-space": Mutation(_leadership(SkipLowSpace), "all-full", ("liveness",)),
     "next-goes-back": Mutation(_progress(NextGoesBack), 0, ("waste",)),
@@ -567,7 +567,7 @@ MUTATIONS: dict[str, Mutation] = {
     "acknowledge-when-deposed": Mutation(
         Rules(driver_class=AcknowledgeWhenDeposed), "deposed-feed", ("honest semi-sync",)
     ),
-    "serve-while-behind": Mutation(Rules(lease_class=ServeWhileBehind), 3, ("late, never wrong",)),
+    "serve-while-behind": Mutation(Rules(lease_class=ServeWhileBehind), 6, ("late, never wrong",)),
     "count-from-now": Mutation(Rules(lease_class=CountFromNow), 14, ("late, never wrong",)),
     "trust-new-leaders": Mutation(_leadership(TrustNewLeaders), 86, ("late, never wrong",)),
     "stale-sole-voter": Mutation(_raft(StaleSoleVoter), "slow-copy", ("late, never wrong",)),

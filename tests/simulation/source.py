@@ -5,7 +5,8 @@ is a reduced `kingbus_node.ingest.manager` on the real `LeaderTerm`. It starts w
 what an earlier leader left open, resumes after the last complete committed transaction, and ends with the term. The
 ledger checks the result: complete transactions, each once, in the source's order.
 
-For a transaction of one part, the reader lends its connection to the real `Driver`, as `kingbus_node.source.live` does.
+For a transaction of one part, a reader that keeps up lends its connection to the real `Driver`, as
+`kingbus_node.source.live` does.
 """
 
 from __future__ import annotations
@@ -128,7 +129,8 @@ class Reader:
         number, at = self._next
         parts = source.parts(number)
         driver = self.node.driver
-        if parts == 1 and self.leader_term is self.node.terms.current:
+        is_behind = driver.feed_readable or (driver.feed is None and not self.leader_term.all_committed)
+        if parts == 1 and self.leader_term is self.node.terms.current and not is_behind:
             if driver.feed is not self:
                 driver.attach(self, self.leader_term)
             source.world.act(self.node, lambda: setattr(driver, "feed_readable", True))

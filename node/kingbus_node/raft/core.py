@@ -548,7 +548,7 @@ class Raft:
     def _enter_term(self, term: int, vote: str | None) -> None:
         """Persist a term and vote before any message reveals them, or a power failure could allow a second vote (3.8).
 
-        Simulation: ``forget-vote``, seed 3; ``vote-twice``, seed 145.
+        Simulation: ``forget-vote``, seed 3; ``vote-twice``, case rival-candidates.
         """
         self.storage.save_hard_state(HardState(term, vote))
         if term != self.term:
@@ -672,7 +672,7 @@ class Raft:
             self.step_down()
 
     def _has_leader(self) -> bool:
-        """Return whether a live leader is known (4.2.3). Simulation: ``always-vote``, seed 3."""
+        """Return whether a live leader is known (4.2.3). Simulation: ``always-vote``, seed 4."""
         if self.leadership is not None:
             return not self.leadership.quorum_lost()
         return self.now - self._leader_contact < self.settings.election_timeout

@@ -11,7 +11,7 @@ The lease runs from that contact, not from when this thread noticed it. So despi
 partitioned node serves for at most ``raft.isolation`` seconds. The lease is stored in the watermark file, which the
 serve processes check by themselves (`serve.worker`). It also decides whether the node is ready.
 
-Simulation: ``serve-while-behind``, seed 3; ``count-from-now``, seed 14.
+Simulation: ``serve-while-behind``, seed 6; ``count-from-now``, seed 14.
 """
 
 from __future__ import annotations

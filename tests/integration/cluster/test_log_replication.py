@@ -11,7 +11,6 @@ import pytest
 from support.clusters.lab import TIMEOUT, Lab, Node, contents, new_deadline, note, notes
 from unit.store.samples import Source, executed
 
-from kingbus_node.cluster.journal import Draft
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.raft.errors import (
@@ -195,7 +194,7 @@ def test_proposal_from_old_term_is_refused_after_reelection(lab: Lab) -> None:
     other.cluster.transfer(leader.name, new_deadline())
     wait_until(lambda: leader.cluster.is_leader, TIMEOUT, "the first to lead again", interval=0.005)
     with pytest.raises(NotLeaderError):
-        leader_term.offer([Draft(note("late"))])
+        leader_term.propose([note("late")])
     lab.write("last")
     assert notes(leader.log) == ["first", "last"]
 
