@@ -2,7 +2,7 @@
 
 A block is a run of DATA entries from one source file, with their payloads back to back in one buffer. Except for the
 sequence bytes, these are the bytes that a replica receives. Entries are read in bulk, payloads into one buffer and the
-rest into another, and numpy computes the offsets. Python does two slices per entry.
+rest into another, and numpy computes the offsets. No Python runs per small entry.
 
 Every block is verified when it is read, against the checksums that were computed when its entries arrived.
 """
@@ -34,6 +34,8 @@ _RECORD_BATCH = 4096
 _IOVECS = 1024
 _MAX_IDLE_BUFFER = 65536  # largest buffer that an idle cursor keeps, in bytes
 _SMALL = 4096  # average entry size below which copying is cheaper than a scattered read
+_PIECE = 256  # most bytes that `_copy_parts` copies as one array element
+_COPY_STEP = 120 << 10  # bytes; below the size from which malloc maps new pages
 _Read: TypeAlias = tuple[memoryview, npt.NDArray[np.uint32]]  # payloads; headers, metas and packet tables
 _BODY_CRC = 2  # position of body_crc in an entry header, in 32-bit words
 _HEADER_ROW = np.dtype((np.void, HEADER_SIZE))
@@ -267,18 +269,18 @@ class Cursor:
     def _read_and_copy(
         self, segment: Segment, run: Records, total: int, bounds: Offsets, side_bounds: Offsets
     ) -> _Read:
-        """Read a run into one buffer, then copy its parts out. For small entries, 3x as fast as `_read_in_place`."""
-        self._reserve(total, 0)
-        raw = self._buffer.data[:total]
+        """Read a run into one buffer, then copy its parts out. For small entries, it beats `_read_in_place`."""
+        size, side_size = int(bounds[-1]), int(side_bounds[-1])
+        self._reserve(size + total, side_size)
+        data, raw, side = self._buffer.data[:size], self._buffer.data[size : size + total], self._side.data[:side_size]
         _read_into(segment, [raw], int(run[0]["offset"]), total)
         at = bounds + side_bounds  # where each entry begins, and where the last one ends
-        heads, payloads = at.tolist(), (bounds[:-1] + side_bounds[1:]).tolist()
-        side = b"".join(map(raw.__getitem__, map(slice, heads, payloads)))
-        data = bytearray().join(map(raw.__getitem__, map(slice, payloads, heads[1:])))
+        _copy_parts(raw, at[:-1], side, side_bounds)
+        _copy_parts(raw, bounds[:-1] + side_bounds[1:], data, bounds)
         words = np.frombuffer(side, "<u4")
         sums = _body_crcs(segment, run, side_bounds[:-1] >> 2, words)
         _check_bodies(segment, run, raw, at, sums)
-        return memoryview(data), words
+        return data, words
 
     def _begin_pieces(self, record: Records) -> _LargeEntry:
         """Verify a large entry before reading it in pieces.
@@ -344,6 +346,29 @@ class Cursor:
             self._side = np.empty((side + 4095) // 4096 * 4096, np.uint8)
 
 
+def _rows(data: memoryview, width: int) -> npt.NDArray[np.void]:
+    """View `width` bytes at every byte offset, so that one indexing operation reaches many places."""
+    return np.ndarray((len(data) - width + 1,), f"V{width}", data, strides=(1,))
+
+
+def _copy_parts(source: memoryview, starts: Offsets, target: memoryview, bounds: Offsets) -> None:
+    """Copy part k of `source`, which begins at ``starts[k]``, to ``target[bounds[k]:bounds[k + 1]]``.
+
+    All parts are cut into pieces of one width. A part's last piece ends with the part, and overlaps the one before it.
+    """
+    sizes = bounds[1:] - bounds[:-1]
+    width = min(int(sizes.min()), _PIECE)
+    counts = (sizes + (width - 1)) // width
+    ends = counts.cumsum()
+    to = (bounds[:-1] - width * (ends - counts)).repeat(counts) + np.arange(0, width * int(ends[-1]), width)
+    to[ends - 1] = bounds[1:] - width
+    shifts = (starts - bounds[:-1]).repeat(counts)
+    source_rows, target_rows, step = _rows(source, width), _rows(target, width), _COPY_STEP // width
+    for at in range(0, len(to), step):  # small temporary arrays stay in the CPU's cache and need no new pages
+        part = to[at : at + step]
+        target_rows[part] = source_rows[part + shifts[at : at + step]]
+
+
 def _body_crcs(
     segment: Segment, run: Records, starts: Offsets, words: npt.NDArray[np.uint32]
 ) -> npt.NDArray[np.uint32]:
@@ -364,9 +389,7 @@ def _check_bodies(segment: Segment, run: Records, raw: memoryview, at: Offsets, 
     rows = np.empty((len(run) - 1, HEADER_SIZE // 4), "<u4")
     rows[:, 0] = sums[:-1]
     rows[:, 1:] = _BRIDGE_WORDS
-    # View a header at every byte offset, so that one assignment overwrites them all.
-    headers: npt.NDArray[np.void] = np.ndarray((len(raw) - HEADER_SIZE + 1,), _HEADER_ROW, raw, strides=(1,))
-    headers[at[1:-1]] = rows.view(_HEADER_ROW).reshape(-1)
+    _rows(raw, HEADER_SIZE)[at[1:-1]] = rows.view(_HEADER_ROW).reshape(-1)
     if crc32(raw[HEADER_SIZE:]) == int(sums[-1]):
         return
     for row, start, end, expected in zip(run, at[:-1].tolist(), at[1:].tolist(), sums.tolist(), strict=True):

@@ -121,7 +121,7 @@ def test_semi_sync_check_rejects_unacknowledged_commits(after: semi_sync.Counter
         (replace(commit_row(64, 3999), setup="group-replication"), [False]),
         (replace(commit_row(1, 1), baseline=None), []),
         (lag_row(16, replace(BASELINE, p50_ms=3.1)), [False]),
-        (lag_row(100, replace(BASELINE, p50_ms=2.5)), [True, False]),
+        (lag_row(100, replace(BASELINE, p50_ms=1.5)), [True, False]),
         (lag_row(100, replace(BASELINE, cpu_seconds=1.9)), [True, True]),
         pytest.param(lag_row(1, replace(BASELINE, commits=1000)), [False, True], id="load-not-sustained"),
         (Row(Table.LAG, "1000-readers", 1000, 100, replace(BASELINE, added_memory_mb=101), None), [False]),

@@ -218,7 +218,7 @@ class ServedLog:
 
     def with_block(self, size: int) -> Self:
         """Set the read size of new dumps."""
-        self.settings = replace(self.settings, block_bytes=size)
+        self.settings = replace(self.settings, block_bytes=size, large_block_bytes=size)
         return self
 
     def start(

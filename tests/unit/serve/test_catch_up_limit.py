@@ -1,7 +1,8 @@
-"""The catch-up limiter: only a few dumps read at a time, and a hung dump blocks no other."""
+"""The catch-up limiter: only one dump reads at a time, and a hung dump blocks no other."""
 
 from __future__ import annotations
 
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -9,21 +10,21 @@ from contextlib import ExitStack
 from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
 
 
-def test_four_dumps_read_at_a_time_and_all_get_a_slot() -> None:
-    limiter, together = CatchUpLimiter(slot_seconds=60), threading.Barrier(4, timeout=60)
+def test_one_dump_reads_at_a_time_and_all_get_the_slot() -> None:
+    limiter, together = CatchUpLimiter(slot_seconds=60), threading.Barrier(40, timeout=60)
     inside: set[int] = set()
 
     def read(number: int) -> int:
+        together.wait()
         with limiter.slot():
             inside.add(number)
-            together.wait()
+            os.urandom(65536)  # releases the GIL, as a read does
             seen = len(inside)
-            together.wait()
             inside.remove(number)
         return seen
 
     with ThreadPoolExecutor(40) as readers:
-        assert list(readers.map(read, range(40))) == [4] * 40
+        assert list(readers.map(read, range(40))) == [1] * 40
 
 
 def test_slot_expires_when_its_holder_hangs() -> None:

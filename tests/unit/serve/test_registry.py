@@ -163,3 +163,15 @@ def test_first_listed_variable_name_takes_precedence() -> None:
     assert info.int_variable("source_heartbeat_period", "master_heartbeat_period") == 2000
     assert info.int_variable("nope", "master_heartbeat_period") == 1
     assert info.int_variable("nope") is None
+
+
+def test_at_most_four_dumps_may_hold_a_large_block(dumps: Dumps) -> None:
+    registry, added = Registry(), [dumps.make() for _ in range(6)]
+    allowed = []
+    for dump in added:
+        registry.add(dump)
+        allowed.append(registry.few_catch_up)
+    assert allowed == [True] * 4 + [False] * 2
+    for dump in added:
+        registry.remove(dump)
+    assert registry.few_catch_up

@@ -58,6 +58,10 @@ class LiveLoop:
         self._recent: deque[TailEntry] = deque()
         self._recent_bytes = 0
 
+    @property
+    def dump_count(self) -> int:
+        return len(self._dumps)
+
     def join(self, live_dump: LiveDump, reader: LogReader) -> bool:
         """Take over a dump whose channel is non-blocking and has nothing pending.
 

@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
+from typing import Final
 
 from kingbus_node.serve.dump.catch_up_limit import CatchUpLimiter
 from kingbus_node.serve.dump.dump import Dump, StopReason
 from kingbus_node.serve.dump.live import LiveLoop
 from kingbus_node.serve.dump.sent_gtids import ReportedState
+
+_FEW_DUMPS: Final = 4
 
 
 class Registry:
@@ -62,6 +65,11 @@ class Registry:
         """Return all dumps, oldest first."""
         with self._lock:
             return list(self._dumps.values())
+
+    @property
+    def few_catch_up(self) -> bool:
+        """Whether so few dumps are outside the shared loop that each may hold a large block."""
+        return len(self._dumps) - self.live.dump_count <= _FEW_DUMPS
 
     def wake_all(self) -> None:
         """Send new entries to the dumps in the shared loop, in this thread, and wake all other dumps."""

@@ -104,13 +104,15 @@ class DumpSettings:
     """The node's settings for dumps.
 
     server_id: used in artificial events.
-    block_bytes: bytes read and held at a time (none while idle). At least 65536; ideally just over a large entry.
+    block_bytes: bytes read and held at a time (none while idle). At least 65536.
+    large_block_bytes: the same while few dumps catch up. It fits a 4 MiB entry, which in pieces is read twice.
     late_timeout: seconds to wait for a missing position or GTID, as a replica from another node may be slightly ahead.
     finite: the log will never grow, as in a restore. A server that is ahead of it or wrote part of it is refused.
     """
 
     server_id: int
     block_bytes: int = 1280 * 1024
+    large_block_bytes: int = 4400 * 1024
     late_timeout: float = 2.0
     finite: bool = False
 
@@ -359,17 +361,18 @@ class _Stream:
         """Send a block or wait for one. Return False when the stream has ended."""
         if self._handle_stop_request():
             return False
-        block = self._read(cursor)
-        if block is None:
-            self._dump.wakeup.clear()
-            if self._handle_stop_request():  # a cleared wakeup meant either a stop or new data, so check both
-                return False
+        with self._registry.catch_up.slot() if self._catching_up else nullcontext():
             block = self._read(cursor)
+            if block is None:
+                self._dump.wakeup.clear()
+                if self._handle_stop_request():  # a cleared wakeup meant either a stop or new data, so check both
+                    return False
+                block = self._read(cursor)
+            more = block is not None and self._queue(block)
         if block is None:
             cursor.release_buffers()
             self._dump.index = cursor.next_index - 1  # includes entries without events
             return self._wait_at_end(cursor)
-        more = self._queue(block)
         self._flush()
         if block.complete:
             record = block.records[-1]
@@ -382,9 +385,9 @@ class _Stream:
         """Read the next block. On a failure in the middle of an event, abort the connection.
         The client would take an error packet there for part of the event.
         """
+        settings = self._settings
         try:
-            with self._registry.catch_up.slot() if self._catching_up else nullcontext():
-                block = cursor.read(self._settings.block_bytes)
+            block = cursor.read(settings.large_block_bytes if self._registry.few_catch_up else settings.block_bytes)
         except Exception:
             if self._event_left:
                 self._dump.channel.abort()
