@@ -34,8 +34,8 @@ from kingbus_node.source import settings
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import RetryLaterError
+from kingbus_node.store.metadata import Metadata, Settings
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 from kingbus_node.util.tokens import TokenError, TokenFile
@@ -186,16 +186,11 @@ class AdminCommands:
                 return
             time.sleep(_POLL_INTERVAL)
 
-    def _change_settings(self, what: str, make: Callable[[Mapping[str, Json]], dict[str, Json]]) -> LeaderTerm:
+    def _change_settings(self, what: str, make: Callable[[Metadata], Settings]) -> LeaderTerm:
         """Commit and apply the source settings that `make` derives from the log's metadata. Return the leader term."""
-
-        def changes(metadata: Mapping[str, Json]) -> dict[str, Json]:
-            wanted = make(metadata)
-            return {} if metadata.get(KEY_SETTINGS) == wanted else {KEY_SETTINGS: wanted}
-
         with self._switcher.lock.hold(what):
             leader_term = self._cluster.leader_term()
-            index = self._ingest.metadata.update(leader_term, changes, _deadline())
+            index = self._ingest.metadata.update(leader_term, lambda now: Metadata.settings.to(make(now)), _deadline())
             if index is not None:
                 self._ingest.reload_settings(leader_term, index)  # applies even if the commit comes after the timeout
                 if not leader_term.wait_committed(index, _deadline()):

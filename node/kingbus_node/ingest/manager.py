@@ -49,22 +49,13 @@ from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceReader
-from kingbus_node.source.settings import (
-    Switch,
-    effective_settings,
-    first_endpoint,
-    is_seeded,
-    is_stopped,
-    override_warnings,
-    seed,
-)
+from kingbus_node.source.settings import Switch, effective_settings, first_endpoint, override_warnings, seed
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
-from kingbus_node.store.state import KEY_SETTINGS
 from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
@@ -344,14 +335,16 @@ class IngestManager:
             switch = self._attempt[1] if self._attempt is not None and self._attempt[0] is leader_term else None
         self._cancel_open(leader_term)
         uuid = self._init_metadata(leader_term)
-        metadata = self._log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
+        metadata = self._log.state.metadata if switch is None else Metadata(Metadata.settings.to(switch.settings))
         with self._changed:
-            self._idle = is_stopped(metadata) or self._paused is leader_term
+            self._idle = metadata.settings.stopped or self._paused is leader_term
             self._applied = self._idle and not self._restart
             self._changed.notify_all()
         if self._idle:
             reason = (
-                "resume it with `kingbus source start`" if is_stopped(metadata) else "a source switch is in progress"
+                "resume it with `kingbus source start`"
+                if metadata.settings.stopped
+                else "a source switch is in progress"
             )
             logger.info("replication from the source is stopped: %s", reason)
             self._wait(leader_term)
@@ -443,8 +436,8 @@ class IngestManager:
         if not known or known != (derived or known):
             missing = Metadata.cluster_uuid.to(derived or str(uuid.uuid4()))
             missing |= Metadata.protected.to(()) | Metadata.promotion.to(None)
-        if not is_seeded(metadata):
-            missing[KEY_SETTINGS] = seed(self._config)
+        if Metadata.settings.name not in metadata:
+            missing |= Metadata.settings.to(seed(self._config))
         return missing
 
     def _await_commit(self, leader_term: LeaderTerm, index: int) -> None:

@@ -7,12 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-from kingbus_node.source.settings import wants_semi_sync
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import row_logging_warnings
-from kingbus_node.store.entry import Json
+from kingbus_node.store.metadata import Settings
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState
+from kingbus_node.util.adapters import adapter
+from kingbus_node.util.typed_json import encode
 
 StateName = Literal["connected", "connecting", "stopped", "refused"]
 
@@ -69,7 +70,7 @@ class SourceDetails:
 
 def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> Source:
     """Return the state of replication and the committed position. A non-leader omits values from its past terms."""
-    wanted = state.metadata.semi_sync and wants_semi_sync(state.metadata)
+    wanted = state.metadata.semi_sync and state.metadata.settings.configured.get("semi_sync") is True
     connected = status.state is SourceState.CONNECTED
     return Source(
         endpoint=str(status.endpoint),
@@ -97,18 +98,5 @@ def _source_state(status: SourceStatus, state: LogState, *, is_leader: bool) -> 
     return "stopped" if state.metadata.settings.stopped else "connecting"
 
 
-def settings_view(stored: Mapping[str, Json]) -> SourceSettings:
-    tls, retry, endpoints, compression = stored["tls"], stored["retry"], stored["endpoints"], stored["compression"]
-    return SourceSettings(
-        endpoints=[str(endpoint) for endpoint in endpoints] if isinstance(endpoints, list) else [],
-        flavor=str(stored["flavor"]),
-        user=str(stored["user"]),
-        server_id=int(str(stored["server_id"])),
-        semi_sync=stored["semi_sync"] is True,
-        compression=[str(name) for name in compression] if isinstance(compression, list) else [],
-        tls={key: str(value) for key, value in tls.items()} if isinstance(tls, dict) else {},
-        start=str(stored["start"]),
-        retry={key: float(str(value)) for key, value in retry.items()} if isinstance(retry, dict) else {},
-        stopped=stored["stopped"] is True,
-        accept_missing=str(stored["accept_missing"]),
-    )
+def settings_view(stored: Settings) -> SourceSettings:
+    return adapter(SourceSettings).validate_python(encode(stored))

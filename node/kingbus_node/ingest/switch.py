@@ -7,6 +7,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
@@ -15,7 +16,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import outcome_unknown
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
-from kingbus_node.config.schema import Config
+from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.preflight import LogEnd, Preflight, check_gtid_reuse, run_preflight
 from kingbus_node.raft.errors import (
@@ -36,8 +37,9 @@ from kingbus_node.source.gtid_gaps import deleted_domains
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
+from kingbus_node.store.metadata import ForcedSwitch, Metadata
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import KEY_SETTINGS, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
@@ -129,13 +131,16 @@ class SourceSwitcher:
         if configured.failover.mode == "off" or (metadata.writable is False and metadata.settings.stopped):
             return
         current = settings.first_endpoint(self._config, metadata)
-        switched = settings.after_switch(self._config, metadata, changes)
-        wanted = settings.effective_settings(self._config, {KEY_SETTINGS: switched}).endpoints
+        wanted = self._settings_after(changes).endpoints
         if wanted != (current,) and (current in configured.servers or wanted != configured.endpoints):
             raise CommandRejected(
                 f"source.failover is on, and a switch would leave {current} writable. Use `kingbus source promote "
                 f"{wanted[0]}`, or set source.failover.mode to off first"
             )
+
+    def _settings_after(self, changes: Mapping[str, Json]) -> SourceSettings:
+        switched = settings.after_switch(self._config, self._log.state.metadata, changes)
+        return settings.effective_settings(self._config, Metadata(Metadata.settings.to(switched)))
 
     @contextlib.contextmanager
     def paused(self, leader_term: LeaderTerm) -> Iterator[None]:
@@ -164,12 +169,9 @@ class SourceSwitcher:
         state = self._log.state
         wanted = settings.after_switch(self._config, state.metadata, changes, result.missing)
         if reset_log:
-            wanted.pop(settings.KEY_ABANDONED, None)
+            wanted = replace(wanted, forced=())
         elif result.missing and isinstance(state.executed, MariadbState):
-            wanted[settings.KEY_ABANDONED] = [
-                *settings.abandoned_gtids(state.metadata),
-                [result.missing, state.executed.to_json()],
-            ]
+            wanted = replace(wanted, forced=(*wanted.forced, ForcedSwitch(result.missing, state.executed.to_json())))
         switch = settings.Switch(wanted, result.endpoint, accept_purged, reset_log, force)
         reason = self._ingest.switch_source(switch, leader_term, COMMIT_TIMEOUT)
         if reason is not None:
@@ -180,8 +182,7 @@ class SourceSwitcher:
     ) -> Preflight:
         """Check the new source, or raise `CommandRejected`. The result lists missing GTIDs only with `force`."""
         state = self._log.state
-        stored = settings.after_switch(self._config, state.metadata, changes)
-        wanted = settings.effective_settings(self._config, {KEY_SETTINGS: stored})
+        wanted = self._settings_after(changes)
         replica = ReplicaIdentity(wanted.server_id, state.metadata.cluster_uuid, port=self._config.serve.listen.port)
         deleted, unlogged = deleted_domains(self._log), unlogged_gtids(state)
         started = progressed = time.monotonic()

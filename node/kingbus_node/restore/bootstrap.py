@@ -41,7 +41,6 @@ from kingbus_node.store.errors import StoreError
 from kingbus_node.store.log import Log
 from kingbus_node.store.metadata import Archive, Changes, Metadata, Part
 from kingbus_node.store.state import (
-    KEY_SETTINGS,
     LogState,
 )
 from kingbus_node.store.transfer import stage
@@ -220,7 +219,9 @@ def _new_metadata(config: Config, end: LogState, cluster: str, catalog: ArchiveC
     metadata |= Metadata.protected.to(()) | Metadata.promotion.to(None)
     promotes = config.source.failover.mode != "off" or end.metadata.writable is not None
     if promotes or settings.first_endpoint(config, end.metadata) not in config.source.endpoints:
-        metadata |= {KEY_SETTINGS: settings.with_stopped(config, end.metadata, True)} | Metadata.writable.to(False)
+        metadata |= Metadata.settings.to(settings.with_stopped(config, end.metadata, True)) | Metadata.writable.to(
+            False
+        )
     return metadata
 
 

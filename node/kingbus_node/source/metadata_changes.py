@@ -29,7 +29,7 @@ def metadata_changes(state: LogState, info: SourceInfo, plan: Plan, switch: Swit
     metadata = state.metadata
     changes: Changes = {KEY_FLAVOR: info.flavor.value} if state.flavor is None else {}
     if switch is not None:
-        changes[Metadata.settings.name] = dict(switch.settings)
+        changes |= Metadata.settings.to(switch.settings)
     if info.semi_sync and not info.semi_sync_dormant and not metadata.semi_sync:
         changes |= Metadata.semi_sync.to(True)
     reset_log = switch is not None and switch.reset_log

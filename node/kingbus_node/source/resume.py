@@ -21,7 +21,7 @@ transaction boundary.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -47,10 +47,10 @@ from kingbus_node.source.gtid_gaps import (
 from kingbus_node.source.gtid_reuse import find_reuse_risk, reappeared_error
 from kingbus_node.source.metadata import inherited_state, source_identity, unlogged_gtids
 from kingbus_node.source.names import next_file_names
-from kingbus_node.source.settings import Switch, accepted_missing
-from kingbus_node.store.entry import Flag, Json
+from kingbus_node.source.settings import Switch
+from kingbus_node.store.entry import Flag
 from kingbus_node.store.readable import ReadableLog, data_entries
-from kingbus_node.store.state import KEY_SETTINGS, CurrentFile, LogState
+from kingbus_node.store.state import CurrentFile, LogState
 from kingbus_node.wire.commands import DumpFlag
 
 _TAGS_SINCE: Final = (8, 3)
@@ -161,7 +161,7 @@ def make_plan(
     last_file = None if switch is not None and switch.reset_log else read_last_file(log)
     if last_file is None:
         return _first_plan(info, server_id, start)
-    settings = log.state.metadata if switch is None else {KEY_SETTINGS: dict(switch.settings)}
+    accepted = (log.state.metadata.settings if switch is None else switch.settings).accept_missing
     same = switch is None and source_identity(log.state) == info.identity
     by_position = same and not file_is_gone
     log_gtids, flags = log.state.executed, int(DumpFlag.MARIADB_ANNOTATE_ROWS)
@@ -172,17 +172,17 @@ def make_plan(
         try:
             confirmed = _is_confirmed(log_gtids, info, last_file.file, gtid_position)
         except Diverged:
-            _refuse_missing(log, info, settings)  # its message is more specific
+            _refuse_missing(log, info, accepted)  # its message is more specific
             raise
         if confirmed:  # even if the source has deleted domains since
             position = last_file.overlap.position
             command = requests.binlog_dump(last_file.file.source_name, position, flags, server_id)
             return Plan(command, None, last_file, position, skips=False, same_source=True, forbidden=forbidden)
-    _refuse_missing(log, info, settings)
+    _refuse_missing(log, info, accepted)
     accept_purged = switch is not None and switch.accept_purged
     if info.flavor is Flavor.MYSQL:
-        accepted = GtidSet.parse(accepted_missing(settings))
-        return _mysql_plan(log, info, server_id, last_file, same, by_position, accepted, accept_purged=accept_purged)
+        lacks = GtidSet.parse(accepted)
+        return _mysql_plan(log, info, server_id, last_file, same, by_position, lacks, accept_purged=accept_purged)
     assert isinstance(log_gtids, MariadbState)
     next_file = _next_file(log_gtids, last_file.file, gtid_position) if same else None
     if next_file is not None:
@@ -324,13 +324,13 @@ def _next_file(
     return None
 
 
-def _refuse_missing(log: ReadableLog, info: SourceInfo, settings: Mapping[str, Json]) -> None:
+def _refuse_missing(log: ReadableLog, info: SourceInfo, accepted: str) -> None:
     """Raise Diverged if the source lacks more of the log than a forced switch allows, or would reuse its GTIDs."""
     log_gtids = log.state.executed
     if log_gtids is None:
         return
     deleted = deleted_domains(log) if missing_gtids(log_gtids, info) else frozenset()
-    missing = missing_gtids(log_gtids, info, accepted_missing(settings), deleted)
+    missing = missing_gtids(log_gtids, info, accepted, deleted)
     if missing:
         raise Diverged(
             f"the source lacks {missing}, which the log holds. It was reset, lost its newest transactions in a crash, "

@@ -2,10 +2,7 @@
 
 1. The ``source`` section of the first leader's configuration file initializes them (`seed`). After that, the same keys
    in a node's file are ignored (`override_warnings` lists the differences).
-2. They are stored under ``source_settings``: the keys in `KEYS`, `KEY_ABANDONED`, and three more that no file has:
-   ``with_stopped``: an administrator has stopped replication; this survives restarts and leader changes.
-   ``accept_missing``: the GTIDs that a forced switch allows the source to lack.
-   ``switches``: the number of switches, which makes each one distinct, even to the same server.
+2. `Metadata.settings` holds the keys in `KEYS`, and the state of replication, which no file has.
 3. File names stay in each node's configuration: ``user_file``, ``password_file``, ``public_key_file`` and the TLS
    files. The files are reloaded when they change.
 4. Only a node's own file decides which servers get the password; otherwise access to the admin API would reveal it. So
@@ -18,23 +15,19 @@ The functions are pure: a change returns the new value, which the caller propose
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, get_args
 
 from kingbus_node.config.loader import ConfigError, with_source
 from kingbus_node.config.schema import Config, SourceSettings, TlsMode
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_SETTINGS
+from kingbus_node.store.metadata import Metadata, Settings
 from kingbus_node.util.addresses import Address
-
-KEY_ABANDONED: Final = "given_up"
 
 KEYS: Final = ("endpoints", "flavor", "user", "server_id", "semi_sync", "compression", "tls", "start", "retry")
 """The keys of `config.SourceSettings` that the cluster metadata stores; of ``tls`` only the mode."""
 
 _MODES: Final = get_args(TlsMode)
-
-Metadata = Mapping[str, Json]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,23 +41,19 @@ class Switch:
     `reset_log`: reset the log. `forced`: accept the source even if it has reused GTIDs for other transactions.
     """
 
-    settings: Mapping[str, Json]
+    settings: Settings
     endpoint: Address
     accept_purged: bool = False
     reset_log: bool = False
     forced: bool = False
 
     def is_committed(self, metadata: Metadata) -> bool:
-        return metadata.get(KEY_SETTINGS) == self.settings
+        return metadata.settings == self.settings
 
 
-def seed(config: Config) -> dict[str, Json]:
+def seed(config: Config) -> Settings:
     """Return the source settings that a new cluster stores, taken from this node's configuration file."""
-    return _to_stored(config.source, {})
-
-
-def is_seeded(metadata: Metadata) -> bool:
-    return isinstance(metadata.get(KEY_SETTINGS), dict)
+    return _updated(Settings(), config.source)
 
 
 def first_endpoint(config: Config, metadata: Metadata) -> Address:
@@ -98,21 +87,7 @@ def managed_settings(config: Config, metadata: Metadata) -> SourceSettings:
     )
 
 
-def wants_semi_sync(metadata: Metadata) -> bool:
-    return _stored(metadata).get("semi_sync") is True
-
-
-def is_stopped(metadata: Metadata) -> bool:
-    return _stored(metadata).get("stopped") is True
-
-
-def accepted_missing(metadata: Metadata) -> str:
-    """Return the GTIDs of the log that the source is allowed to lack, as text; usually ''."""
-    value = _stored(metadata).get("accept_missing")
-    return value if isinstance(value, str) else ""
-
-
-def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> dict[str, Json]:
+def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]) -> Settings:
     """Return the stored settings with `changes` applied; new endpoints clear ``accept_missing``. Raises ConfigError for
     an unknown key or an invalid value.
     """
@@ -122,47 +97,30 @@ def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]
     tls = changes.get("tls")
     if tls is not None and (not isinstance(tls, dict) or set(tls) - {"mode"}):
         raise ConfigError("source settings", ["tls: expected only mode; its files are in each node's configuration"])
-    known = _stored(metadata)
-    base: dict[str, Json] = {key: known[key] for key in KEYS if key in known}
+    base = _configured(metadata)
     settings = with_source(config, {**base, **_merge_changes(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
         problem = (
             f"tls.mode: {settings.tls.mode}: expected {config.source.tls.mode} or stricter, as in the configuration"
         )
         raise ConfigError("source settings", [problem])
-    kept = "" if "endpoints" in changes else accepted_missing(metadata)
-    return _to_stored(settings, metadata) | {"accept_missing": kept}
+    kept = "" if "endpoints" in changes else metadata.settings.accept_missing
+    return replace(_updated(metadata.settings, settings), accept_missing=kept)
 
 
-def after_switch(
-    config: Config, metadata: Metadata, changes: Mapping[str, Json], accept_missing: str = ""
-) -> dict[str, Json]:
+def after_switch(config: Config, metadata: Metadata, changes: Mapping[str, Json], accept_missing: str = "") -> Settings:
     """Return the stored settings after a source switch, which also resumes replication. Raises like `with_changes`."""
-    update: dict[str, Json] = {
-        "stopped": False,
-        "accept_missing": accept_missing,
-        "switches": _switch_count(metadata) + 1,
-    }
-    return with_changes(config, metadata, changes) | update
+    changed = with_changes(config, metadata, changes)
+    return replace(changed, stopped=False, accept_missing=accept_missing, switches=changed.switches + 1)
 
 
-def abandoned_gtids(metadata: Metadata) -> list[Json]:
-    """Return, for each forced switch to a MariaDB server, the GTIDs that it lacked and the log's state at the time.
-    Only the last GTID of each domain is compared, so the same gap could not be detected on a later source.
-    """
-    value = _stored(metadata).get(KEY_ABANDONED)
-    return value if isinstance(value, list) else []
-
-
-def with_stopped(config: Config, metadata: Metadata, value: bool) -> dict[str, Json]:
-    return _to_stored(_stored_settings(config, metadata), metadata) | {"stopped": value}
+def with_stopped(config: Config, metadata: Metadata, value: bool) -> Settings:
+    return replace(_updated(metadata.settings, _stored_settings(config, metadata)), stopped=value)
 
 
 def override_warnings(config: Config, metadata: Metadata) -> list[str]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
-    if not is_seeded(metadata):
-        return []
-    local, known = seed(config), _stored(metadata)
+    local, known = seed(config).configured, _configured(metadata)
     if _is_laxer(_stored_settings(config, metadata), config.source):
         known = {**known, "tls": local["tls"]}
     return [
@@ -181,28 +139,21 @@ def _was_promoted(config: Config, endpoints: Json) -> bool:
     )
 
 
-def for_display(config: Config, metadata: Metadata) -> dict[str, Json]:
-    return _to_stored(effective_settings(config, metadata), metadata)
-
-
-def _switch_count(metadata: Metadata) -> int:
-    value = _stored(metadata).get("switches")
-    return value if isinstance(value, int) else 0
+def for_display(config: Config, metadata: Metadata) -> Settings:
+    return _updated(metadata.settings, effective_settings(config, metadata))
 
 
 def _stored_settings(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings from the cluster metadata, without this node's limits on TLS mode and password use."""
-    known = _stored(metadata)
-    return with_source(config, {key: known[key] for key in KEYS if key in known})
+    return with_source(config, _configured(metadata))
 
 
 def _is_laxer(settings: SourceSettings, other: SourceSettings) -> bool:
     return _MODES.index(settings.tls.mode) < _MODES.index(other.tls.mode)
 
 
-def _stored(metadata: Metadata) -> dict[str, Json]:
-    value = metadata.get(KEY_SETTINGS)
-    return value if isinstance(value, dict) else {}
+def _configured(metadata: Metadata) -> dict[str, Json]:
+    return {key: value for key, value in metadata.settings.configured.items() if key in KEYS}
 
 
 def _merge_changes(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dict[str, Json]:
@@ -214,9 +165,9 @@ def _merge_changes(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dic
     return merged
 
 
-def _to_stored(settings: SourceSettings, before: Metadata) -> dict[str, Json]:
-    """Return the stored form of `settings`. Keys that no configuration file has are copied from `before`."""
-    return {
+def _updated(stored: Settings, settings: SourceSettings) -> Settings:
+    """Return `stored` with the values that `settings` has for `KEYS`."""
+    configured: dict[str, Json] = {
         "endpoints": [str(endpoint) for endpoint in settings.endpoints],
         "flavor": settings.flavor,
         "user": settings.user,
@@ -226,11 +177,8 @@ def _to_stored(settings: SourceSettings, before: Metadata) -> dict[str, Json]:
         "tls": {"mode": settings.tls.mode},
         "start": settings.start,
         "retry": {"initial": settings.retry.initial, "max": settings.retry.max},
-        "stopped": is_stopped(before),
-        "accept_missing": accepted_missing(before),
-        **({KEY_ABANDONED: abandoned_gtids(before)} if abandoned_gtids(before) else {}),
-        "switches": _switch_count(before),
     }
+    return replace(stored, configured={**stored.configured, **configured})
 
 
 def _format(value: Json) -> str:

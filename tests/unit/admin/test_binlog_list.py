@@ -27,7 +27,7 @@ from kingbus_node.binlog.gtid import GtidSet, format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.state import KEY_ACCEPTED_PURGED, KEY_PURGED, KEY_SOURCE
+from kingbus_node.store.state import KEY_PURGED
 from kingbus_node.util.errors import CommandRejected
 
 MAKER = Maker()
@@ -103,15 +103,15 @@ class History:
 
     def _switch(self, *, gap: bool) -> None:
         file_id = len(self.files) + 1
-        changes: dict[str, Json] = {KEY_SOURCE: {"since_file": file_id}}
+        changes: dict[str, Json] = {"source": {"since_file": file_id}}
         if gap:
             missing = executed_set(self.served.flavor)
             for gtids in (missing, self._header):
                 _add(gtids, self._last + 1, self._last + 3)
             self._last += 3
             self.files[-1].precedes_gap = True
-            gaps = self.served.log.state.metadata.get(KEY_ACCEPTED_PURGED) or {}
-            changes |= {KEY_PURGED: missing.to_json(), KEY_ACCEPTED_PURGED: {**gaps, str(file_id): missing.to_json()}}
+            gaps = self.served.log.state.metadata.accepted_purged
+            changes |= {KEY_PURGED: missing.to_json(), "accepted_purged": {**gaps, str(file_id): missing.to_json()}}
         write(self.served.log, Entry(Kind.STATE, meta=Meta(json=changes)))
 
     def _append(self, events: list[bytes]) -> None:

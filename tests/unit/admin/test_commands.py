@@ -37,7 +37,8 @@ from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownFileNameError
-from kingbus_node.store.state import KEY_SETTINGS, LogState
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
 
@@ -139,7 +140,7 @@ class FakeIngest:
     def switch_source(self, switch: Switch, leader_term: FakeLeaderTerm, _timeout: float) -> str | None:
         self.calls.append("take")
         if self.why_not is None:
-            self.metadata.update(leader_term, lambda _: {KEY_SETTINGS: dict(switch.settings)}, 0.0)
+            self.metadata.update(leader_term, lambda _: Metadata.settings.to(switch.settings), 0.0)
         return self.why_not
 
     def resume(self) -> None:
@@ -198,7 +199,7 @@ class Bench:
 
     @property
     def settings(self) -> dict[str, object]:
-        value = self.cluster.state.metadata[KEY_SETTINGS]
+        value = self.cluster.state.metadata["source_settings"]
         assert isinstance(value, dict)
         return dict(value)
 
@@ -217,7 +218,7 @@ PREFLIGHT = Preflight(
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     state = LogState(flavor=Flavor.MYSQL, executed=EXECUTED, purged=GtidSet())
-    state.metadata |= {KEY_SETTINGS: seed(config())}
+    state.metadata |= Metadata.settings.to(seed(config()))
     log = MemoryLog()
     log.folded = state
     cluster, ingest = Cluster(log), FakeIngest(MetadataWriter(log))

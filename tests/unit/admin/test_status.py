@@ -9,7 +9,7 @@ from kingbus_node.admin.views import Binlog
 from kingbus_node.ingest.status import source_view
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.store.metadata import Metadata
-from kingbus_node.store.state import KEY_SETTINGS, LogState
+from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 
 FILES = [Binlog("b.000001", 500, True), Binlog("b.000002", 800, True), Binlog("b.000003", 1000, False)]
@@ -46,7 +46,7 @@ def test_source_state_is_stopped_only_after_a_stop_command(
     reader: SourceState, leads: bool, by_command: bool, told: str
 ) -> None:
     now = SourceStatus(reader, Address("db1", 3306))
-    state = LogState(metadata=Metadata({KEY_SETTINGS: {"stopped": by_command}}))
+    state = LogState(metadata=Metadata({"source_settings": {"stopped": by_command}}))
     assert source_view(now, state, is_leader=leads).state == told
 
 

@@ -32,7 +32,7 @@ from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.settings import Switch, after_switch, seed, with_changes, with_stopped
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Entry, Flag, Json, Kind, Meta
-from kingbus_node.store.state import KEY_CLUSTER_UUID, KEY_SETTINGS
+from kingbus_node.store.metadata import Metadata, Settings
 from kingbus_node.util.addresses import Address
 
 
@@ -110,8 +110,8 @@ class Setup:
         self.source.origin.write(row)
         self.source.disconnect()
 
-    def change_settings(self, value: dict[str, Json]) -> None:
-        index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: value}))])
+    def change_settings(self, value: Settings) -> None:
+        index = self.cluster.propose([Entry(Kind.STATE, meta=Meta(json=Metadata.settings.to(value)))])
         self.manager.reload_settings(self.cluster.leader_term(), index)
 
     def caught_up(self) -> bool:
@@ -138,14 +138,14 @@ def test_first_leader_stores_settings_and_cluster_uuid_once(setup: Setup) -> Non
     setup.cluster.lead(1)
     wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
     metadata = setup.cluster.state.metadata
-    assert metadata[KEY_SETTINGS] == seed(setup.config)
+    assert metadata.settings == seed(setup.config)
     assert "open sesame" not in str(metadata)
-    uuid, states = metadata[KEY_CLUSTER_UUID], setup.cluster.kinds().count(Kind.STATE)
+    uuid, states = metadata.cluster_uuid, setup.cluster.kinds().count(Kind.STATE)
     setup.cluster.lose()
     setup.cluster.lead(2)
     setup.write(b"two")
     wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
-    assert setup.cluster.state.metadata[KEY_CLUSTER_UUID] == uuid
+    assert setup.cluster.state.metadata.cluster_uuid == uuid
     assert setup.cluster.kinds().count(Kind.STATE) == states
 
 
@@ -153,7 +153,7 @@ def test_force_new_cluster_gets_new_server_uuid(setup: Setup) -> None:
     """Both clusters may read from one source, which drops a replica when another connects with its server_uuid."""
 
     def uuid() -> Json:
-        return setup.cluster.state.metadata.get(KEY_CLUSTER_UUID)
+        return setup.cluster.state.metadata.get("cluster_uuid")
 
     setup.cluster.lead(1)
     wait_until(setup.caught_up, 60, "all to be read", interval=0.002)
@@ -171,18 +171,18 @@ def test_force_new_cluster_gets_new_server_uuid(setup: Setup) -> None:
 
 
 def test_seeding_does_not_overwrite_concurrent_settings_change(setup: Setup, monkeypatch: pytest.MonkeyPatch) -> None:
-    wanted = seed(setup.config) | {"server_id": 77}
+    wanted = with_changes(setup.config, Metadata(), {"server_id": 77})
 
-    def meanwhile(config: Config) -> dict[str, Json]:
+    def meanwhile(config: Config) -> Settings:
         """Change the settings after the leader has found none, and before it proposes its own."""
-        if KEY_SETTINGS not in setup.cluster.state.metadata:
+        if "source_settings" not in setup.cluster.state.metadata:
             setup.change_settings(wanted)
         return seed(config)
 
     monkeypatch.setattr(leader, "seed", meanwhile)
     setup.cluster.lead(1)
     wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
-    assert setup.cluster.state.metadata[KEY_SETTINGS] == wanted
+    assert setup.cluster.state.metadata.settings == wanted
 
 
 def test_new_leader_cancels_unfinished_transaction(setup: Setup) -> None:
@@ -321,7 +321,7 @@ def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> Non
         assert setup.manager.switch_source(switch, leader_term, 60) is None
         assert is_reading(setup)
         assert setup.manager.status().endpoint == other.endpoint
-        assert setup.cluster.state.metadata[KEY_SETTINGS] == switch.settings
+        assert setup.cluster.state.metadata.settings == switch.settings
         assert len(setup.cluster.files()) == 2, "what the log held is not looked for in its files"
         later = with_changes(setup.config, setup.cluster.state.metadata, {"server_id": 77})
         connections = setup.manager.status().reconnects
@@ -337,7 +337,7 @@ def test_switch_source_commits_new_endpoint_once_it_streams(setup: Setup) -> Non
         wait_until(
             lambda: b"two" in b"".join(setup.cluster.files().values()), 60, "the second transaction", interval=0.002
         )
-        assert setup.cluster.state.metadata[KEY_SETTINGS] == later, "an order after the switch stays"
+        assert setup.cluster.state.metadata.settings == later, "an order after the switch stays"
         setup.cluster.lose()
         setup.cluster.lead(2)
         wait_until(
@@ -367,7 +367,7 @@ def test_switch_to_unreachable_source_changes_nothing(setup: Setup, monkeypatch:
 def test_switch_is_aborted_when_its_leader_term_ends(setup: Setup) -> None:
     setup.cluster.lead(1)
     wait_until(setup.caught_up, 60, "the log to hold the source's file", interval=0.002)
-    before = setup.cluster.state.metadata[KEY_SETTINGS]
+    before = setup.cluster.state.metadata.settings
     with FakeSource(setup.source.origin) as other:
         leader_term = setup.cluster.leader_term()
         assert setup.manager.pause(leader_term, 60)
@@ -378,7 +378,7 @@ def test_switch_is_aborted_when_its_leader_term_ends(setup: Setup) -> None:
             setup.manager.switch_source(switch, leader_term, 60)
         setup.write(b"two")
         wait_until(setup.caught_up, 60, "the old source to be read on", interval=0.002)
-        assert setup.cluster.state.metadata[KEY_SETTINGS] == before
+        assert setup.cluster.state.metadata.settings == before
 
 
 def test_settings_take_effect_only_once_committed(setup: Setup) -> None:

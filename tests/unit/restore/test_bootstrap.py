@@ -29,7 +29,6 @@ from kingbus_node.restore import bootstrap
 from kingbus_node.restore.bootstrap import Bootstrap
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.target import RestoreError
-from kingbus_node.source.settings import is_stopped
 from kingbus_node.store.entry import Entry, Json, Kind, Meta
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import StagedLog, segment_offers, stage
@@ -91,7 +90,7 @@ def test_bootstrap_keeps_complete_transactions_and_drops_members(lost: LostClust
         assert (str(log.state.executed), log.state.file, log.state.open_index) == (executed(20), end.file, None)
         assert (cluster.cluster_id, len(cluster.members()), cluster.expected_voters) == ("new", 1, 3)
         assert segment_offers(log)[-1].last_index > end.index, "others can copy it"
-        assert not is_stopped(log.state.metadata)
+        assert not log.state.metadata.settings.stopped
         with pytest.raises(CommandRejected, match="already belongs to a running cluster"):
             node.start(BootstrapRequest(from_archive=True))
 
@@ -124,7 +123,7 @@ def test_bootstrap_discards_failover_state_and_stops_the_source(lost: LostCluste
     with lost.node() as (node, log, _):
         assert "kingbus source start" in node.start(REQUEST).warnings[1]
         metadata = log.state.metadata
-    assert (is_stopped(metadata), metadata["opened"], metadata.keys() & {"protected", "promotion"}) == (
+    assert (metadata.settings.stopped, metadata["opened"], metadata.keys() & {"protected", "promotion"}) == (
         True,
         False,
         set(),

@@ -16,7 +16,6 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.restore.select_archive import open_archive
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.target import RestoreError, RestoreTarget, TargetResolver
-from kingbus_node.source.settings import accepted_missing
 
 
 @pytest.mark.fuzz
@@ -192,7 +191,7 @@ def test_restore_before_a_forced_switch_accepts_no_missing_gtids(flavor: Flavor,
             with closing(
                 Restore(open_archive(settings), directory / "restore", 1 << 30, RestoreTarget(timestamp=timestamp))
             ) as found:
-                assert accepted_missing(found.state.metadata) == given_up
+                assert found.state.metadata.settings.accept_missing == given_up
 
 
 @pytest.mark.parametrize("flavor", Flavor)

@@ -21,7 +21,7 @@ from kingbus_node.source.gtid_reuse import find_reuse_risk
 from kingbus_node.source.names import next_file_names
 from kingbus_node.source.settings import Switch
 from kingbus_node.store.entry import Entry, Flag, Kind, Meta
-from kingbus_node.store.state import KEY_SETTINGS
+from kingbus_node.store.metadata import Settings
 from kingbus_node.util.addresses import Address
 from kingbus_node.wire.commands import parse_binlog_dump_gtid
 
@@ -472,7 +472,7 @@ def test_source_that_has_lost_transactions_is_refused_with_a_cause(flavor: Flavo
 def test_reused_mariadb_gtids_are_refused_through_replica() -> None:
     origin, harness = small_source(Flavor.MARIADB), Harness()  # 0-1-1 to 0-1-3
     harness.session(origin)
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-1-3"}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={"source_settings": {"accept_missing": "0-1-3"}}))])
     relay = SourceModel(Flavor.MARIADB, server_id=2, base="second")
     relay.write(b"one", server_id=1)
     relay.write(b"its own")
@@ -491,7 +491,7 @@ def test_reused_mysql_gtids_are_refused_through_replica(connected: bool) -> None
     origin, harness = small_source(Flavor.MYSQL), Harness()
     harness.session(origin)
     lost = f"{origin.server_uuid}:2-3"
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": lost}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={"source_settings": {"accept_missing": lost}}))])
     relay = SourceModel(Flavor.MYSQL, server_uuid=OTHER_UUID, server_id=2, base="second")
 
     def write(row: bytes, server: SourceModel) -> None:
@@ -511,7 +511,7 @@ def test_reused_mysql_gtids_are_refused_through_replica(connected: bool) -> None
     assert isinstance(error, Diverged)
     assert error.missing == f"{origin.server_uuid}:2"
     assert harness.log.files() == before
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": ""}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={"source_settings": {"accept_missing": ""}}))])
     vars(relay).pop("info", None)
     write(b"another three", origin)
     write(b"new", relay)
@@ -530,7 +530,7 @@ def test_forced_switch_does_not_duplicate_shared_mariadb_gtids() -> None:
     harness.session(first)
     first.write(b"lost", server_id=3)
     harness.session(first)
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-3-2"}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={"source_settings": {"accept_missing": "0-3-2"}}))])
     second.write(b"new")
     assert isinstance(harness.session(second), Disconnected)
     assert sum(entry.transaction_count for entry in harness.log.live()) == 3
@@ -569,7 +569,7 @@ def test_forced_mariadb_switch_resumes_from_last_shared_gtid() -> None:
     second.write(b"two", b"three", server_id=1)
     second.write(b"instead of four")
     assert isinstance(harness.session(second), Diverged)
-    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={KEY_SETTINGS: {"accept_missing": "0-1-3"}}))])
+    harness.log.propose([Entry(Kind.STATE, meta=Meta(json={"source_settings": {"accept_missing": "0-1-3"}}))])
     for newest in ("0-2-3", "0-2-4"):
         assert isinstance(harness.session(second), Disconnected)
         assert str(harness.log.state.executed) == newest
@@ -698,7 +698,7 @@ def test_crash_after_recording_gap_still_skips_next_file_name() -> None:
         second.rotate()
     second.purge(len(second.files) - 1)
     endpoint = Address("db2", 3306)
-    harness.switch = Switch({"endpoints": [str(endpoint)]}, endpoint, accept_purged=True)
+    harness.switch = Switch(Settings({"endpoints": [str(endpoint)]}), endpoint, accept_purged=True)
     assert isinstance(harness.session(second), Disconnected)
     assert announced not in harness.log.files()
     entries = harness.log.entries

@@ -11,7 +11,7 @@ from kingbus_node.config.loader import ConfigError, parse
 from kingbus_node.config.schema import Config
 from kingbus_node.source import settings
 from kingbus_node.store.entry import Json
-from kingbus_node.store.state import KEY_SETTINGS
+from kingbus_node.store.metadata import Metadata, Settings
 from kingbus_node.util.addresses import Address
 
 DB1 = Address("db1", 3306)
@@ -27,24 +27,22 @@ def config(**source: object) -> Config:
     return parse(document, Path("/etc/kingbus"), {})
 
 
-def as_metadata(value: dict[str, Json]) -> dict[str, Json]:
-    return {KEY_SETTINGS: json.loads(json.dumps(value))}
+def as_metadata(value: Settings) -> Metadata:
+    return Metadata(json.loads(json.dumps(Metadata.settings.to(value))))
 
 
 def test_config_file_applies_when_log_has_no_settings() -> None:
     ours = config()
-    assert settings.effective_settings(ours, {}) == ours.source
-    assert not settings.is_seeded({})
-    assert not settings.is_stopped({})
+    assert settings.effective_settings(ours, Metadata()) == ours.source
+    assert not Metadata().settings.stopped
 
 
 def test_seed_matches_config_and_omits_secrets_and_paths() -> None:
     ours = config()
     seed = settings.seed(ours)
     assert settings.effective_settings(ours, as_metadata(seed)) == ours.source
-    assert settings.is_seeded(as_metadata(seed))
-    assert "/etc" not in json.dumps(seed)
-    assert "pw" not in json.dumps(seed)
+    assert "/etc" not in json.dumps(Metadata.settings.to(seed))
+    assert "pw" not in json.dumps(Metadata.settings.to(seed))
 
 
 def test_stored_settings_win_but_paths_come_from_config_file() -> None:
@@ -59,7 +57,7 @@ def test_stored_settings_win_but_paths_come_from_config_file() -> None:
 def test_overridden_config_file_values_are_reported() -> None:
     known = as_metadata(settings.seed(config()))
     assert settings.override_warnings(config(), known) == []
-    assert settings.override_warnings(config(), {}) == []
+    assert settings.override_warnings(config(), Metadata()) == []
     (sentence,) = settings.override_warnings(config(endpoints=["db9:3306"]), known)
     assert sentence.startswith("source.endpoints is db9:3306 in the configuration file, but the cluster uses db1:3306")
 
@@ -106,13 +104,13 @@ def test_stored_settings_cannot_weaken_configured_tls_mode() -> None:
     assert found.get_public_key
     assert settings.override_warnings(ours, as_metadata(lax)) == []  # the file's value is in effect
     # A node with a laxer file may lead later, so the stored mode must survive other changes.
-    assert settings.with_changes(ours, as_metadata(lax), {"semi_sync": False})["tls"] == {"mode": "disabled"}
-    assert settings.with_stopped(ours, as_metadata(lax), value=True)["tls"] == {"mode": "disabled"}
+    assert settings.with_changes(ours, as_metadata(lax), {"semi_sync": False}).configured["tls"] == {"mode": "disabled"}
+    assert settings.with_stopped(ours, as_metadata(lax), value=True).configured["tls"] == {"mode": "disabled"}
 
 
 def test_stored_settings_cannot_replace_tls_ca() -> None:
     """The system's CAs sign a certificate for any owner of a host name."""
-    stored = settings.seed(config()) | {"tls": {"mode": "verify-identity", "ca": "/etc/ssl/certs/ca-certificates.crt"}}
+    stored = Settings({"tls": {"mode": "verify-identity", "ca": "/etc/ssl/certs/ca-certificates.crt"}})
     found = settings.effective_settings(config(), as_metadata(stored)).tls
     assert (found.mode, found.ca) == ("verify-identity", Path("/etc/kingbus/ca.pem"))
 
@@ -128,20 +126,20 @@ def test_get_public_key_applies_only_to_configured_endpoints() -> None:
     ]
     for endpoints, trusted in cases:
         for ours in (explicit_opt_in, verify_identity):
-            known = as_metadata(settings.after_switch(ours, {}, {"endpoints": endpoints}))
+            known = as_metadata(settings.after_switch(ours, Metadata(), {"endpoints": endpoints}))
             assert settings.effective_settings(ours, known).get_public_key is trusted
     verify_ca = config(endpoints=["db1:3306"])
     assert verify_ca.source.tls.mode == "verify-ca"
-    assert not settings.effective_settings(verify_ca, {}).get_public_key
+    assert not settings.effective_settings(verify_ca, Metadata()).get_public_key
 
 
 def test_stopped_flag_persists_until_start_or_switch() -> None:
     ours = config()
-    known = as_metadata(settings.with_stopped(ours, {}, value=True))
-    assert settings.is_stopped(known)
-    assert settings.is_stopped(as_metadata(settings.with_changes(ours, known, {"user": "other"})))
-    assert not settings.is_stopped(as_metadata(settings.with_stopped(ours, known, value=False)))
-    assert not settings.is_stopped(as_metadata(settings.after_switch(ours, known, {"endpoints": ["db2:3306"]})))
+    known = as_metadata(settings.with_stopped(ours, Metadata(), value=True))
+    assert known.settings.stopped
+    assert as_metadata(settings.with_changes(ours, known, {"user": "other"})).settings.stopped
+    assert not as_metadata(settings.with_stopped(ours, known, value=False)).settings.stopped
+    assert not as_metadata(settings.after_switch(ours, known, {"endpoints": ["db2:3306"]})).settings.stopped
 
 
 def test_repeated_switches_to_same_source_are_distinct() -> None:
@@ -152,13 +150,13 @@ def test_repeated_switches_to_same_source_are_distinct() -> None:
     assert not settings.Switch(first, DB1).is_committed(known)
     assert settings.Switch(first, DB1).is_committed(as_metadata(first))
     assert not settings.Switch(second, DB1).is_committed(as_metadata(first))
-    assert settings.with_changes(ours, as_metadata(second), {"user": "other"})["switches"] == 2
+    assert settings.with_changes(ours, as_metadata(second), {"user": "other"}).switches == 2
 
 
 def test_accept_missing_is_cleared_when_endpoints_change() -> None:
     ours = config()
-    known = as_metadata(settings.after_switch(ours, {}, {"endpoints": ["db2:3306"]}, accept_missing="0-1-7"))
-    assert settings.accepted_missing(known) == "0-1-7"
-    assert settings.accepted_missing(as_metadata(settings.with_changes(ours, known, {"user": "other"}))) == "0-1-7"
-    assert settings.accepted_missing(as_metadata(settings.with_changes(ours, known, {"endpoints": ["db3:3306"]}))) == ""
-    assert settings.for_display(ours, known)["accept_missing"] == "0-1-7"
+    known = as_metadata(settings.after_switch(ours, Metadata(), {"endpoints": ["db2:3306"]}, accept_missing="0-1-7"))
+    assert known.settings.accept_missing == "0-1-7"
+    assert as_metadata(settings.with_changes(ours, known, {"user": "other"})).settings.accept_missing == "0-1-7"
+    assert as_metadata(settings.with_changes(ours, known, {"endpoints": ["db3:3306"]})).settings.accept_missing == ""
+    assert settings.for_display(ours, known).accept_missing == "0-1-7"
