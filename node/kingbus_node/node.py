@@ -184,9 +184,7 @@ class Node:
         self._cleanup.callback(reader.close)
         self._cluster = cluster = self._start_raft()
         self._cleanup.callback(cluster.close)
-        self._lease = ReadLease(
-            cluster, self._log, config.raft.isolation, blocked_reason=lambda: cluster.ineligible_reason
-        )
+        self._lease = ReadLease(cluster, self._log, config.raft.isolation)
         self._cleanup.callback(self._lease.stop)
         self._ingest = IngestManager(
             config,

@@ -18,7 +18,6 @@ from kingbus_node.raft.errors import ChangeRefusedError, DeadlineError, RaftErro
 from kingbus_node.raft.expected_cluster import check_bootstrap, cluster_mismatch, is_copy
 from kingbus_node.raft.incarnation import successor_id
 from kingbus_node.store.log import Log
-from kingbus_node.store.state import KEY_CLUSTER_UUID
 from kingbus_node.store.transfer import StagedLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.standalone import NO_ADDRESS
@@ -130,8 +129,8 @@ class Bootstrapper:
 
 def migrate_cluster_id(log: Log, journal: Journal) -> None:
     """Copy the cluster id into the identity file. Release 0.1.0 kept it only in the log."""
-    identity, known = journal.identity(), log.state.metadata.get(KEY_CLUSTER_UUID)
-    if not identity.cluster and not identity.outdated and isinstance(known, str):
+    identity, known = journal.identity(), log.state.metadata.cluster_uuid
+    if not identity.cluster and not identity.outdated and known:
         journal.save_identity(replace(identity, cluster=known))
 
 

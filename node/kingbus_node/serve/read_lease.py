@@ -42,6 +42,10 @@ class QuorumContact(Protocol):
         """Why this node has no quorum contact, as a status message."""
 
     @property
+    def ineligible_reason(self) -> str | None:
+        """Why this node may not serve even with quorum contact, or None."""
+
+    @property
     def commit_index(self) -> int:
         """The last entry that is committed on this node."""
 
@@ -62,7 +66,6 @@ class ReadLease:
 
     :param duration: the length of the lease in seconds
     :param clock: the clock of `QuorumContact.contact`
-    :param blocked_reason: returns why this node may not serve even with quorum contact, or None; polled
     """
 
     def __init__(
@@ -71,10 +74,7 @@ class ReadLease:
         store: LeaseStore,
         duration: float,
         clock: Callable[[], float] = time.monotonic,
-        *,
-        blocked_reason: Callable[[], str | None] = lambda: None,
     ) -> None:
-        self._blocked_reason = blocked_reason
         self._consensus = consensus
         self._store = store
         self._duration = duration
@@ -97,7 +97,7 @@ class ReadLease:
 
     def unready_reason(self) -> str | None:
         """Return why this node may not serve, as a status message, or None if it may."""
-        blocked = self._blocked_reason()
+        blocked = self._consensus.ineligible_reason
         if blocked is not None:
             return blocked
         age = self._clock() - self._caught_up_at
@@ -128,7 +128,7 @@ class ReadLease:
             contact, known = contacts.popleft()
             if known <= committed:
                 caught_up_at = max(caught_up_at, contact)
-        if caught_up_at > self._caught_up_at and self._blocked_reason() is None:
+        if caught_up_at > self._caught_up_at and self._consensus.ineligible_reason is None:
             self._caught_up_at = caught_up_at
             self._store.publish_contact(int(caught_up_at * 1e9))
         reason = self.unready_reason()

@@ -34,25 +34,7 @@ from kingbus_node.store.metadata import Metadata
 _DATA = int(Kind.DATA)
 _DATA_FLAGS = Flag.FIRST | Flag.LAST | Flag.FILE_START | Flag.FILE_END
 KEY_FLAVOR = "flavor"
-KEY_SOURCE = "source"  # the server whose binlogs the log holds: see `source.metadata.source_metadata`
-KEY_SETTINGS = "source_settings"  # see `source.settings`
-KEY_VARIABLES = "source_variables"  # see `store.source_variables`
 KEY_PURGED = "purged"
-KEY_ACCEPTED_PURGED = "accepted_purged"
-KEY_RESET = "anew"
-KEY_DISCARDED = "given_up"  # MySQL GTIDs that a log reset discarded
-KEY_UNLOGGED = "untold"  # the current source's unlogged GTIDs: see `ingest.source_probe.SourceProbe.unlogged_changes`
-KEY_IMPORTS = "imports"  # when those of a MySQL source changed: see `source.imports`
-# {"cluster", "parts", "foreign"}: the cluster that writes to the newest of these `archive.catalog.Part`s, and the URL
-# at which another history was found. Nothing is ever stored at that URL again.
-KEY_ARCHIVE = "archive"
-KEY_ARCHIVE_GAP = "archive_hole"  # [Unix seconds, text]: the time and description of the latest gap in the archive
-KEY_PROMOTION = "promotion"  # the promotion in progress: see `failover.state.Promotion`
-KEY_PROTECTED = "protected"  # servers on which every commit that a client saw succeed is in the log
-# {"server": …} for the server last made writable; false while none is. "closing": true is added while a switchover
-# makes it read-only: load balancers still route to it, and a later leader knows that Kingbus did that.
-KEY_WRITABLE = "opened"
-KEY_CLUSTER_UUID = "cluster_uuid"  # the server_uuid that the cluster presents to replicas and to the source
 
 
 def accepted_purged(flavor: Flavor, metadata: Metadata) -> dict[int, ExecutedSet]:
@@ -233,7 +215,7 @@ class LogState:
         executed, purged = self.executed, self.purged
         if flavor is not None and (executed is None or purged is None):
             executed, purged = executed_set(flavor), executed_set(flavor)
-        reset = changes.get(KEY_RESET)
+        reset = changes.get(Metadata.reset_file.name)
         if reset is not None:
             if flavor is None or reset != self.file_id + 1 or self.open_index is not None:
                 raise InvalidEntryError(

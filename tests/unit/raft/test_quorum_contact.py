@@ -104,6 +104,7 @@ class LeasedNode:
     world: World
     node: Node
     unready_count: int = 0
+    ineligible_reason: str | None = None
 
     def __post_init__(self) -> None:
         self.lease = ReadLease(

@@ -20,6 +20,7 @@ class Node:
     contact: float = -math.inf
     commit_index: int = 5
     known_commit_index: int = 5
+    ineligible_reason: str | None = None
     leases: list[int] = field(default_factory=list)
     lease: ReadLease = field(init=False)
 
@@ -103,12 +104,8 @@ def test_reconnected_node_is_not_caught_up_by_stale_commit_index(node: Node) -> 
 
 
 def test_blocked_node_stops_serving_immediately(node: Node) -> None:
-    reasons: list[str] = []
-    node.lease = ReadLease(
-        node, node, ISOLATION, lambda: node.now, blocked_reason=lambda: reasons[0] if reasons else None
-    )
     assert node.serves(at=100.0, contact=100.0)
-    reasons.append("this disk is of another cluster")
+    node.ineligible_reason = "this disk is of another cluster"
     leases = list(node.leases)
     assert not node.serves(at=101.0, contact=101.0)
-    assert (node.lease.unready_reason(), node.leases) == (reasons[0], leases)
+    assert (node.lease.unready_reason(), node.leases) == (node.ineligible_reason, leases)
