@@ -186,14 +186,7 @@ class Node:
         self._cleanup.callback(cluster.close)
         self._lease = ReadLease(cluster, self._log, config.raft.isolation)
         self._cleanup.callback(self._lease.stop)
-        self._ingest = IngestManager(
-            config,
-            self._log,
-            lambda: cluster.cluster_id,
-            lambda: cluster.has_quorum_contact,
-            cluster.attach_feed,
-            self._metrics.observe_ack,
-        )
+        self._ingest = IngestManager(config, self._log, cluster, cluster.attach_feed, self._metrics.observe_ack)
         known = KnownReplicas(config.node.data_dir / "replicas.json", self._log, cluster, self._supervisor.connections)
         disks = ClusterDisks(cluster, self._log, config.storage.min_free_bytes, has_archive=self._archive is not None)
         retention = RetentionController(

@@ -108,6 +108,10 @@ class Node:
     waiting_for = None
 
     @property
+    def ineligible_reason(self) -> str | None:
+        return None
+
+    @property
     def contact(self) -> float:
         return self.raft.quorum_contact
 

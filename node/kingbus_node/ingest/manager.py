@@ -26,7 +26,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from kingbus_node.cluster.driver import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -90,6 +90,16 @@ class _Totals:
         )
 
 
+class Membership(Protocol):
+    """This node's place in its cluster, as `Cluster` reports it."""
+
+    @property
+    def cluster_id(self) -> str: ...
+
+    @property
+    def has_quorum_contact(self) -> bool: ...
+
+
 class IngestManager:
     """The manager of the leader's source reader. Call `start` and `stop` once each; the rest is thread-safe."""
 
@@ -97,24 +107,21 @@ class IngestManager:
         self,
         config: Config,
         log: ReadableLog,
-        cluster_id: Callable[[], str],
-        has_quorum: Callable[[], bool],
+        cluster: Membership,
         lend: Callable[[LeaderTerm, Feed], AbstractContextManager[None]] | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
     ) -> None:
-        """`cluster_id` returns the id of the cluster that writes the log. `has_quorum` returns whether this node is in
-        contact with a majority. For `lend`, see `Cluster.attach_feed`; for `on_ack`, see `SourceReader`.
+        """For `lend`, see `Cluster.attach_feed`; for `on_ack`, see `SourceReader`.
 
         No reader runs until `start` has been called and `set_leader_term` has reported a leader term.
         """
         self._on_ack = on_ack
         self._lend = lend
-        self._has_quorum = has_quorum
+        self._cluster = cluster
         self._monitor = CommitMonitor(self._source_to_monitor)
         self.metadata = MetadataWriter(log)
         self._config = config
         self._log = log
-        self._cluster_id = cluster_id
         self._thread = LeaderThread("ingest", self._lead)
         self._changed = self._thread.changed
         self._reader_ended = False
@@ -298,7 +305,7 @@ class IngestManager:
         """Return how to reach the source, if this node is to watch it for waiting commits.
         The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
         """
-        if self._thread.term is None and self._has_quorum():
+        if self._thread.term is None and self._cluster.has_quorum_contact:
             return None
         metadata, status = self._log.state.metadata, self.status()
         if status.semi_sync:
@@ -431,7 +438,7 @@ class IngestManager:
         transactions that the old one acknowledged, so the source is not protected until that is verified again.
         """
         missing: Changes = {}
-        known, cluster = metadata.cluster_uuid, self._cluster_id()
+        known, cluster = metadata.cluster_uuid, self._cluster.cluster_id
         derived = str(uuid.uuid5(uuid.NAMESPACE_OID, cluster)) if is_successor(cluster) else None
         if not known or known != (derived or known):
             missing = Metadata.cluster_uuid.to(derived or str(uuid.uuid4()))

@@ -59,6 +59,10 @@ class MemoryCluster(MemoryLog):
     def wait_committed(self, index: int, deadline: float) -> bool:
         return self.in_time and self.commit_index >= index and super().wait_committed(index, deadline)
 
+    @property
+    def has_quorum_contact(self) -> bool:
+        return True
+
     def leader_term(self) -> FakeLeaderTerm:
         if self.current is None:
             raise NotLeaderError(None)
@@ -100,7 +104,7 @@ class Setup:
                 }
             }
         )
-        self.manager = IngestManager(self.config, self.cluster, lambda: self.cluster.cluster_id, lambda: True)
+        self.manager = IngestManager(self.config, self.cluster, self.cluster)
         self.cluster.add_commit_listener(self.manager.committed)
         self.cluster.listeners.append(self.manager.set_leader_term)
         self.manager.start()
@@ -472,7 +476,7 @@ def test_failure_at_any_step_leaks_no_reader_thread(
 
 def test_reader_is_notified_only_of_commits_in_its_leader_term(setup: Setup) -> None:
     """The indexes of its last entries may now hold another leader's entries."""
-    manager, notified = IngestManager(setup.config, setup.cluster, str, lambda: True), list[int]()
+    manager, notified = IngestManager(setup.config, setup.cluster, setup.cluster), list[int]()
     reader: Any = SimpleNamespace(committed=notified.append)
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
     manager._reader, manager._reader_term = reader, first
