@@ -53,7 +53,6 @@ from kingbus_node.store.state import LogState
 from kingbus_node.wire.commands import DumpKind, DumpRequest
 
 _BLOCK = 65536
-KEY_WRITERS = "writers"  # only in a restore's log: the server_uuids of the whole archive, even past the target
 
 
 def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: ArtificialEvents) -> Start:
