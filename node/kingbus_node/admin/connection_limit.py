@@ -20,6 +20,7 @@ from aiohttp import web
 from aiohttp.web_protocol import RequestHandler
 
 from kingbus_node.admin.problems import Handler
+from kingbus_node.util.addresses import listen
 
 MAX_CONNECTIONS: Final = 200
 HANDSHAKE_SECONDS: Final = 5.0
@@ -58,15 +59,9 @@ class ConnectionLimiter:
 
     def open(self, server: web.Server, tls: ssl.SSLContext | None, host: str, port: int) -> int:
         """Accept connections for `server` on every address of `host`, and return the port. Raises OSError."""
-        for family, _, _, _, address in socket.getaddrinfo(
-            host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-        ):
+        for *_, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE):
             try:
-                # Dual-stack, like the node's other ports.
-                dual_stack = address[0] == "::" and socket.has_dualstack_ipv6()
-                listener = socket.create_server(
-                    (str(address[0]), port), family=family, backlog=_BACKLOG, dualstack_ipv6=dual_stack
-                )
+                listener = listen(str(address[0]), port, _BACKLOG)
             except OSError:
                 if self._listeners:
                     continue  # the name has IPv4 and IPv6 addresses, but this machine supports only one

@@ -41,7 +41,7 @@ from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
 from kingbus_node.store.transfer import StagedLog
-from kingbus_node.util.addresses import Address
+from kingbus_node.util.addresses import Address, listen
 
 logger = logging.getLogger(__name__)
 
@@ -82,16 +82,16 @@ class Cluster:
         self.listens_at = STANDALONE if listening is None else Address(*listening.getsockname()[:2])
         """The bound address, with the actual port."""
         self._log = log
-        self._name = name
-        self._address = options.address or str(self.listens_at)
+        self.name = name
+        self.address = options.address or str(self.listens_at)
         self._options = options
         self.bootstrap_advice: Callable[[], str] = lambda: ""
         """Returns advice for a new node's status to show instead of suggesting `kingbus init`; empty for none."""
-        update_sole_address(journal, self._address, name, listens=listening is not None)
+        update_sole_address(journal, self.address, name, listens=listening is not None)
         settings = Settings(options.election_timeout)
         settings.append_bytes, settings.window_bytes = options.append_bytes, options.window_bytes
         rng = random.Random(secrets.randbits(64))
-        raft = Raft(self._address, journal, settings, rng, time.monotonic())
+        raft = Raft(self.address, journal, settings, rng, time.monotonic())
         raft.suspended = cluster_mismatch(raft.data_dir.identity.cluster, options.own_cluster)
         if raft.suspended is not None:
             logger.warning("this node cannot be leader: %s", raft.suspended)
@@ -104,7 +104,7 @@ class Cluster:
         self._terms = terms = LeaderTermTracker(raft, inbox, log.commit_index, options.max_in_flight, self._not_leader)
         self._transport = Transport(
             listening,
-            self._address,
+            self.address,
             self._greeting,
             lambda link: inbox.post(lambda: self._loop.peers.add(link)),
             tls=tls,
@@ -222,7 +222,7 @@ class Cluster:
 
     def _not_leader(self) -> NotLeaderError:
         leader = self.leader
-        return NotLeaderError(None if leader == self._name else leader)
+        return NotLeaderError(None if leader == self.name else leader)
 
     def wait_readable(self, index: int, deadline: float) -> bool:
         """Wait until the committed entry `index` is readable here; False at `deadline`. Raises if Raft has stopped."""
@@ -243,14 +243,6 @@ class Cluster:
         return self._journal.last_index
 
     # Node status
-
-    @property
-    def name(self) -> str:
-        return self._name
-
-    @property
-    def address(self) -> str:
-        return self._address
 
     @property
     def failure(self) -> Exception | None:
@@ -319,9 +311,6 @@ class Cluster:
     def transfer(self, name: str | None, deadline: float) -> str:
         return self._membership.transfer(name, deadline)
 
-    def address_of(self, name: str) -> str | None:
-        return self._table.find(name)
-
     def info_of(self, name: str) -> Mapping[str, str]:
         """Return the `ClusterOptions.info` from the last greeting of this member (name or address); empty if none."""
         return self._table.info_of(name)
@@ -366,9 +355,9 @@ class Cluster:
             purpose=purpose,
             link=link,
             incarnation=greeting.incarnation,
-            sender=self._address,
+            sender=self.address,
             receiver=receiver,
-            name=self._name,
+            name=self.name,
             priority=self._options.priority,
             cluster=greeting.cluster,
             info=self._options.info,
@@ -389,15 +378,7 @@ class Cluster:
 
 
 def _listen(address: Address) -> socket.socket:
-    family, kind, protocol, _, bound = socket.getaddrinfo(
-        address.host, address.port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
-    )[0]
-    listening = socket.socket(family, kind, protocol)
     try:
-        listening.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listening.bind(bound)
-        listening.listen(64)
+        return listen(address.host, address.port, 64)
     except OSError as error:
-        listening.close()
         raise OSError(error.errno, f"cannot listen on raft.listen {address}: {error.strerror}") from error
-    return listening

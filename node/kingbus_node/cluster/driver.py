@@ -94,8 +94,11 @@ class Driver:
             self._acknowledge(self.feed, now)
         self._terms.refresh()
         self._send(now)
-        self._publish()
+        if self.raft.commit_index > self._terms.commit_index:
+            self._publish()
         self._set_deadline()
+        if self.raft.needs_sync:
+            self.deadline = 0.0
 
     def attach(self, feed: Feed, leader_term: LeaderTerm) -> None:
         """Drive `feed` until it is detached, asks to be dropped, or the leader term ends."""
@@ -122,14 +125,15 @@ class Driver:
             if not self.feed.pull(self._offer):
                 self.detach(self.feed)
         self._terms.refresh()  # listeners hear of a lost leadership before another leader's entries are published
-        must_sync = raft.needs_sync
+        must_sync, must_publish = raft.needs_sync, raft.commit_index > self._terms.commit_index
         if must_sync:  # the new entries come before the readers of the old ones
             self._send(now)
             raft.sync_started()
-            if raft.leadership is not None:  # it has time while its followers receive and sync
+            if must_publish and raft.leadership is not None:  # it has time while its followers receive and sync
                 self._publish()
         else:
-            self._publish()
+            if must_publish:
+                self._publish()
             self._send(now)
         self._set_deadline()
         return must_sync
@@ -175,7 +179,7 @@ class Driver:
     def _set_deadline(self) -> None:
         raft = self.raft
         can_pull = self.feed_readable and self._acknowledged >= raft.storage.last_index
-        if can_pull or self._published < min(raft.commit_index, raft.durable_index) or raft.needs_sync:
+        if can_pull or self._published < min(raft.commit_index, raft.durable_index):
             self.deadline = 0.0
         else:
             self.deadline = min(raft.deadline, self._announce_at or math.inf)

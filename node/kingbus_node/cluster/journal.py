@@ -89,7 +89,8 @@ class Journal:
         """A callback that receives the index of an unreadable entry. It must not block."""
         log.sync()
         self.last_index = log.last_index
-        self._commit_floor = log.commit_index
+        self.commit_floor = log.commit_index
+        """The commit index that was stored beside the log when it was opened; never beyond the durable entries."""
         self._identity = load_identity(log.directory, holds_log=log.last_index > 0)
         self._last_read: tuple[int, int, Sequence[Entry]] | None = None  # the last read: index, max_bytes, result
         self._proposed: tuple[Entry] | None = None  # a copy of the last entry, if it is small and was made here
@@ -103,11 +104,6 @@ class Journal:
     def first_index(self) -> int:
         """The first entry of the oldest retained source file. Older entries in its segment count as purged."""
         return self._log.retained_index
-
-    @property
-    def commit_floor(self) -> int:
-        """The commit index that was stored beside the log when it was opened; never beyond the durable entries."""
-        return self._commit_floor
 
     def check_space(self) -> None:
         """Bring `writable` and `low_on_space` up to date. They do not ask the disk themselves."""
@@ -203,7 +199,7 @@ class Journal:
         return entries
 
     def configurations(self) -> Sequence[tuple[int, Configuration]]:
-        known = max(self._commit_floor, self._log.first_index - 1)
+        known = max(self.commit_floor, self._log.first_index - 1)
         floor = self._log.state_at(known)
         found = [(floor.members_index, Configuration.decode(floor.members))] if floor.members else []
         index = known + 1
@@ -294,7 +290,7 @@ class Journal:
             )
         self.clear_read_cache()
         self._log.reset(state)
-        self._commit_floor = state.index
+        self.commit_floor = state.index
         self._find_last_term()
 
     def install(self, staged: StagedLog) -> tuple[int, Configuration | None]:
@@ -305,7 +301,7 @@ class Journal:
         self.clear_read_cache()
         state = staged.state
         self._log.install(staged.first_indexes, state)
-        self._commit_floor = state.index
+        self.commit_floor = state.index
         self._find_last_term()
         return state.members_index, Configuration.decode(state.members) if state.members else None
 

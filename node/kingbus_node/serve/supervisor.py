@@ -31,6 +31,7 @@ from kingbus_node.serve.sql.view import KillOutcome
 from kingbus_node.serve.tls import tls_context
 from kingbus_node.serve.users import load_users
 from kingbus_node.store.errors import StoreError
+from kingbus_node.util.addresses import listen
 from kingbus_node.util.children import ChildProcess
 from kingbus_node.util.control import CallError, ControlClosedError, ControlSocket
 from kingbus_node.util.wakeup import Wakeup
@@ -94,7 +95,8 @@ class Supervisor:
         if not load_users(options.users_file)[0]:
             logger.warning("no client can log in: serve.users_file %s has no users", options.users_file)
         tls_context(options)
-        self._listener = _listen(options.host, options.port)
+        self._listener = listen(options.host, options.port, _BACKLOG)
+        self._listener.setblocking(False)
         self._port = int(self._listener.getsockname()[1])
         self._wake_fds = tuple(os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC) for _ in range(options.workers))
         for wake_fd in self._wake_fds:  # it and the progress table outlive restarts of the process
@@ -255,17 +257,3 @@ def _reject(sock: socket.socket) -> None:
     buffers, _ = frame(err_packet(too_many_connections(), sqlstate=False), 0)
     with sock, contextlib.suppress(OSError):  # the client may have disconnected already
         sock.send(b"".join(buffers), socket.MSG_DONTWAIT)
-
-
-def _listen(host: str, port: int) -> socket.socket:
-    family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
-    listener = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        listener.bind(address)
-        listener.listen(_BACKLOG)
-        listener.setblocking(False)
-    except OSError:
-        listener.close()
-        raise
-    return listener

@@ -47,8 +47,8 @@ class CommitApplier:
             self._snapshot = self.state.copy()
         return self._snapshot
 
-    def apply(self, index: int, recent: RecentEntries) -> None:
-        """Apply the entries up to `index`, which are committed. Raises OSError."""
+    def apply(self, index: int, recent: RecentEntries) -> bool:
+        """Apply the committed entries up to `index`, and return whether `flush_pending` has work. Raises OSError."""
         self._snapshot, file = None, self.state.file
         while self.state.index < index and (entry := recent.find(self.state.index + 1)) is not None:
             header = entry.header
@@ -62,6 +62,7 @@ class CommitApplier:
         if self.state.file is not None and (file is None or self.state.file.id != file.id):
             # Sync before the mark records this commit, because `Log.open` trusts any intact record.
             self._pending.append(self._catalogue.sync)
+        return bool(self._pending)
 
     def flush_pending(self) -> None:
         """Do the catalogue and index writes that `apply` has queued. Raises OSError; retry if the disk was full."""

@@ -45,7 +45,7 @@ from kingbus_node.store.marks import Mark, MarkFile, read_hard_state, write_hard
 from kingbus_node.store.recovery import index_matches, recover_tail, remove_leftovers, repair_indexes, write_index
 from kingbus_node.store.reset import begin_reset, finish_reset
 from kingbus_node.store.retry import CorruptionHandler, no_repair, retry_after_repair
-from kingbus_node.store.segment import Located, SegmentFile, SegmentHeader, index_path, list_segments, log_path
+from kingbus_node.store.segment import SegmentFile, SegmentHeader, index_path, list_segments, log_path
 from kingbus_node.store.segments import RemoteSegments, Segments, derive_record
 from kingbus_node.store.state import LogState
 from kingbus_node.store.watermark import Watermark
@@ -84,8 +84,8 @@ class Log:
     """
 
     def __init__(self, directory: Path, segment_bytes: int, lock: FileHandle) -> None:
-        self._directory = directory
-        self._segment_bytes = segment_bytes
+        self.directory = directory
+        self.segment_bytes = segment_bytes
         self._lock_file = lock
         self._sync_lock = threading.Lock()  # these three are always taken in this order
         self._append_lock = threading.Lock()
@@ -94,13 +94,14 @@ class Log:
         """Called when a read hits corruption. It must not block, because the Raft thread reads here too."""
         self.on_drop: Callable[[], None] = lambda: None
         """Called after segments are removed. Their space is not freed while a process has them open."""
-        self._failure: OSError | None = None
+        self.failure: OSError | None = None
+        """The disk error that made the log unusable until it is reopened. For a full disk, see `disk_full_at`."""
         self.disk_full_at = float("-inf")
         """When a write last failed because the disk was full (`time.monotonic`); minus infinity if never."""
         self._closed = False
         self._last_read_error = ""
         self._recent = RecentEntries()  # changed under the append lock
-        self._hard_state = read_hard_state(directory)
+        self.hard_state = read_hard_state(directory)
         finish_install(directory)
         remove_leftovers(directory)
         finish_reset(directory)
@@ -126,7 +127,8 @@ class Log:
         self.last_index = self.durable_index = tail.last_index
         state = self._segments.state_at(commit_index)
         self._applier = CommitApplier(directory, self._segments, state)
-        self._visible_index = state.visible_index
+        self.visible_index = state.visible_index
+        """The last entry that readers may see: committed, and no transaction is open after it."""
         self._tail = state.copy() if commit_index == tail.last_index else self._segments.state_at(tail.last_index)
         self._watermark = Watermark.create(directory)
         self._write_mark(durably=True)
@@ -167,7 +169,7 @@ class Log:
             self.sync()
         with self._sync_lock, self._append_lock, self._commit_lock:
             self._closed = True
-            if self._failure is None:
+            if self.failure is None:
                 with contextlib.suppress(OSError):
                     self._write_mark(durably=True)
                     self._active.trim()
@@ -175,14 +177,6 @@ class Log:
             self._lock_file.close()
 
     # Properties
-
-    @property
-    def directory(self) -> Path:
-        return self._directory
-
-    @property
-    def segment_bytes(self) -> int:
-        return self._segment_bytes
 
     @property
     def first_index(self) -> int:
@@ -205,16 +199,6 @@ class Log:
         return active.end - active.synced_end
 
     @property
-    def visible_index(self) -> int:
-        """The last entry that readers may see: committed, and no transaction is open after it."""
-        return self._visible_index
-
-    @property
-    def failure(self) -> OSError | None:
-        """The disk error that made the log unusable until it is reopened. For a full disk, see `disk_full_at`."""
-        return self._failure
-
-    @property
     def state(self) -> LogState:
         """The state after the committed entries. The copy is shared: callers must not modify it."""
         with self._commit_lock:
@@ -226,21 +210,17 @@ class Log:
         with self._append_lock:
             return self._tail.copy()
 
-    @property
-    def hard_state(self) -> HardState:
-        return self._hard_state
-
     def set_hard_state(self, state: HardState) -> None:
         """Store term and vote durably. Raises LogFullError (the old values remain) or LogFailedError."""
         self._check_usable()
         try:
-            write_hard_state(self._directory, state)
+            write_hard_state(self.directory, state)
         except OSError as error:
             raise self._write_error(error, "storing term and vote") from error
-        self._hard_state = state
+        self.hard_state = state
 
     def stats(self) -> StoreStats:
-        disk = os.statvfs(self._directory)
+        disk = os.statvfs(self.directory)
         with self._commit_lock:
             first = self._applier.state.first_index
         oldest = self._oldest_timestamp(first)
@@ -268,7 +248,7 @@ class Log:
         active, firsts = self._active, self._segments.first_indexes
         for first, following in pairwise([*firsts, 0]):
             with contextlib.suppress(FileNotFoundError):  # purged just now
-                log, index = log_path(self._directory, first).stat(), index_path(self._directory, first).stat()
+                log, index = log_path(self.directory, first).stat(), index_path(self.directory, first).stat()
                 last = following - 1 if following else None
                 size = min(log.st_size, active.end) if first == active.first_index else log.st_size  # without padding
                 found.append(SegmentFile(first, last, size, index.st_size, log.st_mtime))
@@ -347,13 +327,12 @@ class Log:
                     if header.unsynced != unsynced:
                         header = header._replace(unsynced=unsynced)
                     count, size = index - self._active.first_index, header.size
-                    if count and (pending.end + size > self._segment_bytes or count >= SEGMENT_ENTRIES):
+                    if count and (pending.end + size > self.segment_bytes or count >= SEGMENT_ENTRIES):
                         self._flush(pending)
                         self._roll()
                         pending = _Pending(self._active)
                     self._tail.apply(header, entry.meta)
-                    located = Located(pending.end, header, b"")
-                    pending.rows.append(derive_record(located, self._tail))
+                    pending.rows.append(derive_record(pending.end, header, self._tail))
                     pending.buffers += (header.encode(), *entry.body)
                     pending.recent.append(RecentEntry(header, entry.meta, self._active.first_index, pending.end))
                     pending.end += size
@@ -388,7 +367,7 @@ class Log:
         self.durable_index = self.last_index
         first = self.last_index + 1
         header = SegmentHeader(first, self._tail.term, self._tail.to_json())
-        self._active = ActiveSegment.create(self._directory, header)
+        self._active = ActiveSegment.create(self.directory, header)
         self._segments.add(first)
 
     def sync(self, *, defer_mark: bool = False) -> int:
@@ -404,7 +383,7 @@ class Log:
                 if target <= self.durable_index:
                     return self.durable_index
                 try:
-                    active.pad(self._segment_bytes)
+                    active.pad(self.segment_bytes)
                 except OSError as error:
                     raise self._fail(error, "preallocating the log") from error
             try:
@@ -445,16 +424,15 @@ class Log:
         with self._commit_lock:
             self._check_usable()
             if index <= self.commit_index:
-                return self._visible_index
+                return self.visible_index
             if index > self.last_index:
                 raise StoreError(f"cannot commit entry {index}: the last entry is {self.last_index}")
             try:
-                self._applier.apply(index, self._recent)
-                if self._flush_pending():
+                if not self._applier.apply(index, self._recent) or self._flush_pending():
                     self._publish(defer_mark)
             except OSError as error:
                 raise self._fail(error, "committing entries") from error
-            return self._visible_index
+            return self.visible_index
 
     def _flush_pending(self) -> bool:
         """Do the catalogue and index writes that committed entries still need. Return False if the disk is full."""
@@ -471,7 +449,7 @@ class Log:
         state = self._applier.state
         visible = state.visible_index
         self._watermark.publish(visible, state.index)
-        self.commit_index, self._visible_index = state.index, visible
+        self.commit_index, self.visible_index = state.index, visible
         if not defer_mark or self._applier.purged:
             self._try_write_mark(lambda: self._marks.record_commit(state.index))
         if self._applier.purged:
@@ -524,8 +502,8 @@ class Log:
                 self._unlink(first)
             self._segments.evict(keep)
             if dropped:
-                fsync_directory(self._directory)
-                self._active = ActiveSegment(self._directory, keep, offset)
+                fsync_directory(self.directory)
+                self._active = ActiveSegment(self.directory, keep, offset)
             self._active.truncate(index, offset)
             self.last_index = index - 1
         self._tail = tail
@@ -549,22 +527,22 @@ class Log:
 
     def _replace(self, state: LogState) -> None:
         first = state.index + 1
-        begin_reset(self._directory, SegmentHeader(first, state.term, state.to_json()))
+        begin_reset(self.directory, SegmentHeader(first, state.term, state.to_json()))
         self._watermark.bump_generation()
         self._watermark.publish_first(first)
-        finish_reset(self._directory)
+        finish_reset(self.directory)
         self._watermark.bump_generation()
-        Catalogue.create(self._directory, state.file_id + 1, ())
+        Catalogue.create(self.directory, state.file_id + 1, ())
         self._switch_files(first, state)
 
     def _switch_files(self, newest: int, state: LogState) -> None:
         """Start using the files of a replacement log. `newest` is its active segment, and `state` its final state."""
         self._segments.evict_all()  # an uncommitted entry may have started a segment of the same name
         self._recent.evict_from(0)
-        self._marks = MarkFile(self._directory)
-        self._active = ActiveSegment(self._directory, newest)
+        self._marks = MarkFile(self.directory)
+        self._active = ActiveSegment(self.directory, newest)
         self.last_index = self.durable_index = self.commit_index = state.index
-        self._tail, self._visible_index = state.copy(), state.visible_index
+        self._tail, self.visible_index = state.copy(), state.visible_index
         self._applier.reset(state)
         self._write_mark(durably=True)
         self._watermark.publish(state.visible_index, state.index)
@@ -584,10 +562,10 @@ class Log:
                     f"a copy that ends at entry {state.index} cannot replace this log, which ends at {self.last_index}"
                 )
             try:
-                begin_install(self._directory, first_indexes)
+                begin_install(self.directory, first_indexes)
                 self._watermark.bump_generation()
                 self._watermark.publish_first(first_indexes[0])
-                finish_install(self._directory)
+                finish_install(self.directory)
                 self._watermark.bump_generation()
                 self._switch_files(first_indexes[-1], state.copy())
             except OSError as error:
@@ -600,7 +578,7 @@ class Log:
             self._segments.evict(first_index)
             following = self._segments.after(first_index)
             if following is not None and not index_matches(
-                self._directory, first_index, following - first_index, full=True
+                self.directory, first_index, following - first_index, full=True
             ):
                 write_index(self._segments, first_index, following - first_index)
 
@@ -637,7 +615,7 @@ class Log:
         state = self.state
         if state.file is None or not state.oldest_file <= file_id <= state.file_id:
             raise StoreError(f"the log has no binlog with id {file_id}, only {state.oldest_file} to {state.file_id}")
-        start = CatalogueReader(self._directory).get(file_id).start_index
+        start = CatalogueReader(self.directory).get(file_id).start_index
         purged = self._segments.state_at(start - 1).executed
         if purged is None:
             raise StoreError("the flavor of the log is not known yet")
@@ -665,15 +643,15 @@ class Log:
         for first in dropped:
             self._unlink(first)
         self.on_drop()
-        fsync_directory(self._directory)
+        fsync_directory(self.directory)
         logger.info("removed %d segment(s); the local log now starts at entry %d", len(dropped), firsts[len(dropped)])
 
     # Internals
 
     def _unlink(self, first: int) -> None:
         self._segments.remove(first)
-        log_path(self._directory, first).unlink()
-        index_path(self._directory, first).unlink(missing_ok=True)
+        log_path(self.directory, first).unlink()
+        index_path(self.directory, first).unlink(missing_ok=True)
 
     def _write_mark(self, *, durably: bool = False) -> None:
         """Record how far the log is durable. The caller holds the append lock, or the log is still being opened."""
@@ -705,8 +683,8 @@ class Log:
         return index
 
     def _check_usable(self) -> None:
-        if self._failure is not None:
-            raise LogFailedError(f"the log is unusable after a disk error: {self._failure}") from self._failure
+        if self.failure is not None:
+            raise LogFailedError(f"the log is unusable after a disk error: {self.failure}") from self.failure
         if self._closed:
             raise LogClosedError("the log was closed")
 
@@ -716,18 +694,18 @@ class Log:
             return self._fail(error, action)
         now = time.monotonic()
         if now - self.disk_full_at > _WARN_INTERVAL:
-            logger.warning("out of disk space while %s in %s: %s", action, self._directory, error)
+            logger.warning("out of disk space while %s in %s: %s", action, self.directory, error)
         self.disk_full_at = now
-        return LogFullError(f"out of disk space while {action} in {self._directory}: {error}")
+        return LogFullError(f"out of disk space while {action} in {self.directory}: {error}")
 
     def _fail(self, error: OSError, action: str) -> LogFailedError:
-        self._failure = error
+        self.failure = error
         logger.error(
             "%s in %s failed: %s; writes have stopped: check the disk and restart the node",
             action,
-            self._directory,
+            self.directory,
             error,
         )
         return LogFailedError(
-            f"{action} in {self._directory} failed: {error}; writes have stopped: check the disk and restart the node"
+            f"{action} in {self.directory} failed: {error}; writes have stopped: check the disk and restart the node"
         )

@@ -15,7 +15,7 @@ from typing import Protocol
 import numpy as np
 
 from kingbus_node.store.durable import FileHandle, read_at, read_error
-from kingbus_node.store.entry import Entry, Flag, Kind, Meta, decode
+from kingbus_node.store.entry import Entry, Flag, Header, Kind, Meta, decode
 from kingbus_node.store.errors import (
     BeingReplacedError,
     CorruptLogError,
@@ -406,16 +406,15 @@ def apply_stored(state: LogState, located: Located, segment: Segment) -> Meta:
     return meta
 
 
-def derive_record(located: Located, state: LogState) -> tuple[int, ...]:
+def derive_record(offset: int, h: Header, state: LogState) -> tuple[int, ...]:
     """Return an entry's index record as a tuple, with a check word of 0. `state` is the state after the entry."""
-    h = located.header
     position = (h.file_id, h.start_pos, h.end_pos, h.timestamp)
     if h.kind != _DATA:
         position = (state.file_id, state.end_pos, state.end_pos, state.timestamp)
     file_id, start_pos, end_pos, timestamp = position
     flags = h.flags & ~Flag.CANCELLED
     lengths = (h.meta_len, h.packet_count, h.payload_len)
-    return (h.index, h.term, located.offset, *lengths, file_id, start_pos, end_pos, timestamp, h.kind, flags, 0)
+    return (h.index, h.term, offset, *lengths, file_id, start_pos, end_pos, timestamp, h.kind, flags, 0)
 
 
 def mark_cancelled(records: Records, first: int, last: int, position: int) -> None:
@@ -463,7 +462,7 @@ def derive_index(segment: Segment, limit: int, cancel_of: Callable[[LogState], i
             break
         before = (state.open_index, state.open_pos)
         apply_stored(state, located, segment)
-        rows.append(derive_record(located, state))
+        rows.append(derive_record(located.offset, located.header, state))
         if located.header.kind == Kind.CANCEL and before[0] is not None and located.header.index <= limit:
             cancels.append((before[0], located.header.index, before[1]))
         if len(rows) == _CHUNK:

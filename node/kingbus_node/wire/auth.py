@@ -65,14 +65,6 @@ def native_hash(password: bytes) -> bytes:
     return hashlib.sha1(hashlib.sha1(password, usedforsecurity=False).digest(), usedforsecurity=False).digest()
 
 
-def native_response(password: bytes, scramble: bytes) -> bytes:
-    """Return a client's mysql_native_password response to `scramble`; empty for an empty password."""
-    if not password:
-        return b""
-    first = hashlib.sha1(password, usedforsecurity=False).digest()
-    return _xor(first, hashlib.sha1(scramble + native_hash(password), usedforsecurity=False).digest())
-
-
 def check_native(stored: bytes, scramble: bytes, response: bytes) -> bool:
     """Return whether `response` matches the password whose `native_hash` is `stored`."""
     if len(response) != hashlib.sha1(usedforsecurity=False).digest_size:

@@ -386,7 +386,7 @@ def test_node_info_reaches_peers(lab: Lab) -> None:
     wait_until(
         lambda: first.cluster.info_of(second.name) == {"admin": "10.0.0.1:8080"}, TIMEOUT, "it is told", interval=0.005
     )
-    assert first.cluster.address_of(second.name) == second.address
+    assert {m.name: m.address for m in first.cluster.members()}[second.name] == second.address
     assert first.cluster.info_of("nobody") == {}
 
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import socket
 import struct
 
-from kingbus_node.wire.auth import native_response
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.compression import ZSTD_LEVEL, Algorithm, Compression
+from support.servers.passwords import native_response
 
 _FLAGS = Capability.PROTOCOL_41 | Capability.SECURE_CONNECTION | Capability.PLUGIN_AUTH
 _NATIVE = b"mysql_native_password"

@@ -5,12 +5,13 @@ from __future__ import annotations
 import socket
 import struct
 
-from kingbus_node.wire.auth import native_response, sha2_response
+from kingbus_node.wire.auth import sha2_response
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import Command
 from kingbus_node.wire.compression import Compression
 from kingbus_node.wire.packet import frame
 from kingbus_node.wire.response import ResponseScanner, split_payloads
+from support.servers.passwords import native_response
 
 _FLAGS = (
     Capability.LONG_PASSWORD

@@ -13,6 +13,7 @@ import pymysql
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from support.servers.passwords import native_response
 from unit.serve.clients import PASSWORD, Client, Keys, RawClient, TestServer
 
 from kingbus_node.serve import login_throttle
@@ -22,7 +23,7 @@ from kingbus_node.serve.session import Timeouts
 from kingbus_node.serve.sql.view import LogFile
 from kingbus_node.store.errors import PurgedError
 from kingbus_node.wire import limits
-from kingbus_node.wire.auth import native_response, sha2_response
+from kingbus_node.wire.auth import sha2_response
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import DumpKind, DumpRequest, Registration
 from kingbus_node.wire.errors import MySQLError, error

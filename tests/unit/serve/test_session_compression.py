@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
+from support.servers.passwords import native_response
 from unit.serve.clients import PASSWORD, Keys, RawClient, TestServer
 
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
-from kingbus_node.wire.auth import native_response
 from kingbus_node.wire.capabilities import Capability
 from kingbus_node.wire.commands import DumpRequest
 from kingbus_node.wire.compression import Algorithm, Compression

@@ -7,6 +7,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import padding, rsa
 from hypothesis import given
 from hypothesis import strategies as st
+from support.servers.passwords import native_response
 
 from kingbus_node.wire.auth import (
     Account,
@@ -20,7 +21,6 @@ from kingbus_node.wire.auth import (
     check_sha2,
     make_scramble,
     native_hash,
-    native_response,
     sha2_digest,
     sha2_response,
     sha256_crypt,
