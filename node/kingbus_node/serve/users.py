@@ -372,7 +372,13 @@ class Users:
         self._files = [path]
         self._accounts: dict[str, User] = {}
         self._loaded = ReloadingFile(
-            self._files, self._load, UsersError, "the users file", logger, interval=_CHECK_SECONDS
+            self._files,
+            self._load,
+            UsersError,
+            "the users file",
+            logger,
+            describe=lambda loaded: f"read {len(loaded[0])} users",
+            interval=_CHECK_SECONDS,
         )
 
     def find(self, user: str) -> User | None:

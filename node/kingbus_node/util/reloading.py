@@ -41,6 +41,7 @@ class ReloadingFile(Generic[_T]):
     :param files: `load` may change this list, if it learns of the files by reading them
     :param failure: the exception that `load` raises for unusable files; only the constructor lets it propagate
     :param what: the value's name in log messages
+    :param describe: says in the log what a reload has read, instead of `what`
     :param interval: minimum seconds between checks of the files
     """
 
@@ -52,12 +53,14 @@ class ReloadingFile(Generic[_T]):
         what: str,
         log: logging.Logger,
         *,
+        describe: Callable[[_T], str] | None = None,
         interval: float = 0.0,
     ) -> None:
         self._files = files
         self._load = load
         self._failure = failure
         self._what = what
+        self._describe = describe or (lambda _: f"reloaded {what}")
         self._log = log
         self._interval = interval
         self._lock = threading.Lock()
@@ -98,5 +101,5 @@ class ReloadingFile(Generic[_T]):
                 self._log.error("cannot reload %s, keeping the previous one: %s", self._what, error)
             self._last_error = str(error)
         else:
-            self._log.info("reloaded %s from %s", self._what, self._files[0])
+            self._log.info("%s from %s", self._describe(self._value), self._files[0])
             self._last_error = ""
