@@ -1,4 +1,4 @@
-"""``python -m bench.scanner``: measure the speed of scanning a block, from packets to GTIDs.
+"""``PYTHONPATH=tests python -m bench.scanner``: measure the speed of scanning a block, from packets to GTIDs.
 
 Several kinds of stream are scanned in blocks of 1 MiB. The stages are finding packets, gathering event headers,
 verifying checksums, finding transaction boundaries, and encoding the GTIDs. Each is reported in CPU nanoseconds per
@@ -13,7 +13,8 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
-from kingbus_node.binlog.build import make_event, packetize
+from kingbus_node.binlog.build import make_event
+from support.binlogs.packets import packetize
 from kingbus_node.binlog.checksum import BlockVerifier
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.executed import executed_set

@@ -34,7 +34,7 @@ from support.servers.raw import environment
 from support.servers.workload import Workload
 from unit.store.samples import write
 
-from kingbus_node.binlog.build import packetize
+from support.binlogs.packets import packetize
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import FIRST_POSITION, EventType, Flavor
 from kingbus_node.binlog.event import Gtid

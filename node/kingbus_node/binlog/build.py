@@ -14,7 +14,6 @@ from kingbus_node.binlog.constants import (
     FIRST_POSITION,
     HEADER_LENGTH,
     MAX_EVENT,
-    MAX_PACKET,
     Buffer,
     ChecksumAlgorithm,
     EventFlag,
@@ -106,23 +105,6 @@ def fix_format_description(event: Buffer, *, zero_log_pos: bool = False, zero_cr
     if zero_create_timestamp:
         out[_CREATED_AT : _CREATED_AT + 4] = bytes(4)
     return with_checksum(out[:-CHECKSUM_LENGTH]) if has_checksum else bytes(out)
-
-
-def packetize(event: Buffer) -> bytes:
-    """Return an event's packets in stored form: sequence bytes of 0, and a status byte 0x00 before the event."""
-    view = memoryview(event)
-    out = bytearray()
-    size = len(view) + 1
-    at = 0
-    while True:
-        length = min(size - at, MAX_PACKET)
-        out += length.to_bytes(3, "little") + b"\0"
-        if at == 0:
-            out += b"\0"
-        out += view[max(at - 1, 0) : at + length - 1]
-        at += length
-        if length < MAX_PACKET:
-            return bytes(out)
 
 
 def lenenc_int(value: int) -> bytes:

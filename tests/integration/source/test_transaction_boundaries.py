@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 from support.binlogs.captured import split_file
+from support.binlogs.packets import packetize
 from support.servers.fixtures import Pool
 from support.servers.workload import Workload
 
-from kingbus_node.binlog.build import packetize
 from kingbus_node.binlog.checksum import BlockVerifier
 from kingbus_node.binlog.constants import EventFlag, Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_set

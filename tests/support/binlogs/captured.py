@@ -15,8 +15,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from pathlib import Path
 
-from kingbus_node.binlog.build import packetize
 from kingbus_node.binlog.constants import Flavor
+from support.binlogs.packets import packetize
 
 _DATA = Path(__file__).parent / "data"
 

@@ -10,12 +10,13 @@ from itertools import pairwise
 
 import numpy as np
 
-from kingbus_node.binlog.build import make_event, packetize
+from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.scan import Events, Offsets, packet_offsets
+from support.binlogs.packets import packetize
 
 UUID = bytes(range(16))
 

@@ -6,13 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.binlogs import captured, make
+from support.binlogs.packets import packetize
 
 from kingbus_node.binlog.build import (
     fix_format_description,
     gtid_list_event,
     heartbeat_event,
     make_event,
-    packetize,
     rotate_event,
 )
 from kingbus_node.binlog.checksum import has_valid_crc

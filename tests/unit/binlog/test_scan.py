@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from support.binlogs import captured, make
+from support.binlogs.packets import packetize
 
-from kingbus_node.binlog.build import packetize
 from kingbus_node.binlog.constants import MAX_PACKET, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.scan import (

@@ -12,13 +12,14 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
+from support.binlogs.packets import packetize
 from unit.store.samples import CANCEL, NOOP, write
 
 from kingbus_node.archive.bucket import Bucket
 from kingbus_node.archive.catalog import ArchiveCatalog, Part
 from kingbus_node.archive.format import Keys
 from kingbus_node.archive.uploader import CommitTimes, Uploader
-from kingbus_node.binlog.build import make_event, packetize
+from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.scan import Events

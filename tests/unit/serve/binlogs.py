@@ -7,9 +7,10 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import numpy as np
+from support.binlogs.packets import packetize
 from unit.store.samples import append
 
-from kingbus_node.binlog.build import fix_format_description, packetize
+from kingbus_node.binlog.build import fix_format_description
 from kingbus_node.binlog.constants import BINLOG_MAGIC, EventType, Flavor
 from kingbus_node.binlog.scan import COMPLETE, CONTINUATION, EVENT_AT, Events, packet_offsets
 from kingbus_node.binlog.transactions import TransactionTracker

@@ -15,10 +15,10 @@ from pathlib import Path
 import numpy as np
 import pytest
 from support.binlogs.captured import events
+from support.binlogs.packets import packetize
 from unit.serve.binlogs import Importer
 from unit.store.samples import append
 
-from kingbus_node.binlog.build import packetize
 from kingbus_node.binlog.constants import MAX_PACKET, EventType, Flavor
 from kingbus_node.binlog.scan import CONTINUATION
 from kingbus_node.serve.channel import Channel, DisconnectedError

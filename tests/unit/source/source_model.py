@@ -12,12 +12,13 @@ import uuid
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
+from support.binlogs.packets import packetize
+
 from kingbus_node.binlog.build import (
     fix_format_description,
     gtid_list_event,
     heartbeat_event,
     make_event,
-    packetize,
     rotate_event,
 )
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor

@@ -7,10 +7,11 @@ from collections.abc import Iterator, Sequence
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from support.binlogs.packets import packetize
 from unit.source.harness import SEMI_SYNC
 from unit.source.source_model import frame_with_prefix, stream
 
-from kingbus_node.binlog.build import make_event, packetize
+from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import MAX_PACKET, EventType
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK
 from kingbus_node.source.errors import Disconnected, DumpError, StreamError
