@@ -13,8 +13,9 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
-from kingbus_node.binlog.build import make_event
 from support.binlogs.packets import packetize
+
+from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.checksum import BlockVerifier
 from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.executed import executed_set

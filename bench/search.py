@@ -25,6 +25,7 @@ from typing import NamedTuple
 import numpy as np
 from bench.figures import figure
 from support.binlogs.captured import split_file
+from support.binlogs.packets import packetize
 from support.commands import KINGBUS
 from support.servers.archives import wait_archived
 from support.servers.chain import SOURCE, Chain
@@ -34,7 +35,6 @@ from support.servers.raw import environment
 from support.servers.workload import Workload
 from unit.store.samples import write
 
-from support.binlogs.packets import packetize
 from kingbus_node.binlog.checksum import with_checksum
 from kingbus_node.binlog.constants import FIRST_POSITION, EventType, Flavor
 from kingbus_node.binlog.event import Gtid
