@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import os
 import re
 import socket
 from dataclasses import dataclass
@@ -82,4 +83,7 @@ def listen(host: str, port: int, backlog: int) -> socket.socket:
     """Return a socket that listens at the first address of `host`. ``::`` takes IPv4 as well. Raises OSError."""
     family, _, _, _, address = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)[0]
     dual_stack = address[0] == "::" and socket.has_dualstack_ipv6()
-    return socket.create_server(address, family=family, backlog=backlog, dualstack_ipv6=dual_stack)
+    try:
+        return socket.create_server(address, family=family, backlog=backlog, dualstack_ipv6=dual_stack)
+    except OSError as error:  # its text repeats the address, as a Python tuple
+        raise OSError(error.errno, os.strerror(error.errno or 0)) from error

@@ -193,7 +193,7 @@ def test_kill_during_bootstrap_leaves_an_empty_or_complete_log(
 
     def note(old: Path, new: Path) -> None:
         rename(old, new)
-        if threading.current_thread().name == "bootstrap":
+        if threading.current_thread().name in ("bootstrap", "raft"):
             left.append(f"killed-{len(left)}")
             shutil.copytree(log.directory, log.directory.with_name(left[-1]))
 
