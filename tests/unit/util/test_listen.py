@@ -1,5 +1,7 @@
 """The listening socket that the Raft, serve and admin ports share."""
 
+from __future__ import annotations
+
 import errno
 import os
 
