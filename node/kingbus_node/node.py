@@ -139,7 +139,7 @@ class Node:
     def __init__(self, config: Config) -> None:
         self._config = config
         self._cleanup = contextlib.ExitStack()
-        self._stopping = False
+        self._stopping = threading.Event()
         self._metrics = Metrics(__version__)
         self._users_file = UsersFileCheck(config.serve.users_file)
         self._archive = self._create_archive(config)
@@ -233,7 +233,7 @@ class Node:
             archive_controller=self._archiver,
             archived_index=self.archived_index,
             bootstrapper=None if self._bootstrap is None else self._bootstrap.start,
-            is_stopping=lambda: self._stopping,
+            is_stopping=self._stopping.is_set,
         )
         admin = AdminServer(config.admin, config.node.name, self.backend, commands, self._metrics)
         self._cleanup.callback(admin.stop)
@@ -418,7 +418,7 @@ class Node:
         logger.info("deleted the old log in %s: %s", kept, reason)
 
     def stop(self) -> None:
-        self._stopping = True
+        self._stopping.set()
         self._cleanup.close()
 
 

@@ -146,7 +146,7 @@ class NodeBackend:
             members_change=cluster.is_changing_members,
             last_term=log.last_term,
             overruled=override_warnings(config, state.metadata),
-            copying=admin_status.copying(cluster),
+            copying=cluster.copying,
             certificate_ends=earliest_expiry(filter(None, certificates)),
             protected=self.failover.protection() if cluster.is_leader else None,
             archive=self._archive_status() if cluster.is_leader else None,

@@ -8,6 +8,7 @@ from typing import Any, Final
 from pydantic.json_schema import GenerateJsonSchema
 
 from kingbus_node.admin import bodies, views
+from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.failover.state import PromotionResult
 from kingbus_node.retention.disconnected_replicas import ReaderAtRisk
 
@@ -17,7 +18,7 @@ _PUBLISHED_NAMES: Final = {
     bodies.PurgeRequest.__name__: "PurgeOrder",
     bodies.RejoinRequest.__name__: "Readmission",
     views.ArchiveStatus.__name__: "Archived",
-    views.CopyProgress.__name__: "Copying",
+    CopyProgress.__name__: "Copying",
     views.BinlogPosition.__name__: "Found",
     views.BootstrapResult.__name__: "Founded",
     views.RepairResult.__name__: "Mended",
@@ -31,6 +32,7 @@ _PUBLISHED_NAMES: Final = {
 
 SCHEMAS: Final[Mapping[str, str]] = {
     "Candidate": "A server that is configured as a possible next source.",
+    "Copying": "The progress of copying the log from another node, because this node has none or is too far behind.",
     "LastFailover": "The last replacement of a source that had failed.",
     "LastPromotion": "A promotion that has finished.",
     "Losing": "A disconnected reader that needs binlogs which will be purged within a day.",

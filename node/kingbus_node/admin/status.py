@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.admin.replica_lag import ReplicaPositions
-from kingbus_node.admin.views import Binlog, CopyProgress, Member, Replica, Role
+from kingbus_node.admin.views import Binlog, Member, Replica, Role
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
@@ -55,11 +55,6 @@ def _member(member: MemberStatus, admin: str | None) -> Member:
 
 def _public_address(address: str) -> str:
     return "" if address == NO_ADDRESS else address
-
-
-def copying(cluster: Cluster) -> CopyProgress | None:
-    copy = cluster.copying
-    return None if copy is None else CopyProgress(copy.peer, copy.done_bytes, copy.total_bytes)
 
 
 def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:

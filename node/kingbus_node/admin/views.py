@@ -13,6 +13,7 @@ from typing import Literal, Protocol
 
 from kingbus_node.admin.bodies import BootstrapRequest
 from kingbus_node.admin.findings import Finding
+from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.failover.history import LastFailover, LastPromotion
 from kingbus_node.failover.outlook import NextFailover, ServerHealth
 from kingbus_node.failover.protection import Protection
@@ -123,15 +124,6 @@ class Health:
     text: str
     summary: str = ""
     findings: Sequence[Finding] = ()
-
-
-@dataclass(frozen=True, slots=True)
-class CopyProgress:
-    """The progress of copying the log from another node, because this node has none or is too far behind."""
-
-    peer: str
-    done_bytes: int
-    total_bytes: int
 
 
 @dataclass(frozen=True, slots=True)

@@ -34,7 +34,7 @@ from kingbus_node.cluster.transport.links import Lane, Link
 from kingbus_node.cluster.transport.transport import Transport
 from kingbus_node.raft.errors import CorruptEntryError, ProtocolError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
-from kingbus_node.raft.messages import Append, Install, Message
+from kingbus_node.raft.messages import FROM_LEADER, Message
 from kingbus_node.store.errors import LogFailedError, LogFullError, StoreError
 from kingbus_node.store.log import Log
 
@@ -45,7 +45,6 @@ _INLINE_BYTES: Final = 128 << 10
 _BOOKKEEPING_SECONDS: Final = 0.02
 """How long after a sync the mark, the free space, the quorum contact and the metrics are brought up to date."""
 _KEEPALIVES: Final = (Ping, Pong)
-_FROM_LEADER: Final = (Append, Install)
 
 
 class Loop:
@@ -234,7 +233,7 @@ class Loop:
             may_copy = identity.cluster and not identity.outdated
             if isinstance(message, _KEEPALIVES):
                 self.peers.on_keepalive(link, message)
-            elif not (may_copy and isinstance(message, _FROM_LEADER) and self.copier.intercept(link.address, message)):
+            elif not (may_copy and isinstance(message, FROM_LEADER) and self.copier.intercept(link.address, message)):
                 self._step(link, message)
             if link.closed:
                 return

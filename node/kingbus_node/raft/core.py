@@ -63,6 +63,7 @@ from kingbus_node.raft.incarnation import (
 )
 from kingbus_node.raft.leadership import Leadership
 from kingbus_node.raft.messages import (
+    FROM_LEADER,
     Append,
     AppendReply,
     Entry,
@@ -88,8 +89,6 @@ STARTUP_DELAY = 4.0
 """Seconds that a starting node waits for the other voters before it votes, and that a sole voter waits before it
 campaigns. A peer that knows this data directory to be an old copy connects within that time.
 """
-
-_FROM_LEADER = (Append, Install)
 
 
 class Role(enum.Enum):
@@ -341,7 +340,7 @@ class Raft:
         :raises OutdatedLogError: the peer is a leader, and this node must discard its outdated log
         """
         self.now = max(self.now, now)
-        from_leader = isinstance(message, _FROM_LEADER)
+        from_leader = isinstance(message, FROM_LEADER)
         if from_leader and self.data_dir.identity.outdated:
             raise OutdatedLogError(f"this data directory is an old copy, and leader {peer} has the current log")
         if from_leader and not self.data_dir.identity.cluster and self._adopt_cluster_id(peer):

@@ -162,6 +162,7 @@ class TimeoutNow:
 
 
 Message: TypeAlias = PreVote | PreVoteReply | Vote | VoteReply | Append | AppendReply | Install | TimeoutNow
+FROM_LEADER = (Append, Install)
 
 
 _PRE_VOTE = struct.Struct("<BQQQ")

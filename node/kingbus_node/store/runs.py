@@ -1,7 +1,7 @@
 """Finds the runs of entries that a replay can apply at once.
 
-In a log that was written live, most commits are entries of their own, and a segment holds hundreds of thousands. Nearly
-all are whole transactions that continue the binlog file and the GTIDs of the entry before them.
+In a log that was written live, most commits are entries of their own, and a segment holds up to 32,768. Nearly all
+are whole transactions that continue the binlog file and the GTIDs of the entry before them.
 """
 
 from __future__ import annotations

@@ -10,7 +10,8 @@ from unit.admin.fakes import STATUS
 
 from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, to_rpc
 from kingbus_node.admin.peers import merge_status
-from kingbus_node.admin.views import CopyProgress, Member, Status
+from kingbus_node.admin.views import Member, Status
+from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.failover.protection import Protection, Reason
 from kingbus_node.ingest.status import Source
 from kingbus_node.raft.errors import NO_SPACE

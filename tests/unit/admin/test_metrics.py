@@ -8,7 +8,8 @@ from prometheus_client.parser import text_string_to_metric_families
 from unit.admin.fakes import REPLICA, STATUS, FakeNode
 
 from kingbus_node.admin.metrics import Metrics, snapshot
-from kingbus_node.admin.views import CopyProgress, Counters
+from kingbus_node.admin.views import Counters
+from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.ingest.status import Source
 from kingbus_node.serve.latency import LatencyHistogram
 

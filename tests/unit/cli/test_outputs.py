@@ -16,9 +16,10 @@ from unit.admin.fakes import DISCONNECTED, REPLICA, STATUS, FakeCommands, FakeNo
 from unit.admin.servers import serving
 from unit.cli.runner import run
 
-from kingbus_node.admin.views import BinlogPosition, CopyProgress, Member, Replica
+from kingbus_node.admin.views import BinlogPosition, Member, Replica
 from kingbus_node.cli import main
 from kingbus_node.cli.binlogs import commands as binlogs_commands
+from kingbus_node.cluster.log_transfer import CopyProgress
 from kingbus_node.util.errors import CommandRejected
 
 GOLDEN = Path(__file__).parent / "outputs"
