@@ -111,7 +111,7 @@ def run(path: Path) -> int:
                 sd_notify("READY=1")
                 node.wait(stop_signal, crashes)
             except StaleDataError as error:
-                logger.critical("%s", error)
+                logger.warning("%s", error)
                 node.stop()
                 set_log_aside(config)
             except FatalError as error:

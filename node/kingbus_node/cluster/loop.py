@@ -32,7 +32,7 @@ from kingbus_node.cluster.syncer import Syncer
 from kingbus_node.cluster.transport.frames import Ping, Pong
 from kingbus_node.cluster.transport.links import Lane, Link
 from kingbus_node.cluster.transport.transport import Transport
-from kingbus_node.raft.errors import CorruptEntryError, ProtocolError
+from kingbus_node.raft.errors import CorruptEntryError, OutdatedLogError, ProtocolError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.messages import FROM_LEADER, Message
 from kingbus_node.store.errors import LogFailedError, LogFullError, StoreError
@@ -149,7 +149,8 @@ class Loop:
             while self._running:
                 self._round(may_block=True)
         except Exception as error:
-            logger.exception("Raft stopped: %s", error)
+            if not isinstance(error, OutdatedLogError):  # expected: the node reports it, and copies the leader's log
+                logger.exception("Raft stopped: %s", error)
             self._terms.shut_down(error)
         finally:
             self._running = False
@@ -268,7 +269,7 @@ class Loop:
     def _keep_up(self, now: float) -> None:
         self.peers.ping(now)
         upkeep.scale_timeout(self.raft, self.peers.links, self.options.election_timeout)
-        upkeep.suspend(self.raft, self._reason_not_to_lead(now), now)
+        upkeep.suspend(self.raft, self._reason_not_to_lead(now), now, requested=self._suspend_reason is not None)
         upkeep.record_names(self.raft, self.peers.greetings, (self.name, self.options.priority), now)
 
     def _reason_not_to_lead(self, now: float) -> str | None:

@@ -45,10 +45,11 @@ def election_timeout(base: float, round_trips: Iterable[float], quorum: int, to_
     return min(max(base, ROUND_TRIPS * needed), base * MAX_SCALING)
 
 
-def suspend(raft: Raft, reason: str | None, now: float) -> None:
-    """Keep this node from leading for `reason`, or lift its suspension with None."""
+def suspend(raft: Raft, reason: str | None, now: float, *, requested: bool) -> None:
+    """Keep this node from leading for `reason`, or lift its suspension with None. A `requested` one is no fault."""
     if (reason is None) != (raft.suspended is None):
-        logger.warning("this node %s", f"cannot be leader: {reason}" if reason else "can be leader again")
+        level = logging.WARNING if reason and not requested else logging.INFO
+        logger.log(level, "this node %s", f"cannot be leader: {reason}" if reason else "can be leader again")
     raft.suspend(reason, now)
 
 

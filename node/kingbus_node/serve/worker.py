@@ -53,7 +53,7 @@ from kingbus_node.wire.errors import BinlogsPurgedError, ErrorCode, MySQLError, 
 if TYPE_CHECKING:
     from kingbus_node.serve.passthrough.session import PassThrough
 
-logger = logging.getLogger(__name__)
+logger = logging.getLogger("kingbus_node.serve.worker")
 
 _REPORT_SECONDS: Final = 1.0
 _REQUEST_SECONDS: Final = 10.0

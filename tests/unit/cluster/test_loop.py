@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import logging
 import socket
 import threading
 import time
@@ -18,6 +19,7 @@ from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import NewLink
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.raft.errors import DivergedError, OutdatedLogError
 from kingbus_node.store.catalogue import Catalogue, FileInfo
 from kingbus_node.store.log import Log
 
@@ -98,3 +100,20 @@ def test_commit_is_not_announced_while_enospc_hides_it_from_readers(
         assert heard == []
     assert leader_term.wait_committed(index, time.monotonic() + 30)
     wait_until(lambda: heard == [index], 30, "listeners to hear of it")
+
+
+@pytest.mark.parametrize(("error", "tracebacks"), [(OutdatedLogError("old"), 0), (DivergedError("conflict"), 1)])
+def test_only_an_unexpected_stop_logs_a_traceback(
+    cluster: Cluster, caplog: pytest.LogCaptureFixture, error: Exception, tracebacks: int
+) -> None:
+    cluster._inbox.fail(error)
+    wait_until(lambda: cluster.failure is error, 30, "Raft to stop")
+    assert sum(record.exc_info is not None and record.exc_info[1] is error for record in caplog.records) == tracebacks
+
+
+def test_requested_suspension_is_not_a_warning(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO)
+    cluster.suspend("it is stopping")
+    wait_until(lambda: cluster.suspended == "it is stopping", 30, "the suspension")
+    levels = {record.getMessage(): record.levelname for record in caplog.records}
+    assert levels["this node cannot be leader: it is stopping"] == "INFO"
