@@ -40,7 +40,7 @@ def assess(status: Status) -> Health:
         reasons = [status.waiting_for] if status.waiting_for else _unready_reasons(status)
         summary = "no quorum, not serving replicas"
         findings = [Finding(summary, reason, nodes=[status.node]) for reason in reasons]
-        if status.failover != "off" and status.cluster_id and not waiting:
+        if status.failover != "off" and status.cluster_id and status.role != "learner" and not waiting:
             findings.append(
                 Finding("commits on the source hang while no majority of the nodes runs", advice=_HANG_ADVICE)
             )

@@ -162,7 +162,7 @@ def bytes_after(name: str, position: int, ends: _Ends) -> int | None:
 def source_state(status: SourceStatus, state: LogState, cluster: Cluster) -> Source:
     view = source_view(status, state, is_leader=cluster.is_leader)
     if cluster.leader is None and view.state != "stopped":
-        return replace(view, error="there is no leader, and only the leader replicates from the source")
+        return replace(view, error="this node knows of no leader, and only the leader replicates from the source")
     return view
 
 

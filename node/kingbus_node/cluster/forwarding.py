@@ -88,7 +88,7 @@ class LeaderForwarder:
         leader = cluster.leader
         if leader is None:
             reason = cluster.waiting_for or cluster.suspended
-            text = "this command needs a leader, and there is none" + (f": {reason}" if reason else "")
+            text = "this command needs a leader, and this node knows of none" + (f": {reason}" if reason else "")
             if not cluster.cluster_id:  # not bootstrapped, so a retry would not help
                 raise CommandRejected(text, Rejection.UNAVAILABLE, leader=None)
             raise LeaderlessError(text, None)

@@ -93,6 +93,10 @@ class MemberTable:
             return (
                 "this data directory is new: add this node with `kingbus members add`, or bootstrap with `kingbus init`"
             )
+        retired = {incarnation for hello in greetings.values() for incarnation in hello.history.retired if incarnation}
+        if data_dir.identity.outdated and retired and (member is None or member.incarnation in retired):
+            text = "this node was removed from its cluster, or replaced"
+            return text if assigned is not None else f"{text}. Stop it, or run `kingbus members add` on a member"
         if data_dir.identity.outdated:
             text = (
                 "this data directory is an old copy, or this node was removed from its cluster. It cannot vote, and is "

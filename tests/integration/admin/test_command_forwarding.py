@@ -145,7 +145,7 @@ def test_command_is_rejected_without_a_leader(kitchens: list[Kitchen]) -> None:
     leader.node.stop()
     third.node.stop()
     wait_until(lambda: follower.node.cluster.leader is None, TIMEOUT, "the leader to be missed", interval=0.005)
-    with pytest.raises(LeaderlessError, match="needs a leader, and there is none"):
+    with pytest.raises(LeaderlessError, match="needs a leader, and this node knows of none"):
         follower.forward(follower.bake, ["bread"])
 
 

@@ -98,6 +98,20 @@ def test_removed_members_restored_from_copies_form_no_quorum(lab: Lab, tmp_path:
     assert notes(first.log) == ["old", "more", "ACKNOWLEDGED", "later"]
 
 
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_removed_node_says_so_and_does_not_suggest_a_new_cluster(lab: Lab, is_leader: bool) -> None:
+    """A removed leader has the removal in its own log. A follower learns of it only from its peers' greetings."""
+    nodes = start_three(lab)
+    leader = lab.leader()
+    removed = leader if is_leader else next(node for node in nodes if node is not leader)
+    leader.cluster.remove_member(removed.name, new_deadline())
+    advice = "this node was removed from its cluster, or replaced. Stop it, or run `kingbus members add` on a member"
+    wait_until(lambda: removed.cluster.waiting_for == advice, TIMEOUT, "it to say so")
+    removed.stop()
+    removed.start()
+    wait_until(lambda: removed.cluster.waiting_for == advice, TIMEOUT, "it to say so after a restart")
+
+
 def test_restored_node_loses_its_vote_over_incoming_link(lab: Lab, tmp_path: Path) -> None:
     """Only the leader and the restored node had the acknowledged entry. The leader can connect to the restored node,
     but not the reverse, and it is partitioned from the third node.

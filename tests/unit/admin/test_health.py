@@ -251,3 +251,8 @@ def test_health_round_trips_over_rpc_in_old_and_new_format():
 def test_lost_quorum_says_that_commits_hang_if_failover_is_on(mode, warns):
     health = assess(replace(FOLLOWER, quorum=False, cluster_id="a", failover=mode))
     assert (health.state, "commits on the source hang" in health.text) == ("down", warns)
+
+
+def test_node_without_a_vote_does_not_advise_restoring_a_majority():
+    health = assess(replace(FOLLOWER, role="learner", quorum=False, cluster_id="a", failover="manual"))
+    assert "majority" not in health.text
