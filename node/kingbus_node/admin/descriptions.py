@@ -54,7 +54,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "url": "The archive's URL; null if there is no archive.",
         "recoverable": "The Unix time up to which all of the source's commits are archived; null if unknown.",
         "trouble": "The error that stops uploads; empty if there is none.",
-        "parcels": "The number of archive objects.",
+        "parcels": "The number of archive objects; 0 until they have been counted.",
         "bytes": "The total size of the archive objects.",
         "lag_seconds": "How long an upload has been overdue; null if unknown.",
         "hole": "Describes a gap that arose in the archive within the last day; empty if there is none.",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -64,9 +65,8 @@ def summarize(findings: Sequence[Finding]) -> str:
 
 
 def shorten(text: str, limit: int = SUMMARY_LENGTH) -> str:
-    """Return `text` as one line of at most `limit` characters."""
-    line = " ".join(text.split())
-    return line if len(line) <= limit else f"{line[: limit - 1]}…"
+    """Return `text` as one line of at most `limit` characters. Cut between words, never inside a link."""
+    return textwrap.shorten(text, limit, placeholder="…", break_on_hyphens=False)
 
 
 def findings_of(health: object) -> list[Finding]:

@@ -31,24 +31,26 @@ _DAY: Final = 86400.0
 _EXPIRY_WARNING: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
 _RETIRE_ADVICE: Final = "retire it (docs/failover.md#retire-a-server)"
 _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-while-the-cluster-is-down"
+_COMMITS_WAIT: Final = Finding(Reason.COMMITS_WAIT, advice="See docs/operations.md#kingbussourcecommitswaiting")
 
 
 def assess(status: Status) -> Health:
-    """Return the health of the cluster as one node sees it."""
-    waiting = [Finding(Reason.COMMITS_WAIT)] if (status.source.commit_wait_seconds or 0.0) >= STALLED_AFTER else []
+    """Return the health of the cluster as one node sees it. A known cause of waiting commits comes before them."""
+    waiting = [_COMMITS_WAIT] if (status.source.commit_wait_seconds or 0.0) >= STALLED_AFTER else []
     if not status.quorum:
         reasons = [status.waiting_for] if status.waiting_for else _unready_reasons(status)
-        summary = "no quorum, not serving replicas"
+        summary = "no quorum" if status.ready else "no quorum, not serving replicas"  # the read lease lasts longer
         findings = [Finding(summary, reason, nodes=[status.node]) for reason in reasons]
         if status.failover != "off" and status.cluster_id and status.role != "learner" and not waiting:
             findings.append(
                 Finding("commits on the source hang while no majority of the nodes runs", advice=_HANG_ADVICE)
             )
-        return _health("down", [*waiting, *findings])
+        return _health("down", [*findings, *waiting])
     if status.leader is None:
         summary = "no leader, so replication from the source has stopped"
-        return _health("down", [*waiting, *(Finding(summary, reason) for reason in _unready_reasons(status))])
-    return _health("degraded", [*waiting, *_findings(status)])
+        return _health("down", [*(Finding(summary, reason) for reason in _unready_reasons(status)), *waiting])
+    findings = list(_findings(status))
+    return _health("degraded", [*waiting, *findings] if status.source.state == "connected" else [*findings, *waiting])
 
 
 def combine(reports: Iterable[object], extra: Sequence[Finding] = ()) -> Health:

@@ -30,13 +30,14 @@ def status(client: AdminClient, form: Format) -> None:
 def _report(response: object) -> Report:
     if field(response, "url") is None:
         return Report().pairs({"Archive": "none: archive.url is not set"})
+    objects = field(response, "parcels")  # 0 until the archive process has counted them
     return Report().pairs(
         {
             "Archive": text(field(response, "url")),
             "Oldest binlog": _format_earliest(response),
             "Recoverable": format_recoverable(response),
             **backup_line(response),
-            "Size": f"{size(field(response, 'bytes'))} in {text(field(response, 'parcels'))} objects",
+            "Size": f"{size(field(response, 'bytes'))} in {text(objects)} objects" if objects else "not known yet",
             **({"Error": text(field(response, "trouble"))} if field(response, "trouble") else {}),
             **({"Gap": text(field(response, "hole"))} if field(response, "hole") else {}),
         }

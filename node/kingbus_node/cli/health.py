@@ -39,7 +39,7 @@ class Health:
         self._printed = "; ".join(map(str, findings))
 
     def join_unprinted(self, reasons: Iterable[object]) -> str:
-        """Join `reasons` for a later row of the status, with "see above" in place of text that was already printed."""
+        """Join `reasons` for a later row of the status, without the text that was already printed."""
         shown = []
         for reason in map(str, reasons):
             clauses = reason.split(": ")
@@ -48,9 +48,7 @@ class Health:
             if not self._was_printed(new := ": ".join(clauses[:end])):
                 shown.append(new)
                 self._printed += f"; {reason}"
-            if new != reason or new not in shown:
-                shown.append("see above")
-        return printable("; ".join(dict.fromkeys(shown)), lines=True)
+        return printable("; ".join(shown), lines=True)
 
     def _was_printed(self, clauses: str) -> bool:
         """Return whether `clauses` were printed as whole clauses, not just as a part of one."""

@@ -137,14 +137,14 @@ def report(response: object) -> Report:
             "Node": "{}, {} in term {}".format(*(text(field(response, name)) for name in ("node", "role", "term"))),
             "Leader": text(field(response, "leader")),
             "Ready": _format_ready(response, health),
-            **({"Waiting": health.join_unprinted([waiting])} if waiting else {}),
-            **({"Cannot lead": health.join_unprinted([suspended])} if suspended else {}),
+            **_unprinted_row("Waiting", waiting, health),
+            **_unprinted_row("Cannot lead", suspended, health),
             **({"Copying": _format_copying(copying)} if copying else {}),
             "Log": "{} of {} entries committed, last entry from term {}".format(
                 *(text(field(response, name)) for name in ("commit_index", "last_index", "last_term"))
             ),
             "Source": _format_source(source),
-            "Error": health.join_unprinted([error]) if (error := field(source, "error")) else "-",
+            **(_unprinted_row("Error", error, health) if (error := field(source, "error")) else {"Error": "-"}),
             **{f"Warning {number}": text(item) for number, item in enumerate(items(field(source, "warnings")), 1)},
             **_protection_rows(field(response, "protected"), health),
             **_promotion_rows(field(response, "last_failover"), field(response, "later_promotion")),
@@ -177,12 +177,16 @@ def report(response: object) -> Report:
     return result
 
 
+def _unprinted_row(name: str, reason: object, health: Health) -> dict[str, str]:
+    return {name: new} if reason and (new := health.join_unprinted([reason])) else {}
+
+
 def _protection_rows(protected: object, health: Health) -> dict[str, str]:
     state = field(protected, "state")
     if state in (None, "off"):
         return {}
     reasons = health.join_unprinted(items(field(protected, "reasons")))
-    return {"Protected": "yes" if state == "protected" else f"no: {reasons}"}
+    return {"Protected": "yes" if state == "protected" else f"no: {reasons}" if reasons else "no"}
 
 
 def _promotion_rows(failover: object, promotion: object) -> dict[str, str]:

@@ -177,9 +177,7 @@ class Cluster:
             return self._advice_if_new() or self._table.waiting_for()
         if not self.expected_voters:
             return None
-        text = (
-            f"waiting for {self.expected_voters} voters (now {len(self._raft.configuration.voters)}) to read the source"
-        )
+        text = f"the cluster has {len(self._raft.configuration.voters)} of {self.expected_voters} expected voters"
         if self._options.own_cluster is not None:
             return text
         return f"{text}: run `kingbus members add`, or `kingbus init --voters 1` to start with fewer"

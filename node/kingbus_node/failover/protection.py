@@ -38,9 +38,7 @@ class Reason(StrEnum):
     REPOINTING = "is being repointed to a working node"
     NOT_POLLED_YET = "this leader has not looked at the servers yet"
     WAS_PROTECTED = "the source was protected when it was last seen, so a failover loses no acknowledged commit"
-    COMMITS_WAIT = (
-        "commits are waiting on the source for an acknowledgement (docs/operations.md#kingbussourcecommitswaiting)"
-    )
+    COMMITS_WAIT = "commits are waiting on the source for an acknowledgement"
 
 
 @dataclass(frozen=True, slots=True)

@@ -85,7 +85,7 @@ def test_replicas_ahead_of_archive_resume_after_bootstrap(pool: Pool, store: Obj
     to_store.target_port, to_source.target_port = store.port, 1
     init, *others = BOOTSTRAP.splitlines()
     assert "the archive ends at" in run_cli(init, cluster.nodes)
-    assert "waiting for 3 voters (now 1)" in str(first.node.status(local=True))
+    assert "the cluster has 1 of 3 expected voters" in str(first.node.status(local=True))
     for line in others:
         run_cli(line, cluster.nodes)
 

@@ -27,13 +27,18 @@ FOLLOWER = replace(
     HEALTHY, node="node-2", role="follower", source=Source(None, "stopped", None, False, None, None, None)
 )
 REFUSED = Source("db:3306", "refused", "it has purged what comes next", False, None, None, None)
+WAITING = replace(STATUS.source, commit_wait_seconds=4.0)
 OTHER = ". If another server is the source now, run `kingbus source switch HOST:PORT`"
 FREE_SPACE = "Free disk space, or run `kingbus binlogs purge --to FILE` (with an archive, add --keep-archived)"
 CASES: list[tuple[Status, str, str]] = [
     (HEALTHY, "healthy", "all is well"),
     (FOLLOWER, "healthy", "all is well"),
     (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=1.0)), "healthy", "all is well"),
-    (replace(HEALTHY, source=replace(STATUS.source, commit_wait_seconds=4.0)), "degraded", Reason.COMMITS_WAIT),
+    (
+        replace(HEALTHY, source=WAITING),
+        "degraded",
+        f"{Reason.COMMITS_WAIT}. See docs/operations.md#kingbussourcecommitswaiting",
+    ),
     (replace(STATUS, members=STATUS.members), "healthy", "all is well"),
     (
         replace(HEALTHY, protected=Protection("unprotected", [Reason.NOT_POLLED_YET])),
@@ -173,7 +178,7 @@ CASES: list[tuple[Status, str, str]] = [
         "no leader, so replication from the source has stopped: its disk is full",
     ),
     (
-        replace(HEALTHY, quorum=False, waiting_for="a leader needs the votes of 2 of 3 nodes"),
+        replace(HEALTHY, quorum=False, ready=False, waiting_for="a leader needs the votes of 2 of 3 nodes"),
         "down",
         "node-1: no quorum, not serving replicas: a leader needs the votes of 2 of 3 nodes",
     ),
@@ -234,7 +239,7 @@ def test_same_problem_on_several_nodes_is_one_finding():
 
 
 def test_long_node_names_do_not_push_the_problem_out_of_the_summary():
-    health = combine(asdict(assess(replace(HEALTHY, node=letter * 63, quorum=False))) for letter in "abc")
+    health = combine(asdict(assess(replace(HEALTHY, node=letter * 63, quorum=False, ready=False))) for letter in "abc")
     assert (health.state, health.summary) == ("down", "3 nodes: no quorum, not serving replicas")
 
 
@@ -256,3 +261,20 @@ def test_lost_quorum_says_that_commits_hang_if_failover_is_on(mode, warns):
 def test_node_without_a_vote_does_not_advise_restoring_a_majority():
     health = assess(replace(FOLLOWER, role="learner", quorum=False, cluster_id="a", failover="manual"))
     assert "majority" not in health.text
+
+
+@pytest.mark.parametrize(
+    ("status", "summary"),
+    [
+        (replace(HEALTHY, source=WAITING, quorum=False, ready=False), "node-1: no quorum, not serving replicas"),
+        (replace(HEALTHY, source=WAITING, leader=None), "no leader, so replication from the source has stopped"),
+        (replace(HEALTHY, source=replace(WAITING, state="stopped")), "replication from the source is stopped"),
+        (replace(HEALTHY, source=WAITING, members=THREE[:2]), Reason.COMMITS_WAIT),
+    ],
+)
+def test_summary_names_the_cause_of_waiting_commits_if_it_is_known(status, summary):
+    assert assess(status).summary == f"{summary} (and 1 more problem)"
+
+
+def test_node_is_not_said_to_have_stopped_serving_while_its_read_lease_lasts():
+    assert assess(replace(FOLLOWER, quorum=False, ready=True)).summary == "node-2: no quorum"

@@ -9,6 +9,7 @@ from unit.admin.fakes import STATUS, FakeNode
 from unit.admin.servers import serving, trio
 from unit.cli.runner import run
 
+from kingbus_node.admin.views import ArchiveStatus
 from kingbus_node.cli.status import report
 from kingbus_node.failover.protection import Protection, Reason
 
@@ -69,8 +70,8 @@ def test_rows_keep_the_reasons_that_are_not_listed_above():
     with serving(FakeNode(now)) as server:
         rows = [" ".join(line.split()) for line in run(f"http://{server.address}", "status")[1].splitlines()]
     assert "Problem 1 the source is not protected: db2 is behind" in rows
-    assert "Protected no: see above" in rows
-    assert "Cannot lead see above" in rows
+    assert "Protected no" in rows
+    assert not any(row.startswith("Cannot lead") for row in rows)
     assert sum(row.count("its disk is full") for row in rows) == 1
 
 
@@ -78,7 +79,7 @@ def test_earlier_protection_of_a_lost_source_is_not_listed_as_a_problem():
     protected = Protection("unprotected", ["cannot poll db1", Reason.WAS_PROTECTED])
     with serving(FakeNode(replace(STATUS, protected=protected))) as server:
         rows = [" ".join(line.split()) for line in run(f"http://{server.address}", "status")[1].splitlines()]
-    assert [row for row in rows if Reason.WAS_PROTECTED in row] == [f"Protected no: see above; {Reason.WAS_PROTECTED}"]
+    assert [row for row in rows if Reason.WAS_PROTECTED in row] == [f"Protected no: {Reason.WAS_PROTECTED}"]
 
 
 def test_semi_sync_is_not_reported_as_off_while_the_source_is_disconnected():
@@ -99,3 +100,16 @@ def test_first_line_counts_every_listed_problem(summary):
     first, *rest = report({"verdict": {"state": "degraded", "text": "", "findings": findings}}).plain.splitlines()
     assert first.endswith("(and 2 more problems)")
     assert sum(line.startswith("Problem") for line in rest) == 3
+
+
+def test_first_line_is_not_cut_inside_a_link():
+    findings = [{"summary": f"{'word ' * 14}(docs/failover.md#retire-a-server)", "reason": "", "advice": "", "nodes": []}]
+    printed = report({"verdict": {"state": "degraded", "text": "", "findings": findings}}).plain
+    assert printed.splitlines()[0].endswith("word…")
+
+
+@pytest.mark.parametrize(("objects", "size"), [(0, "not known yet"), (3, "7 B in 3 objects")])
+def test_archive_size_is_unknown_until_its_objects_are_counted(objects, size):
+    with serving(FakeNode(replace(STATUS, archive=ArchiveStatus("s3://b", parcels=objects, bytes=7)))) as server:
+        printed = run(f"http://{server.address}", "archive", "status")[1]
+    assert f"Size {size}" in [" ".join(line.split()) for line in printed.splitlines()]
