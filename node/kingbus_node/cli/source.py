@@ -143,7 +143,10 @@ def stop_source(client: AdminClient) -> None:
 
     It stays stopped across restarts and elections. Replicas are still served.
     """
+    before = field(client.get("/v1/status"), "source")
     client.send("POST", "/v1/source/stop", seconds=COMMAND_TIMEOUT)
+    if field(before, "semi_sync") and field(before, "waits"):
+        click.echo("Warning: the source uses semi-sync, so its commits may wait until `kingbus source start`", err=True)
 
 
 @source.command("start")

@@ -89,9 +89,12 @@ class Membership:
     def transfer(self, name: str | None, deadline: float) -> str:
         """Transfer leadership to this name or address (None: the best voter), and return the new leader's name."""
         leader_term, terms = self._terms.leader_term(), self._terms
+        address = None if name is None else self._require_address(name)
+        if address == self._raft.address:  # a repeated command
+            return self._loop.name
 
         def start() -> str:
-            target = self._raft.transfer(None if name is None else self._require_address(name), time.monotonic())
+            target = self._raft.transfer(address, time.monotonic())
             terms.refresh()
             return target
 

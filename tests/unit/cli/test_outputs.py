@@ -156,9 +156,17 @@ def test_find_in_an_empty_time_range_names_the_next_transaction(url: str, monkey
     assert "the next one is u:5, at 2026-12-22T14:03:00Z" in err
 
 
-@pytest.mark.parametrize("arguments", [("source", "stop"), ("source", "start"), ("members", "remove", "node-2")])
+@pytest.mark.parametrize("arguments", [("source", "start"), ("members", "remove", "node-2")])
 def test_successful_command_prints_nothing(arguments: tuple[str, ...], url: str) -> None:
     assert run(url, *arguments) == (0, "", "")
+
+
+@pytest.mark.parametrize(("semi_sync", "waits", "warns"), [(True, True, True), (True, False, False), (False, True, False)])
+def test_source_stop_warns_if_commits_will_wait(semi_sync: bool, waits: bool, warns: bool) -> None:
+    source = replace(STATUS.source, semi_sync=semi_sync, waits=waits)
+    warning = "Warning: the source uses semi-sync, so its commits may wait until `kingbus source start`\n"
+    with serving(FakeNode(replace(STATUS, source=source))) as server:
+        assert run(f"http://{server.address}", "source", "stop") == (0, "", warning if warns else "")
 
 
 def test_unknown_values_are_shown_as_a_dash_not_zero() -> None:

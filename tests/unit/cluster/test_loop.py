@@ -117,3 +117,10 @@ def test_requested_suspension_is_not_a_warning(cluster: Cluster, caplog: pytest.
     wait_until(lambda: cluster.suspended == "it is stopping", 30, "the suspension")
     levels = {record.getMessage(): record.levelname for record in caplog.records}
     assert levels["this node cannot be leader: it is stopping"] == "INFO"
+
+
+def test_transfer_to_the_leader_succeeds_and_changes_nothing(cluster: Cluster) -> None:
+    term = cluster.leader_term()
+    for name in (cluster.name, cluster.address):
+        assert cluster.transfer(name, time.monotonic() + 30) == cluster.name
+    assert cluster.leader_term() is term
