@@ -46,6 +46,22 @@ def test_node_without_identity_file_resets_its_log(pool: Pool) -> None:
     assert_resets_log(ensemble, node, incarnation)
 
 
+@pytest.mark.timeout(600)
+def test_removed_node_that_is_added_again_resets_its_log_without_an_error(pool: Pool) -> None:
+    ensemble = ClusterChain.start(pool, Flavor.MYSQL)
+    ensemble.settle()
+    leader, node = ensemble.leader, ensemble.follower
+    leader.command("DELETE", f"/v1/members/{node.name}")
+    wait_until(lambda: "this node was removed" in str(node.status(local=True)["waiting_for"]), 120, "it to say so")
+    ensemble.cluster.wait_leader().command("POST", "/v1/members", {"address": node.raft_address})
+    wait_until(lambda: "moved the old log to" in node.log.read_text(), 120, "the reset", found=node.log_tail)
+    wait_until(lambda: not (node.data / SET_ASIDE).exists(), 120, "it to vote again", found=node.log_tail)
+    ensemble.workload.small()
+    ensemble.settle()
+    ensemble.assert_files_equal()
+    assert "Traceback" not in node.log.read_text()
+
+
 def assert_resets_log(ensemble: ClusterChain, node: NodeProcess, incarnation: str) -> None:
     """Start the node, and assert that it gets a new incarnation, copies the log and keeps up."""
     node.launch()

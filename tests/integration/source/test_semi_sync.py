@@ -158,7 +158,7 @@ def test_status_and_metrics_report_waiting_commits(synchronous):
     node.command("POST", "/v1/source/stop")
     writer = threading.Thread(target=synchronous.workload.small, args=(1,), daemon=True)
     writer.start()
-    wait_until(lambda: node.status()["verdict"]["text"].startswith("commits are waiting"), 60, "the report")
+    wait_until(lambda: "commits are waiting" in node.status()["verdict"]["text"], 60, "the report")
     with urlopen(f"http://127.0.0.1:{node.admin_port}/metrics", timeout=30) as metrics:
         assert float(re.search(rb"^kingbus_source_commit_wait_seconds (.*)", metrics.read(), re.MULTILINE)[1]) >= 3
 

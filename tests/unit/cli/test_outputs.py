@@ -161,7 +161,9 @@ def test_successful_command_prints_nothing(arguments: tuple[str, ...], url: str)
     assert run(url, *arguments) == (0, "", "")
 
 
-@pytest.mark.parametrize(("semi_sync", "waits", "warns"), [(True, True, True), (True, False, False), (False, True, False)])
+@pytest.mark.parametrize(
+    ("semi_sync", "waits", "warns"), [(True, True, True), (True, False, False), (False, True, False)]
+)
 def test_source_stop_warns_if_commits_will_wait(semi_sync: bool, waits: bool, warns: bool) -> None:
     source = replace(STATUS.source, semi_sync=semi_sync, waits=waits)
     warning = "Warning: the source uses semi-sync, so its commits may wait until `kingbus source start`\n"
