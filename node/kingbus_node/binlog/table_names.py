@@ -49,17 +49,23 @@ class TablePattern:
     @classmethod
     def parse(cls, text: str, *, ignore_case: bool) -> TablePattern:
         """Parse a pattern. One without a database matches that table in every database. Raises ValueError."""
-        match = _PATTERN.fullmatch(text)
-        if match is None:
-            raise ValueError(f"{text!r}: expected DATABASE.TABLE, with backticks around a name that has a dot")
+        database, table = split_pattern(text)
         flags = re.DOTALL | (re.IGNORECASE if ignore_case else re.NOFLAG)
-        return cls(re.compile(_regex(match[1] or "*"), flags), re.compile(_regex(match[2]), flags))
+        return cls(re.compile(_regex(database or "*"), flags), re.compile(_regex(table), flags))
 
     def may_match(self, name: TableName) -> bool:
         """Return whether the table matches, or one of the tables that `name` stands for may."""
         return (name.database is None or bool(self.database.fullmatch(name.database))) and (
             name.table is None or bool(self.table.fullmatch(name.table))
         )
+
+
+def split_pattern(text: str) -> tuple[str | None, str]:
+    """Return a pattern's database, if it has one, and its table, both with their backticks. Raises ValueError."""
+    match = _PATTERN.fullmatch(text)
+    if match is None:
+        raise ValueError(f"{text!r}: expected DATABASE.TABLE, with backticks around a name that has a dot")
+    return match[1], match[2]
 
 
 def _regex(part: str) -> str:

@@ -6,6 +6,7 @@ import re
 from dataclasses import dataclass, field
 from decimal import Decimal
 
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve.sql.privileges import ALL, Privileges
 from kingbus_node.wire import limits
 from kingbus_node.wire.commands import Registration
@@ -28,9 +29,12 @@ class ConnectionInfo:
     tls_cipher: str = ""
     compression: str = ""  # the algorithm; '' without compression
     compression_level: int = 0
-    client_version: str = ""  # of the client library, from the connection attributes; '' if not sent
+    client_name: str = ""  # of the client library, from the connection attributes; '' if not sent
+    client_version: str = ""  # likewise
     privileges: Privileges = ALL  # as of the login
     require_tls: bool = False  # whether the user must use TLS, as of the login
+    tables: TableFilter | None = None  # the user's filter, as of the start of the current command
+    uncompress_events: bool = False  # likewise
     user_variables: dict[str, UserValue] = field(default_factory=dict)  # by lower-case name, without the @
     registration: Registration | None = None  # from COM_REGISTER_SLAVE
     dumping: bool = False  # the connection has become a dump

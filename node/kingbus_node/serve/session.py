@@ -254,7 +254,7 @@ class Session:
         self._handshake_done = True
         self._capabilities = response.capabilities & offered
         self._collation = response.charset
-        self._record_client_version(response.attributes)
+        self._record_client(response.attributes)
         if self._server.require_tls and not self.info.tls:
             raise error(
                 ErrorCode.SECURE_TRANSPORT_REQUIRED,
@@ -313,7 +313,8 @@ class Session:
         if pass_through is not None:
             pass_through.close()
 
-    def _record_client_version(self, attributes: dict[str, str]) -> None:
+    def _record_client(self, attributes: dict[str, str]) -> None:
+        self.info.client_name = attributes.get("_client_name", "")[: limits.CLIENT_TEXT]
         self.info.client_version = attributes.get("_client_version", "")[: limits.CLIENT_TEXT]
 
     def _choose_compression(self, response: HandshakeResponse) -> Compression | None:
@@ -377,6 +378,7 @@ class Session:
             self.info.user = user
             self.info.privileges = account.privileges
             self.info.require_tls = account.require_tls
+            self.info.tables, self.info.uncompress_events = account.tables, account.uncompress_events
             self._server.throttle.record_success(self.info.host)
             return account, login
         if step.outcome is Outcome.UNSUPPORTED:
@@ -415,6 +417,8 @@ class Session:
             self._channel.set_timeout(self._server.timeouts.write)
             self._channel.set_write_timeout(self.info.write_timeout)
             self.info.interrupted = False
+            if (account := self._server.users.find(self.info.user)) is not None:  # an old login keeps no old filter
+                self.info.tables, self.info.uncompress_events = account.tables, account.uncompress_events
             try:
                 self._memory.set_usage(_COMMAND_FACTOR * len(payload))
                 self._dispatch(payload)
@@ -582,7 +586,7 @@ class Session:
             raise MalformedError(exc.code, exc.sqlstate, exc.message, encoded=exc.encoded) from exc
         self._limit_compressed_frames()
         if request.attributes:
-            self._record_client_version(request.attributes)
+            self._record_client(request.attributes)
         self._send_ok()
 
     def _dump(self, request: DumpRequest) -> None:

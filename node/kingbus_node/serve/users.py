@@ -15,6 +15,8 @@ Optional keys:
 - `privileges`: named as in GRANT (see `privileges`). The default is all.
 - `require_tls`: true to reject this user without TLS.
 - `query_as`: an account on the source (`user`, and `password` or `password_file`) for query pass-through.
+- `tables`: `include` and `exclude` patterns for the tables whose changes the user receives (see `binlog.filtering`).
+- `uncompress_events`: true to send compressed events as ordinary ones.
 
 A directory, such as a mounted Secret, has one file per user, named after the user and containing the password. Names
 that start with a dot are ignored, because Kubernetes keeps a Secret's versions there. A users.yaml in the directory is
@@ -34,6 +36,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeVar
 
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve.sql.privileges import ALL, Privilege, Privileges, privileges_of
 from kingbus_node.util.reloading import ReloadingFile
 from kingbus_node.util.text_files import decode_password, decode_text, password_hint
@@ -46,9 +49,10 @@ _CHECK_SECONDS: Final = 1.0
 _MAX_FILE: Final = 1 << 20
 _MAX_USER_CHARACTERS: Final = 80  # MariaDB's limit; MySQL's is 32
 _MAX_PASSWORD_BYTES: Final = 255
-_KEYS: Final = frozenset(
-    ("user", "password", "password_file", "auth_string", "plugins", "privileges", "require_tls", "query_as")
-)
+_KEYS: Final = frozenset((
+    "user", "password", "password_file", "auth_string", "plugins", "privileges", "require_tls", "query_as", "tables",
+    "uncompress_events",
+))  # fmt: skip
 _LIST: Final = "users.yaml"
 """The file in a users directory that holds a YAML list instead of a password."""
 _CREDENTIAL_KEYS: Final = ("password", "password_file", "auth_string")
@@ -73,6 +77,8 @@ class User(Account):
     require_tls: bool = False
     hint: str = ""
     query_as: QueryAccount | None = None
+    tables: TableFilter | None = None
+    uncompress_events: bool = False
 
 
 class UsersError(Exception):
@@ -248,6 +254,12 @@ def _parse_user(where: Callable[[str], str], item: object, directory: Path) -> t
     account.require_tls = _parse_boolean(where("require_tls"), user, item.get("require_tls", False))
     if "query_as" in item:
         account.query_as = _query_account(f"{where('query_as')} ({user})", user, item["query_as"], directory)
+    if "tables" in item:
+        try:
+            account.tables = TableFilter.parse(item["tables"])
+        except ValueError as problem:
+            raise UsersError(f"{where('tables')} ({user}): {problem}") from None
+    account.uncompress_events = _parse_boolean(where("uncompress_events"), user, item.get("uncompress_events", False))
     return account, _password_files(item, directory)
 
 

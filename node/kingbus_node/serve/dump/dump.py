@@ -44,6 +44,7 @@ class Dump:
     """Holds `index`. In a serve process it is a cell of the `ProgressTable`."""
     timestamp: int = 0  # of the last event sent, in Unix seconds; 0 before the first
     gtid_sent: Callable[[], str] = str  # returns the replica's current GTID set
+    saved_bytes: int = 0  # of events, which the user's table filter kept from being sent
     stop: StopReason | None = None
     semi_sync: bool = False  # the replica sends acknowledgements, which `acknowledged` records
     live: bool = False  # the dump is in the shared send loop, which then writes the progress fields
