@@ -30,6 +30,8 @@ class ReplicaReport:
     file, position, index, timestamp: of the last event sent; timestamp is in Unix seconds, 0 if unknown.
     gtid_sent: the GTIDs that the replica has; a long set is truncated.
     sent_bytes, sent_before: bytes sent on this connection, and on earlier ones with the same `identity`.
+    tables: the user's table filter when the dump began, or '' without one; a long filter is truncated.
+    saved_bytes, saved_before: bytes that the filter kept from being sent, counted like those that were sent.
     semi_sync, acks: whether the replica acknowledges events, and how often it has on this connection.
     acked_file, acked_position: the last acknowledged position.
     once: the dump ends at the current end of the log (non-blocking).
@@ -68,6 +70,9 @@ class ReplicaReport:
     forgotten: bool = False
     current_index: int = 0
     """Like `index`, which is up to a second old, but read just now; 0 if unknown. For connected replicas only."""
+    tables: str = ""
+    saved_bytes: int = 0
+    saved_before: int = 0
 
     @property
     def identity(self) -> str:
@@ -110,6 +115,7 @@ class ConnectionTable:
         self._evicted: dict[int, str] = {}  # the same, for evicted connections that have not closed yet
         self._last_id = first_id - 1
         self._sent_bytes_ended = 0  # by dumps that have ended
+        self._saved_bytes_ended = 0
         self._disconnected: dict[str, ReplicaReport] = {}  # disconnected replicas by identity, most recent last
 
     def __len__(self) -> int:
@@ -183,7 +189,8 @@ class ConnectionTable:
         with self.lock:
             connection = self._connections.get(report.connection_id)
             if connection is not None and (old := connection.dump) is not None and old.started == report.started:
-                connection.dump = report if report.gtid_sent else replace(report, gtid_sent=old.gtid_sent)
+                saved = max(report.saved_bytes, old.saved_bytes)  # a periodic report may arrive after the final one
+                connection.dump = replace(report, gtid_sent=report.gtid_sent or old.gtid_sent, saved_bytes=saved)
 
     def end_dump(self, conn_id: int, sent: int, code: int = 0, error: str = "", needs_purged: bool = False) -> None:
         """Record the end of a dump, or the refusal to start one. `error` is a message that concerns the replica."""
@@ -194,6 +201,7 @@ class ConnectionTable:
                 self.dump_errors = self.dump_errors + Counter([code])
             if connection.dump is not None:
                 report, connection.dump = self._complete(connection, connection.dump), None
+                self._saved_bytes_ended += report.saved_bytes
                 report = replace(report, error=error[: limits.ERROR_TEXT], needs_purged=needs_purged)
                 self._record(replace(report, sent_bytes=sent, current_index=0, last_seen=time.time()))
 
@@ -250,6 +258,11 @@ class ConnectionTable:
         with self.lock:
             return self._sent_bytes_ended + sum(report.sent_bytes for report in self._dumps())
 
+    def saved_bytes(self) -> int:
+        """Return the bytes that table filters kept from all dumps, including those that have ended."""
+        with self.lock:
+            return self._saved_bytes_ended + sum(report.saved_bytes for report in self._dumps())
+
     def disconnected_replicas(self, *, forgotten: bool = False) -> list[ReplicaReport]:
         """Return the disconnected replicas, most recent last. With `forgotten`, include those hidden by `forget`."""
         with self.lock:
@@ -286,6 +299,7 @@ class ConnectionTable:
         return replace(
             report,
             sent_before=0 if previous is None else previous.sent_before + previous.sent_bytes,
+            saved_before=0 if previous is None else previous.saved_before + previous.saved_bytes,
             current_index=0 if connection.cell is None else self.progress[connection.worker][connection.cell],
         )
 

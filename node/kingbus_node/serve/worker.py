@@ -65,6 +65,7 @@ _DRAIN_SECONDS: Final = 8.0
 _DRAIN_STEP_MS: Final = 20
 _POLL_MS: Final = 1000  # the longest wait of the main loop
 _MAX_GTID_REPORT: Final = 32 * 1024
+_MAX_FILTER_REPORT: Final = 1000  # characters
 _STACK_BYTES: Final = 1 << 20
 
 # By connection: file, position, index, acknowledgements, index of the reported GTID set.
@@ -369,6 +370,7 @@ class Worker:
 
 def _report_of(dump: Dump, gtid_sent: str = "") -> ReplicaReport:
     info, registration = dump.info, dump.info.registration
+    tables = "" if info.tables is None else str(info.tables)
     return ReplicaReport(
         connection_id=dump.id,
         server_id=dump.request.server_id,
@@ -393,6 +395,8 @@ def _report_of(dump: Dump, gtid_sent: str = "") -> ReplicaReport:
         acked_position=dump.acknowledged.position,
         once=dump.request.non_block,
         by_gtid=dump.by_gtid,
+        tables=tables if len(tables) <= _MAX_FILTER_REPORT else f"{tables[: _MAX_FILTER_REPORT - 1]}…",
+        saved_bytes=dump.saved_bytes,
     )
 
 

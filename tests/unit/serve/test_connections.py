@@ -137,6 +137,23 @@ def test_sent_bytes_survive_reconnect_to_another_worker() -> None:
     assert table.sent_bytes() == 1010
 
 
+def test_saved_bytes_never_decrease() -> None:
+    table = ConnectionTable()
+    first = open_dump(table, 0, uuid="u", tables="shop.*")
+    progress(table, first, saved_bytes=1000)
+    progress(table, first, saved_bytes=900)  # a periodic report that the final one overtook
+    assert table.saved_bytes() == 1000
+    table.end_dump(first, 5)
+    table.close(first)
+    (left,) = table.disconnected_replicas()
+    assert (left.tables, left.saved_bytes, table.saved_bytes()) == ("shop.*", 1000, 1000)
+    progress(table, open_dump(table, 1, uuid="u"), saved_bytes=10)
+    (report,) = table.replicas()
+    assert (report.saved_before, report.saved_bytes, table.saved_bytes()) == (1000, 10, 1010)
+    table.remove_worker(1)
+    assert table.saved_bytes() == 1010
+
+
 def test_replica_identity_falls_back_to_server_id_then_empty() -> None:
     table = ConnectionTable()
     for server_id in (7, 0):
