@@ -11,8 +11,7 @@ from typing import Final
 import numpy as np
 
 from kingbus_node.binlog.constants import BINLOG_MAGIC, FIRST_POSITION
-from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER, join_ranges
-from kingbus_node.store.cursor import Block
+from kingbus_node.serve.dump.stored_events import strip_framing
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, PurgedError, UnknownFileError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -56,12 +55,3 @@ def _first_event(reader: LogReader, start: int) -> bytes:
     if block is None:
         return b""
     return strip_framing(block, int(block.packets[1]) if len(block.packets) > 1 else int(block.bounds[-1]))
-
-
-def strip_framing(block: Block, end: int) -> bytes:
-    """Return the first `end` bytes of a block, without packet headers and the 0x00 before each event."""
-    packets, continuation = block.packets, block.continuation
-    count = int(np.searchsorted(packets, end))
-    packets, continuation = packets[:count], continuation[:count]
-    starts = np.append(0, packets + np.where(continuation, PACKET_HEADER, EVENT_AT))
-    return join_ranges(block.data, starts, np.append(packets, end))

@@ -340,6 +340,10 @@ class Worker:
         dumps = self._registry.dumps()
         if not dumps:
             return {}
+        for dump in dumps:
+            info, user = dump.info, self._server.users.find(dump.info.user)
+            if user is not None and (user.tables, user.uncompress_events) != (info.tables, info.uncompress_events):
+                dump.request_stop(StopReason.USER_CHANGED)
         state = None
         with contextlib.suppress(StoreError, OSError):  # `gtid_sent` meets the same error for each dump
             state = self._reader.state()

@@ -66,6 +66,17 @@ def stored_variables(metadata: Metadata) -> SourceVariables | None:
     return _decode(stored.zlib) if stored is not None and stored.identity == metadata.source.identity else None
 
 
+def latest_variable(metadata: Metadata, name: str) -> VariableValue:
+    """Return a global variable of the current source, or of the former one until it has been read; None if unknown."""
+    return None if metadata.variables is None else _decode(metadata.variables.zlib).global_values.get(name)
+
+
+def ignores_case(metadata: Metadata) -> bool | None:
+    """Return whether the source ignores letter case in table names, or None if that is not known yet."""
+    setting = latest_variable(metadata, "lower_case_table_names")
+    return None if setting is None else str(setting) != "0"
+
+
 @lru_cache(maxsize=2)
 def _decode(packed: str) -> SourceVariables:
     content = json.loads(zlib.decompress(base64.b64decode(packed)))

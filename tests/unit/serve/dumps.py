@@ -222,14 +222,14 @@ class ServedLog:
         return self
 
     def start(
-        self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False
+        self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False, **info
     ) -> Client:
-        """Start a dump in a new thread. `replica`: the client has registered as a replica."""
+        """Start a dump in a new thread. `replica`: the client has registered. `info`: fields of `ConnectionInfo`."""
         server_end, client_end = socket.socketpair()
         client_end.settimeout(TIMEOUT)
         self._connections += 1
         variables = (CRC32 if self.flavor is Flavor.MYSQL else CAPABLE) if variables is None else variables
-        state = ConnectionInfo(self._connections, user_variables=dict(variables))
+        state = ConnectionInfo(self._connections, user_variables=dict(variables), **info)
         if replica:
             state.registration = Registration(request.server_id, "", "", 3306, 0, 0)
         channel = Channel(server_end, timeout=None)
@@ -252,10 +252,10 @@ class ServedLog:
         return client
 
     def run(
-        self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False
+        self, request: DumpRequest, variables: dict[str, UserValue] | None = None, *, replica: bool = False, **info
     ) -> DumpResult:
         """Run a non-blocking dump to its end."""
-        client = self.start(request, variables, replica=replica)
+        client = self.start(request, variables, replica=replica, **info)
         events: list[bytes] = []
         end: bytes | None = None
         with client:

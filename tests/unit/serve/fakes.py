@@ -66,7 +66,7 @@ class FakeView:
     def gtid_position_at(self, file: str, position: int) -> str | None:
         return f"0-11-{position}" if file == "binlog.000002" else None
 
-    def events(self, file: str | None, position: int) -> Iterator[LogEvent]:
+    def events(self, file: str | None, position: int, _tables=None) -> Iterator[LogEvent]:
         yield LogEvent(file or "binlog.000001", position, "Format_desc", 1, 127, "Server ver: 9.7.4-2, Binlog ver: 4")
 
 

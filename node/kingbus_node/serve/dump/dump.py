@@ -27,6 +27,8 @@ class StopReason(StrEnum):
     """The node is draining: send EOF, as a source does when it shuts down."""
     NOT_SERVING = "not serving"
     """The node has lost the quorum: ERR 1053, so that the replica tries elsewhere."""
+    USER_CHANGED = "user changed"
+    """The user's `tables` or `uncompress_events` has changed: ERR 1053 after the current transaction."""
 
 
 @dataclass(slots=True, eq=False)
@@ -45,6 +47,7 @@ class Dump:
     timestamp: int = 0  # of the last event sent, in Unix seconds; 0 before the first
     gtid_sent: Callable[[], str] = str  # returns the replica's current GTID set
     saved_bytes: int = 0  # of events, which the user's table filter kept from being sent
+    overrun: bool = False  # the client has received more bytes than its position accounts for
     stop: StopReason | None = None
     semi_sync: bool = False  # the replica sends acknowledgements, which `acknowledged` records
     live: bool = False  # the dump is in the shared send loop, which then writes the progress fields
@@ -68,12 +71,21 @@ class Dump:
         """Whether the client connected by GTID rather than by file and position."""
         return self.request.kind is DumpKind.GTID or self.info.text_variable("slave_connect_state") is not None
 
+    def count_rewritten(self, stored: int, sent: int) -> None:
+        """Record that `stored` bytes of events were sent as `sent` bytes."""
+        self.saved_bytes += max(0, stored - sent)
+        self.overrun |= sent > stored
+
     def request_stop(self, reason: StopReason) -> None:
-        """Ask the dump to stop, from any thread. The first reason wins. KILLED also aborts a blocked send."""
-        if self.stop is None:
+        """Ask the dump to stop, from any thread. KILLED also aborts a blocked send.
+
+        The first reason wins, except USER_CHANGED, which may take long.
+        """
+        if self.stop in (None, StopReason.USER_CHANGED):
             self.stop = reason
         self.wakeup.set()
-        self.channel.interrupt_send()
+        if reason is not StopReason.USER_CHANGED:
+            self.channel.interrupt_send()
         if reason is StopReason.KILLED:
             self.channel.abort()
 

@@ -179,7 +179,7 @@ class LiveLoop:
 def _send(block: LiveBlock, next_index: int, live_dumps: Iterable[LiveDump]) -> list[LiveDump]:
     """Send a block to each of the given dumps, and return those that have to leave the loop."""
     dropped: list[LiveDump] = []
-    encoded: dict[StreamFormat, Packets] = {}
+    encoded: dict[StreamFormat, Packets | None] = {}
     start_pos, end_pos, timestamp, index = block.start_pos, block.end_pos, block.timestamp, next_index - 1
     slow_to_compress = block.size > _MAX_COMPRESSED_BLOCK
     now = time.monotonic()
@@ -187,10 +187,11 @@ def _send(block: LiveBlock, next_index: int, live_dumps: Iterable[LiveDump]) -> 
         dump = live_dump.dump
         channel = dump.channel
         packets = encoded.get(live_dump.stream_format)
-        if packets is None:
+        if packets is None and live_dump.stream_format not in encoded:
             packets = encoded[live_dump.stream_format] = block.encode(live_dump.stream_format)
         if (
-            dump.stop is not None
+            packets is None
+            or dump.stop is not None
             or live_dump.position != start_pos
             or (slow_to_compress and channel.compression is not None)
             or (live_dump.admit is not None and not live_dump.admit(block))  # last: it changes the filter's state
@@ -201,6 +202,8 @@ def _send(block: LiveBlock, next_index: int, live_dumps: Iterable[LiveDump]) -> 
         complete = channel.send_nowait(packets.data)
         if packets.requests_ack:
             channel.reset_compressed_sequence()
+        if packets.rewritten is not None:
+            dump.count_rewritten(*packets.rewritten)
         live_dump.next_index = next_index
         live_dump.position = end_pos
         live_dump.last_sent = now

@@ -4,16 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, EventType
+from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import MariadbGtidEvent, commit_time, mysql_gtid
+from kingbus_node.binlog.filtering.events import head_of
+from kingbus_node.binlog.filtering.statements import UnfilterableError
+from kingbus_node.binlog.filtering.transactions import Rewriter, starts_transaction
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.scan import EVENT_AT
+from kingbus_node.serve.dump.outgoing import as_packets
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, PREFIX
-from kingbus_node.store.tail import TailEntry
+from kingbus_node.store.tail import MAX_BYTES, TailEntry
 
 _SEQUENCE_AT: Final = 3
 _STATUS_AT: Final = 4
@@ -31,16 +37,18 @@ class StreamFormat(NamedTuple):
 
     semi_sync: bool = False
     omit_annotations: bool = False
+    rewriter: Rewriter | None = None
 
 
 class Packets:
     """A `LiveBlock` encoded as MySQL packets. All dumps with one `StreamFormat` share it, and `renumber` it in turn."""
 
-    __slots__ = ("_offsets", "_vectors", "data", "requests_ack")
+    __slots__ = ("_offsets", "_vectors", "data", "requests_ack", "rewritten")
 
     def __init__(self, data: bytearray, offsets: Sequence[int], *, requests_ack: bool = False) -> None:
         self.data = data
         self.requests_ack = requests_ack
+        self.rewritten: tuple[int, int] | None = None  # the bytes of the stored events, and of those in `data`
         self._offsets = offsets
         self._vectors = None
         if len(offsets) >= _VECTORIZE_FROM:
@@ -86,25 +94,37 @@ class LiveBlock:
         self.size = len(data)
         self.has_anonymous_gtid = _ANONYMOUS_GTID in self._types
 
-    def encode(self, stream_format: StreamFormat) -> Packets:
-        """Return the packets that a dump with this format receives."""
-        semi_sync, omit_annotations = stream_format
-        if not semi_sync and not omit_annotations:
-            return Packets(bytearray(self._data), self._offsets)
-        data, offsets = bytearray(), []
-        for event_type, start, end in zip(self._types, self._offsets, [*self._offsets[1:], self.size], strict=True):
-            if omit_annotations and event_type == EventType.ANNOTATE_ROWS:
-                continue
-            offsets.append(len(data))
-            if semi_sync:
-                data += (end - start - _STATUS_AT + len(PREFIX)).to_bytes(3, "little") + b"\0\0" + PREFIX
-                data += self._data[start + EVENT_AT : end]
-            else:
-                data += self._data[start:end]
-        requests_ack = semi_sync and self._types[-1] in ENDS_TRANSACTION
-        if requests_ack:
-            data[offsets[-1] + _ACK_FLAG_AT] = 1
-        return Packets(data, offsets, requests_ack=requests_ack)
+    def encode(self, stream_format: StreamFormat) -> Packets | None:
+        """Return the packets that a dump with this format receives, or None if its own thread has to rewrite them."""
+        semi_sync, omit_annotations, rewriter = stream_format
+        if rewriter is None:
+            return _packets(self._data, self._offsets, self._types, semi_sync, omit_annotations)
+        events = self._rewritten(rewriter)
+        if not events:
+            return None
+        packets = _packets(*as_packets(events), [event[4] for event in events], semi_sync, omit_annotations=False)
+        packets.rewritten = self.end_pos - self.start_pos, sum(map(len, events))
+        return packets
+
+    def _rewritten(self, rewriter: Rewriter) -> list[bytes]:
+        """Return the rewritten events; none if they are large, depend on earlier XA transactions, or stop a dump."""
+        events: list[bytes] = []
+        position, room = self.start_pos, MAX_BYTES
+        for transaction in self._transactions:
+            try:
+                plan = rewriter.plan(transaction.copy, position, self._checksum, limit=room)
+                if plan.prepares or plan.completes:
+                    return []
+                events += map(head_of, rewriter.events(plan))
+            except (UnfilterableError, BinlogError):
+                return []
+            position, room = plan.end, room - plan.size
+        return events
+
+    @cached_property
+    def _transactions(self) -> list[list[bytes]]:
+        rows = [row for row, event_type in enumerate(self._types) if not row or starts_transaction(event_type)]
+        return [list(map(self._event, range(first, stop))) for first, stop in pairwise([*rows, len(self._types)])]
 
     @cached_property
     def mysql_gtids(self) -> list[tuple[bytes, int, str]]:
@@ -137,3 +157,25 @@ class LiveBlock:
     def _event(self, row: int) -> bytes:
         end = self._offsets[row + 1] if row + 1 < len(self._offsets) else self.size
         return self._data[self._offsets[row] + EVENT_AT : end]
+
+
+def _packets(
+    stored: bytes, starts: Sequence[int], types: list[int], semi_sync: bool, omit_annotations: bool
+) -> Packets:
+    """Encode packets as the log stores them, which start at `starts` and hold events of `types`."""
+    if not semi_sync and not omit_annotations:
+        return Packets(bytearray(stored), starts)
+    data, offsets = bytearray(), []
+    for event_type, start, end in zip(types, starts, [*starts[1:], len(stored)], strict=True):
+        if omit_annotations and event_type == EventType.ANNOTATE_ROWS:
+            continue
+        offsets.append(len(data))
+        if semi_sync:
+            data += (end - start - _STATUS_AT + len(PREFIX)).to_bytes(3, "little") + b"\0\0" + PREFIX
+            data += stored[start + EVENT_AT : end]
+        else:
+            data += stored[start:end]
+    requests_ack = semi_sync and types[-1] in ENDS_TRANSACTION
+    if requests_ack:
+        data[offsets[-1] + _ACK_FLAG_AT] = 1
+    return Packets(data, offsets, requests_ack=requests_ack)

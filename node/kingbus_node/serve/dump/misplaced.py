@@ -6,14 +6,16 @@ therefore depends on the bytes at that position. A node sends the same errors, w
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from itertools import takewhile
 from typing import Final
 
-from kingbus_node.binlog.constants import HEADER_LENGTH, MAX_PACKET, Flavor
-from kingbus_node.binlog.scan import EVENT_AT, PACKET_HEADER
+from kingbus_node.binlog.constants import HEADER_LENGTH, Flavor
+from kingbus_node.binlog.stream import Reader
 from kingbus_node.serve.dump.refusals import Coordinates, bogus_event, oversized_event, truncated_event
+from kingbus_node.serve.dump.stored_events import strip_framing
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.store.cursor import Cursor
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import MySQLError
 
@@ -46,36 +48,8 @@ def misplaced_position(
 
 def _bytes_at(reader: LogReader, file: FileInfo, event_start: int, position: int) -> bytes:
     """Return one event header's worth of bytes from `position` of the binlog file, or fewer at its end."""
-    cursor = reader.cursor(*reader.locate(file.id, event_start))
-    out = bytearray()
-    skip = position - event_start
-    try:
-        for chunk in _file_chunks(cursor, file.id):
-            out += chunk[skip : skip + HEADER_LENGTH - len(out)]
-            skip = max(0, skip - len(chunk))
-            if len(out) == HEADER_LENGTH:
-                break
-    finally:
-        cursor.close()
-    return bytes(out)
-
-
-def _file_chunks(cursor: Cursor, file_id: int) -> Iterator[memoryview]:
-    """Yield the bytes of a binlog file: its packets' payloads without headers and status bytes."""
-    remaining = 0
-    continued = False
-    while (block := cursor.read(_BLOCK)) is not None and block.file_id == file_id:
-        data = block.data
-        at = 0
-        while at < len(data):
-            if not remaining:
-                remaining = int.from_bytes(data[at : at + 3], "little")
-                at += PACKET_HEADER
-                status = 0 if continued else EVENT_AT - PACKET_HEADER
-                continued = remaining == MAX_PACKET
-                at += status
-                remaining -= status
-            count = min(remaining, len(data) - at)
-            yield data[at : at + count]
-            at += count
-            remaining -= count
+    with closing(reader.cursor(*reader.locate(file.id, event_start))) as cursor:
+        blocks = takewhile(lambda block: block.file_id == file.id, iter(partial(cursor.read, _BLOCK), None))
+        data = Reader(map(strip_framing, blocks))
+        data.skip(position - event_start)
+        return data.read_up_to(HEADER_LENGTH)

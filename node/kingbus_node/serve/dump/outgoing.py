@@ -6,12 +6,17 @@ packets, that is one numpy assignment into the read buffer.
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import accumulate, chain
 from typing import Final
 
 import numpy as np
 import numpy.typing as npt
 
+from kingbus_node.binlog.constants import MAX_PACKET
+from kingbus_node.binlog.scan import EVENT_AT
+from kingbus_node.binlog.stream import Reader
 from kingbus_node.serve.channel import Channel
 from kingbus_node.wire.compression import Buffer
 from kingbus_node.wire.packet import frame
@@ -36,8 +41,16 @@ class Selection:
     ends: list[int]
 
 
+def as_packets(events: Sequence[bytes]) -> tuple[bytes, list[int]]:
+    """Return events that each fit in a packet as the log stores them, and the offsets of those packets."""
+    data = b"".join([part for event in events for part in ((len(event) + 1).to_bytes(EVENT_AT, "little"), event)])
+    return data, list(accumulate([len(event) + EVENT_AT for event in events[:-1]], initial=0))
+
+
 class Outgoing:
     """An ordered queue of packets to send. Buffers that were added must not change before `flush`."""
+
+    _before_event = b"\0"  # in a packet's payload
 
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
@@ -50,7 +63,37 @@ class Outgoing:
 
     def add_event(self, event: bytes) -> None:
         """Queue an event that is not sent straight from a log block, such as an artificial one."""
-        self.add_packet(b"\0" + event)
+        self.add_packet(self._before_event + event)
+
+    def add_events(self, events: Sequence[bytes], *, request_ack: bool) -> None:
+        """Queue one or more events that each fit in a packet. For `request_ack`, see `add_stored`."""
+        packed, offsets = as_packets(events)
+        data, packets = bytearray(packed), np.array(offsets, np.int64)
+        whole = Selection(memoryview(data), np.frombuffer(data, np.uint8), packets, packets, [0], [len(data)])
+        self.add_stored(whole, request_ack=request_ack)
+
+    def send_large(self, size: int, chunks: Iterable[bytes]) -> None:
+        """Send the queue, and then an event of any size. If `chunks` fails, abort the connection: the client would take
+        an error packet for part of the event.
+        """
+        payload = Reader(chain([self._before_event], chunks))
+        left, length = len(self._before_event) + size, MAX_PACKET
+        try:
+            while length == MAX_PACKET:  # a full packet is always followed by another, even an empty one
+                length = min(left, MAX_PACKET)
+                left -= length
+                self._add_header(length)
+                for chunk in payload.chunks(length):
+                    self._pending.append(chunk)
+                    self.flush()
+            self.flush()
+        except Exception:
+            self._channel.abort()
+            raise
+
+    def _add_header(self, length: int) -> None:
+        self._pending.append(length.to_bytes(3, "little") + bytes((self._channel.sequence,)))
+        self._channel.sequence = (self._channel.sequence + 1) & 0xFF
 
     def renumber(self, data: Bytes, packets: Offsets) -> None:
         """Give the packets whose headers begin at `packets` in `data` the next sequence numbers. Does not add them."""

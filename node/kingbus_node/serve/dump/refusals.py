@@ -14,6 +14,7 @@ from kingbus_node.binlog.constants import FIRST_POSITION, Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid
+from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.wire.errors import BinlogsPurgedError, ErrorCode, MySQLError, NotServingError, error
 
 _MESSAGE_LIMIT: Final = 511
@@ -130,6 +131,10 @@ def _replica(flavor: Flavor) -> str:
     return "slave" if flavor is Flavor.MARIADB else "replica"
 
 
+def _use_gtids(flavor: Flavor) -> str:
+    return "MASTER_USE_GTID = slave_pos" if flavor is Flavor.MARIADB else "SOURCE_AUTO_POSITION = 1"
+
+
 def unknown_file() -> MySQLError:
     """Return the error for a file name that no retained binlog has."""
     return BinlogsPurgedError("Could not find first log file name in binary log index file")
@@ -172,11 +177,50 @@ def truncated_event(at: Coordinates) -> MySQLError:
 
 def skipped_range(flavor: Flavor, file: str, position: int, before: int) -> MySQLError:
     """Return the error for a position in a range that the source skipped because the log had those transactions."""
-    option = "MASTER_USE_GTID = slave_pos" if flavor is Flavor.MARIADB else "SOURCE_AUTO_POSITION = 1"
     return fatal_dump_error(
         f"Position {position} of {file} is not available: the transactions after position {before} are in earlier "
-        f"files on this server. A replica that moves here from another server must use GTIDs ({option})"
+        f"files on this server. A replica that moves here from another server must use GTIDs ({_use_gtids(flavor)})"
     )
+
+
+# -- table filters and uncompress_events ------------------------------------------------------------------------------
+
+
+def _rewriting_of(info: ConnectionInfo) -> str:
+    return f"User '{info.user}' has {'uncompress_events' if info.tables is None else 'a table filter'}"
+
+
+def cannot_rewrite(info: ConnectionInfo, client: str) -> MySQLError:
+    """Return the error for a kind of client that cannot be sent rewritten events."""
+    return fatal_dump_error(f"{_rewriting_of(info)}, and so cannot serve {client}. Connect as another user")
+
+
+def replica_by_position(info: ConnectionInfo, flavor: Flavor) -> MySQLError:
+    """Return the error for a replica that would get more bytes than its position accounts for."""
+    cause = "has uncompress_events" if info.uncompress_events else "has a table filter, and the source compresses"
+    return fatal_dump_error(
+        f"User '{info.user}' {cause}. A replica that connects by file and position would miscount the uncompressed "
+        f"events: use GTIDs ({_use_gtids(flavor)})"
+    )
+
+
+def filter_not_ready() -> MySQLError:
+    text = "A table filter needs the source's lower_case_table_names, which the cluster has not read yet; reconnect"
+    return error(ErrorCode.SERVER_SHUTDOWN, text)
+
+
+def user_changed() -> MySQLError:
+    return NotServingError("The table filter or uncompress_events of this user has changed; reconnect")
+
+
+def unfilterable_transaction(
+    info: ConnectionInfo, gtid: str | None, place: str, reason: str, *, skippable: bool
+) -> MySQLError:
+    """Return the error for a transaction that can be neither sent nor hidden. `reason` completes "it …"."""
+    if gtid and skippable:
+        reason += ". To send it as an empty transaction, add its GTID to the user's tables.skip_gtids"
+    name = f"transaction {gtid}" if gtid else "the transaction"
+    return fatal_dump_error(f"{_rewriting_of(info)}, and cannot get {name} at {place}: it {reason}")
 
 
 # -- MySQL -------------------------------------------------------------------------------------------------------------

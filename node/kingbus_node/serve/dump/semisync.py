@@ -43,6 +43,8 @@ ENDS_TRANSACTION: Final = frozenset(
 class SemiSyncOutgoing(Outgoing):
     """An `Outgoing` that adds the semi-sync prefix to every event."""
 
+    _before_event = b"\0" + PREFIX
+
     def __init__(self, channel: Channel) -> None:
         super().__init__(channel)
         self._event_left = 0  # remaining payload bytes of the event that is being split again
@@ -53,7 +55,7 @@ class SemiSyncOutgoing(Outgoing):
 
     def add_event(self, event: bytes) -> None:
         self._last = None
-        self.add_packet(b"\0" + PREFIX + event)
+        super().add_event(event)
 
     def add_stored(self, parts: Selection, *, request_ack: bool = False) -> None:
         events = parts.packets[np.isin(parts.packets, parts.events, assume_unique=True)]
@@ -100,7 +102,7 @@ class SemiSyncOutgoing(Outgoing):
         """Add the first part of an event that needs several packets once it has the prefix."""
         size = int.from_bytes(parts.view[start + _SIZE_AT : start + _SIZE_AT + 4], "little")
         self._event_left, self._packet_left = _STATUS + len(PREFIX) + size, 0
-        self._add_payload(memoryview(b"\0" + PREFIX))
+        self._add_payload(memoryview(self._before_event))
         self._add_split(parts, start, end, skip=_PREFIX_AT)
 
     def _add_split(self, parts: Selection, start: int, end: int, skip: int = 0) -> None:
@@ -126,8 +128,7 @@ class SemiSyncOutgoing(Outgoing):
                 self._add_header(0)  # a full packet is always followed by another, even an empty one
 
     def _add_header(self, length: int) -> None:
-        self._pending.append(length.to_bytes(3, "little") + bytes((self._channel.sequence,)))
-        self._channel.sequence = (self._channel.sequence + 1) & 0xFF
+        super()._add_header(length)
         self._packet_left, self._full = length, length == MAX_PACKET
 
 

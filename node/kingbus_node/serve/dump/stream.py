@@ -19,6 +19,8 @@ The order of events follows MySQL 9.7.4 and MariaDB 10.11.19:
 8. All data is verified against its entry's checksum before it is sent (`store/cursor.py`).
 9. Near the end of the log a dump hands its socket to the worker's shared send loop (`live`), and its thread sleeps
    until a heartbeat is due, the client sends something, the dump is stopped or the loop drops it.
+10. A user with a table filter or `uncompress_events` gets rewritten transactions (`rewriting`). If they were longer
+    than the stored ones, an artificial ROTATE corrects a replica's count of bytes before a HEARTBEAT checks it.
 
 `LogReader` exposes only complete, committed transactions, so a dump cannot send a partial one. A dump holds one block
 in memory, whatever the event size. A client that does not read blocks only its own thread. Replicas may send semi-sync
@@ -38,8 +40,9 @@ import numpy as np
 
 from kingbus_node.binlog.build import fix_format_description
 from kingbus_node.binlog.constants import FIRST_POSITION, ChecksumAlgorithm, EventType, Flavor
-from kingbus_node.binlog.event import FormatDescription
+from kingbus_node.binlog.event import FormatDescription, Heartbeat
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.filtering.transactions import NoSuchPlaceError
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
@@ -57,6 +60,7 @@ from kingbus_node.serve.dump.outgoing import Outgoing, Selection
 from kingbus_node.serve.dump.refusals import (
     Coordinates,
     archive_unavailable,
+    bogus_event,
     checksum_unknown,
     corrupt_entry,
     duplicate_replica_error,
@@ -66,9 +70,12 @@ from kingbus_node.serve.dump.refusals import (
     same_identity_as_source,
     skipped_range,
     unknown_file,
+    user_changed,
 )
 from kingbus_node.serve.dump.registry import Registry
 from kingbus_node.serve.dump.replica_ahead import ReplicaAheadPolicy, SourceQueries
+from kingbus_node.serve.dump.rewrite_options import choose_rewriter
+from kingbus_node.serve.dump.rewriting import Rewriting
 from kingbus_node.serve.dump.semisync import ENDS_TRANSACTION, SemiSyncOutgoing
 from kingbus_node.serve.dump.sent_gtids import SentGtids
 from kingbus_node.serve.dump.start import MaybeLateError, Start, start_at_position
@@ -89,6 +96,7 @@ from kingbus_node.wire.commands import DumpFlag, DumpKind, DumpRequest
 from kingbus_node.wire.errors import MySQLError, shutting_down, unknown_command
 
 _EOF: Final = b"\xfe\0\0\x02\0"  # no warnings; status: autocommit
+_HEARTBEATS: Final = (EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
 _HEAD_BLOCK: Final = 65536
 _CATCH_UP_BYTES: Final = 128 * 1024  # a dump that reads a block this large is catching up
 _MAX_PURGE_RACES: Final = 5
@@ -145,6 +153,10 @@ def run_dump(
         registry.remove(dump)
 
 
+class _StoppedError(Exception):
+    """Raised to end a dump that obeys a stop request in the middle of a block."""
+
+
 class _Stream:
     """Sends the events of one binlog dump, from finding its start to its end. Used by the connection's thread only."""
 
@@ -175,6 +187,8 @@ class _Stream:
         self._artificial = ArtificialEvents(settings.server_id, 2 if heartbeat_v2 else 1, wants_checksum)
         self._at = Coordinates(flavor, request.file, request.position)
         self._filter: Filter | None = None
+        self._rewriting: Rewriting | None = None
+        self._in_transaction = False  # the cursor is, or may be, within a transaction
         self._position = FIRST_POSITION  # the end of the data sent from the current file
         self._format = b""  # the current file's FORMAT_DESCRIPTION
         self._renamed = False  # the current file has another name on its source
@@ -193,6 +207,8 @@ class _Stream:
     def run(self) -> None:
         try:
             self._stream()
+        except _StoppedError:
+            pass
         except BeingReplacedError:
             raise
         except RetryLaterError:
@@ -271,6 +287,9 @@ class _Stream:
         request, info = self._dump.request, self._dump.info
         if self._reader.current_file() is None:
             raise MaybeLateError(shutting_down())
+        is_cluster = info.text_variable(CLUSTERS) is not None
+        if rewriter := choose_rewriter(self._dump, self._flavor, self._reader.metadata(), is_cluster=is_cluster):
+            self._rewriting = Rewriting(rewriter, self._dump, self._reader, self._out, self._artificial, self._pause)
         if self._flavor is Flavor.MYSQL:
             if request.kind is DumpKind.GTID:
                 return start_by_gtid_set(self._reader, request, self._artificial)
@@ -305,15 +324,29 @@ class _Stream:
             raise self._purged_error() from None
         finally:
             head.close()
+        return self._cursor_at(start.file, start.position)
+
+    def _cursor_at(self, file: FileInfo, position: int) -> Cursor:
+        """Return a cursor at the event that a position names. With a rewriter, that may be within a stored event."""
+        event_start = position
         try:
-            index, offset = self._reader.locate(start.file.id, start.position)
+            index, offset = self._reader.locate(file.id, position)
         except PositionInsideEventError as exc:
             self._flush()
-            raise misplaced_position(self._reader, start.file, exc.event_start, start.position, self._at) from None
+            if self._rewriting is None:
+                raise misplaced_position(self._reader, file, exc.event_start, position, self._at) from None
+            event_start = exc.event_start
+            index, offset = self._reader.locate(file.id, event_start)
         except PositionSkippedError as gap:
             self._flush()
-            raise skipped_range(self._flavor, start.file.name, start.position, gap.before) from None
-        self._record_progress(index - 1, start.position, 0)
+            raise skipped_range(self._flavor, file.name, position, gap.before) from None
+        self._record_progress(index - 1, event_start, 0)
+        if self._rewriting is not None:
+            try:
+                self._in_transaction = self._rewriting.resume(file.id, position, event_start)
+            except NoSuchPlaceError:  # always the same error: that of `misplaced_position` tells of hidden bytes
+                self._flush()
+                raise bogus_event(self._at) from None
         return self._reader.cursor(index, offset)
 
     def _purged_error(self) -> MySQLError:
@@ -337,8 +370,20 @@ class _Stream:
     def _skip_to(self, position: int) -> None:
         """Move the replica past a range that a new source skipped because the log already had it (rule 3)."""
         self._send_rotate(position)
+        self._repeat_format()
+
+    def _repeat_format(self) -> None:
         if self._dump.info.registration is not None:
             self._out.add_event(fix_format_description(self._format, zero_log_pos=True, zero_create_timestamp=True))
+
+    def _add_artificial(self, event: bytes) -> None:
+        """Queue an event that gives the client its position (rule 10)."""
+        dump = self._dump
+        if dump.overrun and dump.info.registration is not None and event[4] in _HEARTBEATS:
+            dump.overrun = False
+            self._out.add_event(self._artificial.rotate(Heartbeat.parse(event, self._artificial.checksum).position))
+            self._repeat_format()
+        self._out.add_event(event)
 
     def _send_format(self, event: bytes, *, mid_file: bool) -> None:
         """Send a file's FORMAT_DESCRIPTION."""
@@ -399,7 +444,7 @@ class _Stream:
         """Update the client's position and wait at the end of the log. Return False when the stream has ended."""
         event = None if self._filter is None else self._filter.at_end()
         if event is not None:
-            self._out.add_event(event)
+            self._add_artificial(event)
         if self._dump.request.non_block:
             return self._finish()
         self._flush()
@@ -411,18 +456,27 @@ class _Stream:
         remaining = self._last_sent + self._period - time.monotonic()
         if remaining > 0 and self._wait(remaining):
             return True
-        self._heartbeat_if_due()
+        self._heartbeat_if_due(self._position)
         return True
 
-    def _heartbeat_if_due(self) -> None:
+    def _heartbeat_if_due(self, position: int) -> None:
         if self._period and self._last_sent + self._period <= time.monotonic():
-            self._out.add_event(self._artificial.heartbeat(self._position))
+            self._add_artificial(self._artificial.heartbeat(position))
             self._flush()
+
+    def _pause(self, position: int | None = None) -> None:
+        """Implement `rewriting.Pause`."""
+        self._flush()
+        if self._handle_stop_request():
+            raise _StoppedError
+        if position is not None:
+            self._heartbeat_if_due(position)
 
     def _may_go_live(self) -> bool:
         compression = self._dump.channel.compression
         return (
-            not (self._dump.request.non_block or self._settings.finite or self._event_left)
+            not (self._dump.request.non_block or self._settings.finite or self._in_transaction)
+            and (self._rewriting is None or self._rewriting.shareable)
             and (self._filter is None or self._filter.shareable)
             and (compression is None or compression.level <= _MAX_SHARED_LEVEL)
         )
@@ -432,9 +486,10 @@ class _Stream:
         if not self._may_go_live():
             return False
         dump, filter_, live = self._dump, self._filter, self._registry.live
+        rewriter = None if self._rewriting is None else self._rewriting.rewriter
         live_dump = LiveDump(
             dump,
-            StreamFormat(dump.semi_sync, filter_ is not None and filter_.omits_annotations),
+            StreamFormat(dump.semi_sync, filter_ is not None and filter_.omits_annotations, rewriter),
             None if filter_ is None else filter_.admit,
             self._artificial.checksum,
             cursor.next_index,
@@ -459,7 +514,7 @@ class _Stream:
             self._next_input = time.monotonic() + _INPUT_INTERVAL
             self._read_input()
         if live_dump.next_index > self._reader.visible_index:
-            self._heartbeat_if_due()
+            self._heartbeat_if_due(self._position)
         return True
 
     def _sleep_while_live(self, live_dump: LiveDump) -> bool:
@@ -488,6 +543,14 @@ class _Stream:
     def _queue(self, block: Block) -> bool:
         """Queue a block for sending. Return False if the stream ends with it."""
         view = BlockView.of(block)
+        continues, self._in_transaction = self._in_transaction, True
+        more = self._queue_events(view, continues)
+        self._in_transaction = view.ends_in_transaction
+        return more
+
+    def _queue_events(self, view: BlockView, continues: bool) -> bool:
+        """`continues`: the block begins within a transaction."""
+        block = view.block
         if len(view):
             self._last_size = view.size(len(view) - 1)
         self._event_left = view.remaining_bytes(self._event_left)
@@ -511,6 +574,10 @@ class _Stream:
         if self._renamed and view.ends_file and view.types[-1] == EventType.ROTATE:
             plan = plan or BlockPlan(np.ones(len(view), np.bool_), carried=True)
             plan.keep[-1] = False
+        if self._rewriting is not None:
+            plan = plan or BlockPlan(np.ones(len(view), np.bool_), carried=True)
+            plan.keep[:1] &= not block.starts_file  # sent already
+            self._rewriting.narrow(view, plan, in_transaction=continues)
         if plan is not None:
             return self._apply_plan(plan, view)
         packets, start = view.packets, 0
@@ -568,7 +635,7 @@ class _Stream:
             if before > stop:
                 break
             self._send_rows(plan, view, row, before)
-            self._out.add_event(event)
+            self._add_artificial(event)
             row = before
         self._send_rows(plan, view, row, stop)
         if error is not None:
@@ -579,7 +646,7 @@ class _Stream:
         if self._filter is not None and self._period and time.monotonic() >= self._last_sent + self._period:
             event_due = self._filter.overdue_event()
             if event_due is not None:
-                self._out.add_event(event_due)
+                self._add_artificial(event_due)
         return True
 
     def _error_at(self, view: BlockView, row: int, error: MySQLError | str) -> MySQLError:
@@ -596,6 +663,8 @@ class _Stream:
             parts = Selection(view.block.data, view.data, view.starts, packets, starts.tolist(), ends.tolist())
             last = stop == len(view) and bool(plan.keep[-1:].all())
             self._out.add_stored(parts, request_ack=last and self._wants_ack(view))
+        if self._rewriting is not None:
+            self._rewriting.send(view, first, stop)
 
     def _wants_ack(self, view: BlockView) -> bool:
         """Return whether to request a semi-sync acknowledgement for the block's last event."""
@@ -643,6 +712,10 @@ class _Stream:
                 pass  # the client would take an error for part of the event, so close the connection now
             case StopReason.DUPLICATE | StopReason.SHUTDOWN | StopReason.INTERRUPTED if self._event_left:
                 return False  # stop after the event has been sent
+            case StopReason.USER_CHANGED if self._in_transaction:
+                return False
+            case StopReason.USER_CHANGED:
+                raise user_changed()
             case StopReason.DUPLICATE:
                 raise duplicate_replica_error(self._at)
             case StopReason.NOT_SERVING:

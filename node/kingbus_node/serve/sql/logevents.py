@@ -27,6 +27,7 @@ from kingbus_node.binlog.event import (
     Rotate,
     Xid,
 )
+from kingbus_node.binlog.filtering.transactions import Rewriter
 from kingbus_node.binlog.gtid import format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.rows import ROW_EVENTS
@@ -91,10 +92,12 @@ def position_at(reader: LogReader, info: FileInfo, position: int) -> MariadbStat
     return state
 
 
-def read_events(reader: LogReader, info: FileInfo, position: int, *, lenient: bool = False) -> Iterator[LogEvent]:
+def read_events(
+    reader: LogReader, info: FileInfo, position: int, *, lenient: bool = False, rewriter: Rewriter | None = None
+) -> Iterator[LogEvent]:
     """Yield a file's events from `position` on. Raises `CorruptLogError` and the errors of `LogReader.locate`.
 
-    With `lenient`, a position inside an event starts at the next event.
+    With `lenient`, a position inside an event starts at the next event. Events that `rewriter` hides are not described.
     """
     try:
         index, offset = reader.locate(info.id, position)
@@ -107,17 +110,17 @@ def read_events(reader: LogReader, info: FileInfo, position: int, *, lenient: bo
         while (block := cursor.read(_BLOCK)) is not None and block.file_id == info.id:
             view = BlockView.of(block)
             for row in range(bisect_right(range(len(view)), position, key=view.end_position), len(view)):
-                event = _event(view, row, info.name, checksum)
+                event = _event(view, row, info.name, checksum, rewriter)
                 if event.position >= position:
                     yield event
 
 
-def _event(view: BlockView, row: int, file: str, checksum: bool) -> LogEvent:
+def _event(view: BlockView, row: int, file: str, checksum: bool, rewriter: Rewriter | None) -> LogEvent:
     event = view.event(row)
     header, end = EventHeader.parse(event), view.end_position(row)
     kind, size = header.type, header.size
     info = ""
-    if size <= _MAX_DESCRIBED and len(event) == size:
+    if size <= _MAX_DESCRIBED and len(event) == size and (rewriter is None or rewriter.may_show(event, checksum)):
         try:
             info = describe(kind, event, checksum)
         except BinlogError as exc:

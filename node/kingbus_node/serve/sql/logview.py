@@ -7,6 +7,8 @@ import time
 from collections.abc import Iterator, Sequence
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.filtering.tables import TableFilter
+from kingbus_node.binlog.filtering.transactions import Options, Rewriter, rewriter_for
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.serve.sql.logevents import position_at, read_events
@@ -15,7 +17,7 @@ from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.errors import NoEventError, PositionPastEndError, StoreError
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
-from kingbus_node.store.source_variables import SourceVariables, stored_variables
+from kingbus_node.store.source_variables import SourceVariables, ignores_case, stored_variables
 from kingbus_node.wire.compression import ALL_ALGORITHMS
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
@@ -126,19 +128,25 @@ class LogView:
         except (PositionPastEndError, NoEventError):
             return None
 
-    def events(self, file: str | None, position: int) -> Iterator[LogEvent]:
+    def events(self, file: str | None, position: int, tables: TableFilter | None = None) -> Iterator[LogEvent]:
         position = max(position, 4)
         info = self._reader.oldest_file() if file is None else self._reader.file_by_name(file)
         if info is None:
             if file is None:
                 return iter(())
             raise _events_error("Could not find target log")
-        return self._events(info, position)
+        if tables is None:
+            return self._events(info, position, None)
+        ignore_case = ignores_case(self._reader.metadata())
+        if ignore_case is None:
+            raise _events_error("the cluster has not read the source's lower_case_table_names yet")
+        flavor = Flavor.MARIADB if self.mariadb else Flavor.MYSQL
+        return self._events(info, position, rewriter_for(Options(flavor, tables, ignore_case)))
 
-    def _events(self, info: FileInfo, position: int) -> Iterator[LogEvent]:
+    def _events(self, info: FileInfo, position: int, rewriter: Rewriter | None) -> Iterator[LogEvent]:
         """Yield the events. MySQL accepts any position and finds the next event; MariaDB needs an event's start."""
         try:
-            yield from read_events(self._reader, info, position, lenient=not self.mariadb)
+            yield from read_events(self._reader, info, position, lenient=not self.mariadb, rewriter=rewriter)
         except PositionPastEndError:
             if self.mariadb:
                 raise _events_error(

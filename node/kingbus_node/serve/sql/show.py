@@ -198,7 +198,8 @@ def _process_list(session: SessionState, full: bool) -> ResultSet:
     for process in session.node.processes():
         if not see_all and process.user != session.info.user:
             continue
-        info = None if process.info is None else process.info.encode()
+        hidden = session.info.tables is not None and process.user != session.info.user  # it may query any table
+        info = None if process.info is None or hidden else process.info.encode()
         row = _row(process.connection_id, process.user, process.host, process.database, process.command)
         row += [*_row(process.seconds, process.state), info if full or info is None else info[:100]]
         rows.append([*row, b"0.000"] if session.view.mariadb else row)
@@ -215,7 +216,7 @@ def show_events(session: SessionState, show: ShowBinlogEvents) -> ResultSet:
         integer_column("End_log_pos", 12),
         text_column("Info", 80),
     )
-    events = session.interruptible(session.view.events(show.file, show.position))
+    events = session.interruptible(session.view.events(show.file, show.position, session.info.tables))
     end = sys.maxsize if show.count is None else show.offset + show.count  # 18446744073709551615 means all rows
     selected = itertools.islice(events, min(show.offset, sys.maxsize), min(end, sys.maxsize))
     return ResultSet(columns, itertools.starmap(_row, selected))

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.store.source_variables import SourceVariables
 
 
@@ -127,7 +128,7 @@ class ServerView(Protocol):
     def gtid_position_at(self, file: str, position: int) -> str | None:
         """Return MariaDB's BINLOG_GTID_POS for a file and position, or None (NULL) if there is no such position."""
 
-    def events(self, file: str | None, position: int) -> Iterable[LogEvent]:
+    def events(self, file: str | None, position: int, tables: TableFilter | None = None) -> Iterable[LogEvent]:
         """Return the rows of SHOW BINLOG EVENTS from `position` of `file` (None for the oldest file)."""
 
 

@@ -1,0 +1,120 @@
+"""Read the tokens and table names of a statement that a server has executed, and that is therefore valid."""
+
+from __future__ import annotations
+
+import functools
+import re
+from typing import Final
+
+from kingbus_node.binlog.table_names import TableName
+
+_ANSI_QUOTES: Final = 1 << 2
+_NO_BACKSLASH_ESCAPES: Final = 1 << 20
+
+
+class NotUnderstoodError(Exception):
+    """A statement whose tables cannot be told from its text."""
+
+
+@functools.cache
+def _token_pattern(sql_mode: int) -> re.Pattern[str]:
+    def quoted(quote: str, *, escapes: bool) -> str:
+        plain = rf"[^{quote}\\]++|\\." if escapes else f"[^{quote}]++"
+        return f"{quote}(?:{plain}|{quote}{quote})*+{quote}"
+
+    escapes = not sql_mode & _NO_BACKSLASH_ESCAPES
+    double = quoted('"', escapes=escapes and not sql_mode & _ANSI_QUOTES)
+    return re.compile(
+        rf"""
+        (?: \s++ | \#[^\n]*+ | --(?=[\x00-\x20]|\Z)[^\n]*+ | /\*M?!\d*+ | /\*.*?\*/ | \*/(?!\*) )*+
+        (?: (?P<word> [\w$\x80-\U0010ffff]++ )
+          | (?P<quoted> {quoted("`", escapes=False)} | {double} )
+          | (?P<other> {quoted("'", escapes=escapes)} | @[\w$.%-]*+ | . )
+          | (?P<end> \Z ) )
+        """,
+        re.VERBOSE | re.DOTALL | re.ASCII,
+    )
+
+
+class Tokens:
+    """A position in a statement. Every executable comment counts as code. Methods raise `NotUnderstoodError`."""
+
+    def __init__(self, text: str, database: str | None, sql_mode: int, *, truncated: bool) -> None:
+        """`database` is the default one. `truncated`: `text` is only the start of the statement."""
+        self.token = ""  # the current token: a word in upper case, or "" at the end
+        self._text = text
+        self._database = database
+        self._truncated = truncated
+        self._pattern = _token_pattern(sql_mode & (_ANSI_QUOTES | _NO_BACKSLASH_ESCAPES))
+        self._end = 0  # of the current token
+        self._group = self._raw = ""
+        self.advance()
+
+    @property
+    def at_name(self) -> bool:
+        return self._group in ("word", "quoted") or self.token == "."
+
+    @property
+    def text_so_far(self) -> str:
+        return self._text[: self._end]
+
+    def names(self) -> list[TableName]:
+        tables = [self.name()]
+        while self.skip(","):
+            tables.append(self.name())
+        return tables
+
+    def name(self, database: str | None = None) -> TableName:
+        self.skip(".")
+        first = self.identifier()
+        if self.skip("."):
+            return TableName(first, None if self.skip("*") else self.identifier())
+        return TableName(database or self._database, first)
+
+    def identifier(self) -> str:
+        group, raw = self._group, self._raw
+        if group not in ("word", "quoted"):
+            raise NotUnderstoodError
+        self.advance()
+        return raw if group == "word" else raw[1:-1].replace(raw[0] * 2, raw[0])
+
+    def advance(self) -> str:
+        """Move to the next token, and return the one that was current."""
+        previous = self.token
+        match = self._pattern.match(self._text, self._end)
+        assert match is not None
+        assert match.lastgroup is not None
+        self._end, self._group, self._raw = match.end(), match.lastgroup, match[match.lastgroup]
+        if self._truncated and (self._end == len(self._text) or self._raw in ("'", '"', "`")):
+            raise NotUnderstoodError  # the part that was not read may name more tables
+        self.token = self._raw.upper() if self._group == "word" else self._raw
+        if previous == "." and self._group == "word":
+            self.token = f"`{self._raw}`"  # after a dot, even a reserved word is a name
+        return previous
+
+    def skip(self, *tokens: str) -> bool:
+        """Move past any of `tokens`, and return whether there was one."""
+        found = self.token in tokens
+        while self.token in tokens:
+            self.advance()
+        return found
+
+    def skip_one(self) -> str:
+        """Move past a token, or past everything in parentheses, and return the first token."""
+        first = self.advance()
+        depth = int(first == "(")
+        while depth and self.token:
+            depth += {"(": 1, ")": -1}.get(self.advance(), 0)
+        return first
+
+    def find(self, *tokens: str, consume: bool = True) -> str:
+        """Move to the first of `tokens` outside parentheses, and return it; "" if there is none."""
+        while self.token and self.token not in tokens:
+            self.skip_one()
+        return self.advance() if consume else self.token
+
+    def has(self, word: str) -> bool:
+        """Return whether `word` follows, in parentheses or not."""
+        while self.token and self.token != word:
+            self.advance()
+        return bool(self.token)
