@@ -184,6 +184,10 @@ bench-live: venv ## semi-sync commits and reader lag, compared with MySQL alone 
 bench-serve: venv servers ## readers that catch up, compared with reading from the source (ARGS="--help")
 	PYTHONPATH=tests $(PY) -m bench.serve $(ARGS)
 
+.PHONY: bench-filters
+bench-filters: venv servers ## bytes and catching up for a user with a table filter, compared with mysqld (ARGS="--help")
+	PYTHONPATH=tests $(PY) -m bench.filters $(ARGS)
+
 .PHONY: bench-startup
 bench-startup: venv ## the CPU time of a node's start, compared with importing its libraries
 	PYTHONPATH=tests $(PY) -m bench.startup $(ARGS)

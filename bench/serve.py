@@ -31,9 +31,9 @@ import struct
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from itertools import product
 from multiprocessing.synchronize import Barrier
@@ -78,6 +78,7 @@ class Load:
     request: Request
     readers: int
     tls: bool
+    user: str = REPLICATION_USER
 
     def __str__(self) -> str:
         return f"{self.request.mode}, {self.readers} reader{'s' * (self.readers > 1)}{', TLS' * self.tls}"
@@ -157,7 +158,7 @@ def _read(port: int, load: Load) -> tuple[float, float, int, str]:
     connection = pymysql.connect(
         host="127.0.0.1",
         port=port,
-        user=REPLICATION_USER,
+        user=load.user,
         password=REPLICATION_PASSWORD,
         ssl=context if load.tls else None,
         ssl_disabled=not load.tls,
@@ -179,18 +180,25 @@ def _read(port: int, load: Load) -> tuple[float, float, int, str]:
         return start, time.monotonic(), total, cipher[0] if cipher else ""
 
 
-def compare(load: Load, node: NodeProcess, server: Server, rounds: int) -> tuple[Round, Round]:
-    """Read from the node and the source in turn, and return the fastest round of each."""
+@contextmanager
+def readers_at_once(count: int) -> Iterator[Callable[[NodeProcess | Server, Load], Round]]:
+    """Start `count` reader processes, and provide the function that lets them all read one server's binlog."""
     context = multiprocessing.get_context("fork")
-    with ProcessPoolExecutor(load.readers, context, _set_barrier, (context.Barrier(load.readers),)) as pool:
+    with ProcessPoolExecutor(count, context, _set_barrier, (context.Barrier(count),)) as pool:
 
-        def run(port: int, pids: list[int]) -> Round:
+        def read(server: NodeProcess | Server, load: Load) -> Round:
+            pids = [server.pid] if isinstance(server, Server) else process_group(server.pid)
             before = cpu_seconds(pids)
-            reads = pool.map(_read, [port] * load.readers, [load] * load.readers)
-            starts, ends, sizes, ciphers = zip(*reads, strict=True)
+            starts, ends, sizes, ciphers = zip(*pool.map(_read, [server.port] * count, [load] * count), strict=True)
             return Round(max(ends) - min(starts), sum(sizes), cpu_seconds(pids) - before, ciphers[0])
 
-        pairs = [(run(node.port, process_group(node.pid)), run(server.port, [server.pid])) for _ in range(rounds)]
+        yield read
+
+
+def compare(load: Load, node: NodeProcess, server: Server, rounds: int) -> tuple[Round, Round]:
+    """Read from the node and the source in turn, and return the fastest round of each."""
+    with readers_at_once(load.readers) as read:
+        pairs = [(read(node, load), read(server, load)) for _ in range(rounds)]
     for ours, theirs in pairs:
         if ours.bytes != theirs.bytes:
             raise SystemExit(f"{load}: the node sent {ours.bytes} bytes, and the source {theirs.bytes}")
@@ -209,7 +217,7 @@ def measure(workload: str, megabytes: int, options: argparse.Namespace) -> None:
                 if workload == "live":
                     server.sql("SET GLOBAL sync_binlog = 1", "SET GLOBAL innodb_flush_log_at_trx_commit = 1")
                     WORKLOADS["small"](server, megabytes)
-                wait_until(lambda: _holds_all(node, server), 600, "the node to fetch everything", found=node.log_tail)
+                wait_until(lambda: holds_all(node, server), 600, "the node to fetch everything", found=node.log_tail)
                 chosen = [request for request in requests(server) if request.mode in options.modes]
                 for request, readers, tls in product(chosen, options.readers, options.tls):
                     load = Load(request, readers, tls == "on")
@@ -221,7 +229,7 @@ def measure(workload: str, megabytes: int, options: argparse.Namespace) -> None:
                         figure(name, f"{ours.speed:.0f} MB/s", ratio, target, "x", at_least=True)
 
 
-def _holds_all(node: NodeProcess, server: Server) -> bool:
+def holds_all(node: NodeProcess, server: Server) -> bool:
     source = node.status()["source"]
     last = server.table("SHOW BINARY LOGS")[-1]
     return isinstance(source, dict) and (source["file"], source["position"]) == (

@@ -38,6 +38,8 @@ class Setup:
     """Add a replica that reads from a Kingbus follower and applies what it reads."""
     like_group_member: bool = False
     """Give all servers the release and options that Group Replication needs."""
+    filters: int = 0
+    """Spread the readers over this many users with different table filters, which all allow the benchmark's table."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +61,7 @@ ONE_NODE: Final = "1-node"
 FLOOR: Final = "floor"
 GROUP_REPLICATION: Final = "group-replication"
 MANY_READERS: Final = "1000-readers"
+FILTERS: Final = "filters"
 LAG_RATE: Final = 500
 
 _CLIENTS: Final = (1, 8, 64)
@@ -85,5 +88,6 @@ CASES: Final = (
     Case(Table.LAG, MANY_READERS, Setup(nodes=1), Setup(), (1000,), 100),
     Case(Table.LAG, "tls", Setup(nodes=1, tls=True), Setup(tls=True), _READERS, LAG_RATE),
     Case(Table.LAG, "mariadb", Setup(nodes=1, flavor=_MARIADB), Setup(flavor=_MARIADB), _READERS, LAG_RATE),
+    Case(Table.LAG, FILTERS, Setup(nodes=1, filters=5), Setup(nodes=1), (50,), LAG_RATE),
     Case(Table.GTID_SET, "5000-uuids", Setup(nodes=3, uuids=5000), Setup(nodes=3), (1,)),
 )

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+import yaml
 from bench.live import group_replication, semi_sync
 from bench.live.cases import Setup
 from bench.live.errors import BenchmarkError
@@ -24,7 +25,7 @@ from support.servers.nodes import ClusterProcess
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.ports import ReservedPort
-from kingbus_node.demo.servers.instance import Options, Server
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Options, Server
 from kingbus_node.demo.servers.releases import ServerBinaries
 from kingbus_node.demo.servers.replication import Upstream, caught_up, executed_gtids, replicate
 from kingbus_node.demo.waiting import wait_until
@@ -89,6 +90,10 @@ class Deployment:
     def reader_port(self) -> int:
         return self.source.port if self.cluster is None else self.cluster.nodes[0].port
 
+    @property
+    def reader_users(self) -> list[str]:
+        return _filtered_users(self.setup) or [REPLICATION_USER]
+
     def measured_pids(self) -> list[int]:
         """Return all Kingbus processes, or those that do their job."""
         if self.cluster is None:
@@ -124,6 +129,10 @@ class Deployment:
             "all nodes to catch up with the source",
             found=nodes[0].log_tail,
         )
+
+
+def _filtered_users(setup: Setup) -> list[str]:
+    return [f"filter{number}" for number in range(setup.filters)]
 
 
 def _gtids(gtid_set: str) -> set[str]:
@@ -251,6 +260,13 @@ def _start_cluster(source: Server, setup: Setup, directory: Path, stack: ExitSta
         },
         "serve": {"max_connections": MAX_CONNECTIONS, "tls": {"require": setup.tls}},
     }
+    if setup.filters:
+        users = [
+            {"user": name, "password": REPLICATION_PASSWORD, "tables": {"include": [f"{DATABASE}.*", f"{name}.*"]}}
+            for name in _filtered_users(setup)
+        ]
+        (directory / "users.yaml").write_text(yaml.safe_dump(users))
+        settings["serve"]["users_file"] = str(directory / "users.yaml")
     if setup.tls and setup.nodes > 1:
         files = Authority(directory / "certificates").issue("node", ["127.0.0.1"])
         settings["raft"] = {"tls": {"ca": str(files.ca), "cert": str(files.cert), "key": str(files.key)}}

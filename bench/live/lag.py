@@ -6,6 +6,7 @@ import os
 import time
 from contextlib import closing
 from functools import partial
+from itertools import cycle, islice
 from typing import Final
 
 import numpy as np
@@ -30,8 +31,8 @@ def measure_lag(deployment: Deployment, *, readers: int, rate: int, seconds: int
     with closing(
         Readers(deployment.reader_port, source.flavor, executed_gtids(source), tls=deployment.setup.tls)
     ) as pool:
-        for _ in range(readers):
-            pool.connect()
+        for user in islice(cycle(deployment.reader_users), readers):
+            pool.connect(user)
         run = partial(deployment.sysbench.run, source.port, clients=_CLIENTS, while_waiting=pool.receive)
         warm_up = run(seconds=1, commits=_WARM_UP_COMMITS)
         pool.drain(warm_up.commits)

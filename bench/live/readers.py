@@ -64,12 +64,12 @@ class Readers:
     def close(self) -> None:
         self._resources.close()
 
-    def connect(self) -> None:
+    def connect(self, user: str = REPLICATION_USER) -> None:
         """Add a reader: log in and request a dump by GTID, as a replica does."""
         connection = pymysql.connect(
             host="127.0.0.1",
             port=self._port,
-            user=REPLICATION_USER,
+            user=user,
             password=REPLICATION_PASSWORD,
             autocommit=None,
             read_timeout=_DRAIN_SECONDS,

@@ -62,7 +62,8 @@ _LAYOUTS: Final[Mapping[Table, _Layout]] = {
         _COMMIT_COLUMNS,
     ),
     Table.LAG: _Layout(
-        "Lag from commit to reader, one node. The baseline is the source serving the same readers.\n"
+        "Lag from commit to reader, one node. The baseline is the source serving the same readers;\n"
+        "for filters, it is a node whose users have none.\n"
         "CPU and added memory (PSS without mapped files) are those of all Kingbus processes, or of the source,\n"
         "its own commits included. With MariaDB the lag counts from the start of the INSERT.",
         "readers",

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from bench.live.cases import FLOOR, GROUP_REPLICATION, LAG_RATE, MANY_READERS, ONE_NODE, THREE_NODES, Table
+from bench.live.cases import FILTERS, FLOOR, GROUP_REPLICATION, LAG_RATE, MANY_READERS, ONE_NODE, THREE_NODES, Table
 from bench.live.results import Row
 
 _MIN_RATE_RATIO_BY_CLIENTS: Final = {
@@ -14,9 +14,13 @@ _MIN_RATE_RATIO_BY_CLIENTS: Final = {
     (Table.COMMITS, FLOOR): {1: 0.85, 8: 0.85, 64: 0.85},
     (Table.COMMITS, GROUP_REPLICATION): {1: 0.8, 8: 1.3, 64: 1.6},
 }
-CASES_WITH_TARGETS: Final = {*_MIN_RATE_RATIO_BY_CLIENTS, (Table.LAG, ONE_NODE), (Table.LAG, MANY_READERS)}
+CASES_WITH_TARGETS: Final = {
+    *_MIN_RATE_RATIO_BY_CLIENTS,
+    *((Table.LAG, name) for name in (ONE_NODE, MANY_READERS, FILTERS)),
+}
 
 _MAX_LAG_RATIO_BY_READERS: Final = {1: 2.5, 16: 3.0, 100: 1.5}
+_MAX_LAG_RATIO_WITH_FILTERS: Final = 1.5
 _READERS_WITH_CPU_TARGET: Final = 100
 _MAX_ADDED_MEMORY_MB: Final = 100
 
@@ -44,6 +48,9 @@ def checks(row: Row) -> Iterator[Check]:
         return
     if least := _MIN_RATE_RATIO_BY_CLIENTS.get(case, {}).get(count):
         yield Check(f"commit rate, {row.setup}, clients={count}", f"{ratio:.3f}x", f">= {least:.2f}x", ratio >= least)
+    if case == (Table.LAG, FILTERS):
+        bound = _MAX_LAG_RATIO_WITH_FILTERS
+        yield Check(f"median lag, filters, readers={count}", f"{ratio:.2f}x", f"<= {bound:g}x", ratio <= bound)
     if case == (Table.LAG, ONE_NODE) and row.offered_rate == LAG_RATE:
         slowest = min(row.subject.rate, row.baseline.rate)
         if slowest < (needed := _MIN_SHARE_OF_OFFERED_RATE * LAG_RATE):
