@@ -32,10 +32,10 @@ _TABLES: Final = 20
 _FILTERED: Final = "filtered"
 _ROW: Final = "(n, REPEAT('x', 180))"
 _INSERT: Final = "INSERT INTO shop.t{} (k, v) VALUES {};"
+_ONE_ROW_EACH: Final = " ".join(_INSERT.format(table, _ROW) for table in range(_TABLES))
 _WORKLOADS: Final = {  # the statements of 20 transactions
     "one table": " ".join(_INSERT.format(table, ", ".join([_ROW] * 20)) for table in range(_TABLES)),
-    "all tables": f"START TRANSACTION; {' '.join(_INSERT.format(table, _ROW) for table in range(_TABLES))} COMMIT; "
-    * 20,
+    "all tables": f"START TRANSACTION; {_ONE_ROW_EACH} COMMIT; " * 20,
 }
 _MAX_PERCENT: Final = 15
 
