@@ -47,6 +47,7 @@ from kingbus_node.retention.controller import RetentionController, policy_of
 from kingbus_node.retention.disks import ClusterDisks
 from kingbus_node.retention.inputs import NO_ARCHIVE
 from kingbus_node.retention.known_replicas import KnownReplicas
+from kingbus_node.serve.filtered_recorder import FilteredRecorder
 from kingbus_node.serve.read_lease import ReadLease
 from kingbus_node.serve.settings import ServeOptions
 from kingbus_node.serve.supervisor import Supervisor
@@ -208,9 +209,11 @@ class Node:
             self._cleanup.callback(self._archiver.stop)
             self._archiver.start()
         switcher = SourceSwitcher(config, self._log, cluster, self._ingest, self._supervisor.connections.replicas)
-        failover = FailoverController(config, self._log, cluster, self._ingest, switcher)
+        filtered_users = self._users_file.filtered_users
+        recorder = FilteredRecorder(self._log, cluster, self._ingest.metadata, self._supervisor.connections)
+        failover = FailoverController(config, self._log, cluster, self._ingest, switcher, filtered_users)
         commands = AdminCommands(
-            config, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings
+            config, self._log, cluster, self._ingest, retention, switcher, failover, self._init_warnings, filtered_users
         )
         serve_backend = ServeBackend(config, self._log, cluster, self._ingest, commands, self._lease)
         scrub = Scrub(directory, config.storage.scrub, lambda corruptions: self.backend.report_corruption(corruptions))
@@ -238,6 +241,7 @@ class Node:
         admin = AdminServer(config.admin, config.node.name, self.backend, commands, self._metrics)
         self._cleanup.callback(admin.stop)
         self._cleanup.callback(known.file.stop)
+        self._cleanup.callback(recorder.stop)
         self._cleanup.callback(self._supervisor.stop)
         self._cleanup.callback(self._transfer_leadership)
         self._cleanup.callback(retention.stop)
@@ -248,6 +252,8 @@ class Node:
         self._start_kube_services()
         known.file.start()
         self._start_serving(serve_backend)
+        self._users_file.problem()  # read it while it is valid, in case it is broken later
+        recorder.start()
         self._metrics.attach(self.backend)
         admin.start()
         self._lease.start()

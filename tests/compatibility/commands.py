@@ -105,6 +105,12 @@ def rewind_needs_the_new_version(mixed: MixedCluster, leader: VersionedNode, fol
     assert (check[0], attach[0]) == ((501, 501) if leader.version is Version.OLD else (404, 422))
 
 
+@_forwards("order/forget_filtered")
+def forget_filtered_needs_the_new_version(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
+    status, _ = follower.request("DELETE", "/v1/replicas/server-9/filtered")
+    assert status == (501 if leader.version is Version.OLD else 404)
+
+
 @_forwards("order/purge", "sql-purge/purge")
 def purge(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     for _ in range(2):

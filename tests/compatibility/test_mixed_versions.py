@@ -31,7 +31,7 @@ def mixed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 def test_every_forwarded_command_has_a_scenario() -> None:
     config = MagicMock()
     config.admin.token_file = None
-    commands = AdminCommands(config, *(MagicMock() for _ in range(7)))
+    commands = AdminCommands(config, *(MagicMock() for _ in range(8)))
     forwarders = commands._forwarders.values()
     forwarded = {f"{forwarder._stream}/{name}" for forwarder in forwarders for name in forwarder._commands}
     assert forwarded == {command for scenario in SCENARIOS.values() for command in scenario.commands}

@@ -149,6 +149,9 @@ class CommandHandlers:
         check = partial(self._commands.check_rejoin, body.server, body.identity, str(body.server_id))
         return json_response(RejoinCheck, await self._run(request, check))
 
+    async def forget_filtered(self, request: web.Request) -> web.Response:
+        return await self._run_no_content(request, lambda: self._commands.forget_filtered(request.match_info["id"]))
+
     async def purge(self, request: web.Request) -> web.Response:
         body = await bodies.read_body(request, bodies.PurgeRequest)
         if (body.to is None) == (body.before is None):

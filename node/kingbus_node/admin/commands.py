@@ -29,12 +29,13 @@ from kingbus_node.ingest.status import SourceDetails, settings_view, source_view
 from kingbus_node.ingest.switch import COMMIT_TIMEOUT, SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import DeadlineError
 from kingbus_node.retention.controller import RetentionController
+from kingbus_node.serve.filtered_replicas import without_filtered
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.source import settings
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import RetryLaterError
-from kingbus_node.store.metadata import Metadata, Settings
+from kingbus_node.store.metadata import Changes, Metadata, Settings
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -88,9 +89,11 @@ class AdminCommands:
         switcher: SourceSwitcher,
         failover: FailoverController,
         init_warnings: Callable[[], Sequence[str]],
+        filtered_users: Callable[[], Sequence[str]],
     ) -> None:
         """`init_warnings` returns the warnings for when a new, empty cluster starts on this node."""
         self._init_warnings = init_warnings
+        self._filtered_users = filtered_users
         self._config = config
         self._log = log
         self._cluster = cluster
@@ -233,6 +236,17 @@ class AdminCommands:
         """Start replication on a server for the command that is rewinding or rebuilding it."""
         self._failover.rejoin(server, provisioning=True)
 
+    @_on_leader("forget_filtered")
+    def forget_filtered(self, replica: str) -> None:
+        """Stop treating a server as a filtered replica, because its data has been replaced."""
+
+        def change(metadata: Metadata) -> Changes:
+            if replica not in dict(metadata.filtered_replicas):
+                raise CommandRejected(f"there is no filtered replica {replica!r}", Rejection.NOT_FOUND)
+            return without_filtered(metadata, replica)
+
+        self._ingest.metadata.commit(self._cluster.leader_term(), change, "the list of filtered replicas")
+
     # -- this node
 
     def serving(self) -> Serving:
@@ -245,6 +259,7 @@ class AdminCommands:
             server_id=config.serve.server_id,
             source_server_id=settings.effective_settings(config, state.metadata).server_id,
             log=json.dumps(state.to_json()),
+            filtered_users=self._filtered_users(),
         )
 
     def bootstrap(self, cluster_id: str | None, incarnation: str | None, voters: int) -> NewCluster:

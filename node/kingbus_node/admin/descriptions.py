@@ -256,6 +256,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "server_id": "The `server_id` that replicas see.",
         "source_server_id": "The `server_id` with which the cluster reads from its source.",
         "log": "The state of the log, for `kingbus replicas add`. Its format is internal.",
+        "filtered_users": "The users that have a table filter on this node.",
     },
     "Source": {
         "endpoint": "The source's HOST:PORT.",

@@ -88,6 +88,8 @@ def table(queries: QueryHandlers, commands: CommandHandlers, verifier: VerifyHan
         Route("GET", "/v1/replicas", "List the replicas", queries.replicas, list[Replica], query=_ALL, by="all"),
         Route("DELETE", "/v1/replicas/{id}", "Disconnect a replica", queries.kill_replica, query=_FORGET, by="all",
               former_query={"away": "forget"}),
+        Route("DELETE", "/v1/replicas/{id}/filtered", "Forget that a replica was filtered, once its data is replaced",
+              commands.forget_filtered, by="leader"),
         Route("GET", "/v1/serving", "Get the addresses and ids that a new replica needs", commands.serving, Serving),
         Route("GET", "/v1/binlogs", "List the binlog files", queries.binlogs, list[Binlog]),
         Route("GET", "/v1/binlogs/find", "Find a transaction's position by time or GTID", commands.find, BinlogPosition,

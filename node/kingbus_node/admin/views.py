@@ -190,6 +190,7 @@ class Serving:
     server_id: int
     source_server_id: int
     log: str
+    filtered_users: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,9 +18,10 @@ from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_source import DumpSource, inexact_column_warnings, inspect_dump_source, read_gtids
-from kingbus_node.provision.errors import ProvisionError
+from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.tool_output import ToolOutput
+from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.store.errors import StoreError
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
@@ -88,11 +89,15 @@ def create_backup(
 def check_history(
     address: Address, server: DumpSource, gtids: ExecutedSet, written: ExecutedSet, end: LogState
 ) -> None:
-    """Raise ProvisionError if the archive, which ends at `end`, will never reach a server's GTIDs. `written` has the
-    server's own transactions. A server that is only ahead passes: it may have been promoted a moment ago.
+    """Raise ProvisionError if the archive, which ends at `end`, will never reach a server's GTIDs, or knows it as a
+    filtered replica. `written` has the server's own transactions. A server that is only ahead passes: it may have been
+    promoted a moment ago.
     """
     if server.flavor is not end.flavor:
         raise ProvisionError(f"{address} runs {server.flavor}, but the archive has {end.flavor or 'no'} binlogs")
+    kind = "uuid" if isinstance(gtids, GtidSet) else "server_id"
+    if filtered := find_filtered(end.metadata, f"{kind}:{server.identity}"):
+        raise ProvisionError(f"{address} {filtered.describe('Use another server')}", Reason.FILTERED)
     source = end.metadata.source
     source_identity = source.server_uuid if isinstance(gtids, GtidSet) else str(source.server_id)
     beyond = gtids_beyond(end, gtids)

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import click
 
-from kingbus_node.cli.client import AdminClient, with_client
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.extras import needs_node_extra
 from kingbus_node.cli.fill_options import FillOptions, fill_options
 from kingbus_node.cli.options import FILE, ServerAddress, defaults_file_option
@@ -132,10 +132,19 @@ def kill_replica(client: AdminClient, replica: str) -> None:
 
 @replicas.command("forget")
 @click.argument("replica")
+@click.option(
+    "--filtered",
+    is_flag=True,
+    help="Only forget that it was a filtered replica, because you have replaced its data with a full copy.",
+)
 @with_client
-def forget_replica(client: AdminClient, replica: str) -> None:
+def forget_replica(client: AdminClient, replica: str, filtered: bool) -> None:
     """Forget a disconnected replica that will not return. REPLICA is its ID in `kingbus replicas list --all`.
 
     Retention no longer keeps binlogs for it, and it no longer affects the cluster's health.
     """
-    client.send("DELETE", f"/v1/replicas/{quote(replica, safe='')}?away=true")
+    path = f"/v1/replicas/{quote(replica, safe='')}"
+    if filtered:
+        client.send("DELETE", f"{path}/filtered", seconds=COMMAND_TIMEOUT)
+    else:
+        client.send("DELETE", f"{path}?away=true")

@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.cli.client import AdminClient
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient
 from kingbus_node.cli.fill_options import FillOptions
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.provision import log_in, provisioning
@@ -67,6 +67,9 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
     def read_state() -> LogState:
         return LogState.from_json(json.loads(str(field(client.get("/v1/serving"), "log"))))
 
+    def forget_filtered(replica: str) -> None:
+        client.send("DELETE", f"/v1/replicas/{replica}/filtered", seconds=COMMAND_TIMEOUT)
+
     status = client.get("/v1/status")
     if client.stale:
         raise ProvisionError(f"{client.stale}. Try again, or name another node with --admin")
@@ -85,6 +88,8 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
         has_failover=field(status, "failover") != "off",
         state=state,
         read_state=read_state,
+        filtered_users=[str(user) for user in items(field(serving, "filtered_users"))],
+        forget_filtered=forget_filtered,
     )
 
 

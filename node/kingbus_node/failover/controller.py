@@ -19,7 +19,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -70,12 +70,18 @@ class FailoverController:
     """Failover and its commands. Thread-safe. The caller runs `thread`; the next leader finishes an open promotion."""
 
     def __init__(
-        self, config: Config, log: ReadableLog, cluster: Cluster, ingest: IngestManager, switcher: SourceSwitcher
+        self,
+        config: Config,
+        log: ReadableLog,
+        cluster: Cluster,
+        ingest: IngestManager,
+        switcher: SourceSwitcher,
+        filtered_users: Callable[[], Collection[str]],
     ) -> None:
         self._cluster = cluster
         self._ingest = ingest
         self._switcher = switcher
-        self._topology = Topology(config, log, cluster, ingest)
+        self._topology = Topology(config, log, cluster, ingest, filtered_users)
         self._runner = PromotionRunner(self._topology, ingest, switcher)
         self._reconciler = TopologyReconciler(self._topology, cluster, ingest, self._runner, self._request_promotion)
         self.thread = LeaderThread("failover", self._lead)

@@ -73,6 +73,7 @@ def _server_health(
     if status.upstream is not None:
         return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle)
     refusal = why_not_replica(endpoint, status, state) if is_comparable else None
+    refusal = topology.why_filtered(endpoint, status) or refusal
     return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=refusal or "")
 
 

@@ -104,6 +104,8 @@ class PromotionRunner:
         ):
             with progress.step(Stage.CHECK, target):
                 status = server.poll()
+                if filtered := self._topology.why_filtered(target, status):
+                    raise CommandRejected(f"{target} {filtered}")
                 if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
                     server.disable_semi_sync(self._topology.deadline())
                     if not is_repointing(target, self._topology.state):  # otherwise its node may hang
@@ -258,10 +260,11 @@ class PromotionRunner:
     ) -> None:
         target, status = Address.parse(request.to), server.poll()
         errant, lost = self._topology.errant_gtids(status), why_not_replica(target, status, self._topology.state)
+        filtered = self._topology.why_filtered(target, status)
         reasons = [
             *status.blockers,
             *status.other_readers,
-            *filter(None, [status.backup, lost, errant and describe_errant(target, errant)]),
+            *filter(None, [filtered, status.backup, lost, errant and describe_errant(target, errant)]),
         ]
         if reasons:
             raise CommandRejected(f"{target} {'; '.join(reasons)}")

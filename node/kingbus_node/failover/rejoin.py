@@ -94,6 +94,8 @@ def rejoin_server(
     if topology.needs_fencing(endpoint, status) and not status.unfinished:
         server.fence(topology.deadline())
         status = server.poll()
+    if filtered := topology.why_filtered(endpoint, status):
+        raise CommandRejected(f"{endpoint} {filtered}")
     if not provisioning and (why := why_not_replica(endpoint, status, topology.state)):
         raise CommandRejected(f"{endpoint} {why}")
     if errant := topology.errant_gtids(status):
@@ -146,7 +148,7 @@ def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tu
     """Return the settings with which the server is to replicate, and its account's password."""
     upstream = topology.upstream_for(endpoint, status)
     if upstream is None:
-        missing = "no candidate has replicated from this cluster yet, so its address is unknown"
+        missing = "no candidate has replicated from this cluster yet with a user that has no table filter"
     elif (password := plaintext_password(topology.config.serve.users_file, upstream.user)) is None:
         missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
     else:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -27,6 +27,7 @@ from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import FILTERED, Receiver, ServerStatus, Upstream
 from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, upstream_changes, usable
 from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.source.metadata import source_identity, unlogged_gtids
 from kingbus_node.source.settings import first_endpoint, managed_settings
 from kingbus_node.source.status import SourceState
@@ -47,11 +48,19 @@ _REPOINT_POLL_INTERVAL: Final = 0.1
 class Topology:
     """The managed servers. `polling` and `sample_gtids` are for a single thread; everything else is thread-safe."""
 
-    def __init__(self, config: Config, log: ReadableLog, cluster: Cluster, ingest: IngestManager) -> None:
+    def __init__(
+        self,
+        config: Config,
+        log: ReadableLog,
+        cluster: Cluster,
+        ingest: IngestManager,
+        filtered_users: Callable[[], Collection[str]],
+    ) -> None:
         self.config = config
         self._log = log
         self._cluster = cluster
         self._ingest = ingest
+        self._filtered_users = filtered_users
         self._monitor: ServerMonitor | None = None
         self._samples: tuple[tuple[float, ExecutedSet], ...] = ()  # replaced, never mutated: other threads read it
         self._record_lock = threading.Lock()
@@ -162,6 +171,13 @@ class Topology:
         """Return whether this server was once the source. Another server at the same address does not count."""
         return (status.identity, str(endpoint)) in self.metadata.known_sources.values()
 
+    def why_filtered(self, endpoint: Address, status: ServerStatus) -> str | None:
+        """Return the refusal for a server that is a filtered replica, or None."""
+        upstream, own_id = status.upstream, self.config.serve.server_id
+        users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
+        found = find_filtered(self.metadata, status.identity, users, self._filtered_users())
+        return None if found is None else found.describe(f"Run `kingbus source rejoin {endpoint} --rebuild`")
+
     def record_startup(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus) -> None:
         """Record whether a server starts fenced. Call it before changing the access mode, which hides it on MariaDB."""
         with self._record_lock:
@@ -226,8 +242,10 @@ class Topology:
 
     def record_upstreams(self, leader_term: LeaderTerm, found: Mapping[Address, Upstream]) -> None:
         """Record how these servers reach this cluster, so that they can rejoin after losing their settings."""
+        filtered = self._filtered_users()
+        full = {endpoint: upstream for endpoint, upstream in found.items() if upstream.user not in filtered}
         with self._record_lock:
-            self.record(leader_term, upstream_changes(self.metadata, found, self.settings().servers))
+            self.record(leader_term, upstream_changes(self.metadata, full, self.settings().servers))
 
     def server_ids_with(self, status: ServerStatus) -> Changes:
         """Return the metadata change that adds the source to the known sources. `status` is a poll of the source."""
@@ -236,15 +254,17 @@ class Topology:
 
     def upstream_for(self, endpoint: Address, status: ServerStatus) -> Upstream | None:
         """Return the settings that make a server a replica of this cluster: those that it has, else those that it had,
-        else another server's. None if no server has ever been one.
+        else another server's. Those whose user has a table filter by now do not count. None if there are no others.
         """
-        if status.upstream is not None and self.points_here(endpoint, status.upstream):
-            return replace(status.upstream, options={})
+        filtered = self._filtered_users()
+        current = status.upstream
+        if current is not None and current.user not in filtered and self.points_here(endpoint, current):
+            return replace(current, options={})
         upstream = own_upstream(self.metadata, endpoint)
-        if upstream is None:
+        if upstream is None or upstream.user in filtered:
             polled = (poll.current.upstream for poll in self.polls.values() if poll.current is not None)
-            other = shared_upstream(self.metadata) or next(filter(self.is_this_cluster, polled), None)
-            upstream = None if other is None else borrowed(other)
+            others = (shared_upstream(self.metadata), *filter(self.is_this_cluster, polled))
+            upstream = next((borrowed(other) for other in others if other and other.user not in filtered), None)
         return None if upstream is None else usable(upstream, has_list=status.has_list)
 
     def candidates(self) -> list[Candidate]:
@@ -257,6 +277,8 @@ class Topology:
                 reasons = list(candidate_problems(endpoint, poll, state, old, self.config.serve.server_id))
                 if poll.current is not None and self._is_stale(endpoint, poll):
                     reasons = ["has not been polled since it was last changed: try again"]
+                if poll.status is not None and (filtered := self.why_filtered(endpoint, poll.status)):
+                    reasons.insert(0, filtered)
                 same = poll.status is not None and identities.count(poll.status.identity) > 1
                 if same or (poll.status is not None and poll.status.identity == source_identity(state)):
                     reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
@@ -274,10 +296,11 @@ class Topology:
 
     def awaits_repointing(self) -> bool:
         """Return whether no candidate can be promoted now, but one is about to be repointed."""
-        statuses = {
-            endpoint: poll.current for endpoint, poll in self.polls.items() if endpoint not in self.repoint_failures
-        }
-        stranded = (status is not None and self.is_stranded(endpoint, status) for endpoint, status in statuses.items())
+        stranded = (
+            self.is_stranded(endpoint, status) and not self.why_filtered(endpoint, status)
+            for endpoint, poll in self.polls.items()
+            if endpoint not in self.repoint_failures and (status := poll.current) is not None
+        )
         return any(stranded) and not any(candidate.able for candidate in self.candidates())
 
     def _await_fresh_polls(self) -> None:

@@ -29,6 +29,7 @@ from kingbus_node.raft.errors import (
 )
 from kingbus_node.retention.controller import PurgeUnfinishedError
 from kingbus_node.serve.connections import ReplicaReport
+from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, ReplicaIdentity
 from kingbus_node.source.errors import DeadlineMissedError, Disconnected, SourceError
@@ -191,6 +192,8 @@ class SourceSwitcher:
             log_gtids = None if reset_log else state.executed
             result = run_preflight(wanted, replica, state.flavor, log_gtids, deleted, unlogged, _log_end(state))
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
+            if filtered := find_filtered(self._log.state.metadata, result.info.identity):
+                raise CommandRejected(f"{result.endpoint} {filtered.describe('Switch to another server')}")
             if not force:
                 self._refuse_own_replica(result)
             if result.missing != before:

@@ -44,6 +44,12 @@ def check_account(session: Session, cluster: ClusterView, account: ReplicationAc
     """
     if not cluster.nodes:
         raise ProvisionError("the nodes do not know their addresses. Give --node, or set serve.advertise")
+    if account.user in cluster.filtered_users:
+        raise ProvisionError(
+            f"{account.user} has a table filter, so {session.address} would get a copy of the hidden tables that then "
+            "goes out of date. Give a --user without a filter, or see docs/filters.md#a-filtered-replica",
+            Reason.FILTERED,
+        )
     if len(account.password.encode()) > (limit := _MAX_PASSWORD * (3 if session.is_mariadb else 1)):
         raise ProvisionError(
             f"{session.address} cannot replicate with a password of over {limit} bytes. Give {account.user} a shorter "

@@ -73,7 +73,7 @@ class Channel:
             applied=(row["Relay_Master_Log_File"], int(row["Exec_Master_Log_Pos"] or 0)),
             receiver_error=(int(row["Last_IO_Errno"] or 0), row["Last_IO_Error"]),
             applier_error=(int(row["Last_SQL_Errno"] or 0), row["Last_SQL_Error"]),
-            source=row.get("Master_UUID", row["Master_Server_Id"]).lower(),
+            source=_source(row),
         )
 
     def point_at(self, source: Address, user: str, password: str, options: Options, *, by_gtid: bool = True) -> None:
@@ -144,6 +144,11 @@ def remove_channels(session: Session) -> None:
     session.run(*statements, timeout=_STOP_TIMEOUT)
 
 
+def channel_users(session: Session, source: str) -> list[str]:
+    """Return the users of the channels that have connected to this `ChannelStatus.source`. Raises SourceError."""
+    return [row["Master_User"] for row in _rows(session) if _source(row) == source]
+
+
 def configured_filters(session: Session, variables: Mapping[str, str]) -> list[str]:
     """Return the names of the filters that a new default channel would get, on MariaDB or since MySQL 8.0."""
     if session.is_mariadb:
@@ -162,6 +167,10 @@ def configured_filters(session: Session, variables: Mapping[str, str]) -> list[s
 def _rows(session: Session) -> list[Row]:
     show = "SHOW ALL SLAVES STATUS" if session.is_mariadb else f"SHOW {session.replica_keyword} STATUS"
     return channel_rows(session.connection.table(show))
+
+
+def _source(row: Row) -> str:
+    return row.get("Master_UUID", row["Master_Server_Id"]).lower()
 
 
 def _name(row: Row) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -12,8 +12,10 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.provision.channel import channel_users
 from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.session import Session
+from kingbus_node.serve.filtered_replicas import Filtered, find_filtered
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.state import LogState, accepted_purged
 from kingbus_node.util.addresses import Address
@@ -34,6 +36,8 @@ class ClusterView:
     has_failover: bool
     state: LogState
     read_state: Callable[[], LogState]
+    filtered_users: Collection[str]
+    forget_filtered: Callable[[str], None]  # tells the cluster that a filtered replica's data has been replaced
 
     @property
     def executed(self) -> ExecutedSet:
@@ -51,6 +55,12 @@ class ClusterView:
 
     def refresh(self) -> None:
         self.state = self.read_state()
+
+    def find_filtered(self, session: Session) -> Filtered | None:
+        """Return why a server is a filtered replica, or None. Raises SourceError."""
+        self.refresh()
+        own = str(self.server_id) if session.is_mariadb else self.state.metadata.cluster_uuid
+        return find_filtered(self.state.metadata, session.identity(), channel_users(session, own), self.filtered_users)
 
     def lacks(self, gtids: ExecutedSet, wait: Callable[[float], None]) -> ExecutedSet:
         """Return those of a server's GTIDs that the log lacks, after giving them time to arrive."""

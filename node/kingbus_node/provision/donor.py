@@ -31,6 +31,8 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> Exe
         raise ProvisionError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
     if command := unfinished_command(donor):
         raise ProvisionError(f"`kingbus {command}` has not finished on {name}. Use another server", Reason.UNFINISHED)
+    if filtered := cluster.find_filtered(donor):
+        raise ProvisionError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
     gtids = read_gtids(donor.connection, donor.flavor)
     if beyond := cluster.errant_gtids(donor, gtids):
         raise ProvisionError(

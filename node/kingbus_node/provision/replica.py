@@ -50,6 +50,9 @@ class NewReplica:
         session.lock()
         check_account(session, cluster, account)
         if journal.unfinished_command(session) is None and replicates_from(session, cluster):
+            if filtered := cluster.find_filtered(session):
+                remedy = "To make it a full replica, empty it first"
+                raise ProvisionError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
             catch_up(session, cluster)
             return False
         self._fill(Command.ADD, lambda: None)
@@ -160,6 +163,7 @@ class NewReplica:
                 self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
                 replace_data(session, find_client(session), dump.sql, dump.gtids, record)
             self._settle(plan)
+            self._forget_filtered()
             record.phase = Phase.REPLAYING
         except BaseException:
             with contextlib.suppress(SourceError):  # the next run will do it
@@ -170,6 +174,14 @@ class NewReplica:
             inspected = plan.donor if session.dry_run and plan.donor else session
             for warning in inexact_column_warnings(inspected.connection):
                 self._observer.note(warning)
+
+    def _forget_filtered(self) -> None:
+        """Tell the cluster if a filtered replica has got a full copy. Call it before the server replicates again."""
+        filtered = self._cluster.find_filtered(self._session)
+        if filtered is not None and filtered.is_recorded:
+            self._observer.step(f"Tell the cluster that {self._session.address} is no longer a filtered replica")
+            if not self._session.dry_run:
+                self._cluster.forget_filtered(filtered.replica)
 
     def _change_back(self, record: FillJournal) -> None:
         originals, record.settings = record.settings, {}

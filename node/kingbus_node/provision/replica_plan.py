@@ -147,6 +147,7 @@ def _can_continue(session: Session, cluster: ClusterView, origin: Origin, record
     return (
         record.phase is not Phase.LOADING
         and (not wanted or record.backup in ("", wanted))
+        and not (record.phase is Phase.REPLAYING and cluster.find_filtered(session))
         and cluster.can_continue(session.position())
         and not cluster.errant_gtids(session, session.position())
     )

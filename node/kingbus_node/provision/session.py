@@ -17,7 +17,7 @@ from kingbus_node.failover.server.status import JOURNAL_SCHEMA, PROVISION_LOCK
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.observer import Observer
-from kingbus_node.source.checks import flavor_of, version_number
+from kingbus_node.source.checks import IDENTITY_VARIABLES, flavor_of, version_number
 from kingbus_node.source.connection import QUERY_TIMEOUT
 from kingbus_node.source.errors import Disconnected, Refused
 from kingbus_node.util.addresses import Address
@@ -219,6 +219,11 @@ class Session:
         )
 
     # GTIDs
+
+    def identity(self) -> str:
+        """Return the server's identity, in the form of `SourceInfo.identity`."""
+        kind = "server_id" if self.is_mariadb else "uuid"
+        return f"{kind}:{self.value(f'SELECT @@GLOBAL.{IDENTITY_VARIABLES[kind]}')}"
 
     def position(self) -> ExecutedSet:
         """Return the GTIDs after which replication would start."""

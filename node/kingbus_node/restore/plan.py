@@ -28,6 +28,7 @@ from kingbus_node.restore.schema_changes import schema_changes
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.start import Start, find_replay_start, has_gtid, has_passed, locate
 from kingbus_node.serve.dump.mysql_start import writer_uuids
+from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.addresses import Address
 
@@ -209,6 +210,12 @@ class Planner:
                 f"{self._name} has data but no GTIDs. Use an empty server, or set {variable} to the GTIDs of the "
                 "backup that it has. If that backup has none, add --backup none",
                 Reason.NOT_EMPTY,
+            )
+        if journal is None and position and (found := find_filtered(self._restore.state.metadata, session.identity())):
+            raise ProvisionError(
+                f"{self._name} was a filtered replica of the user {found.user}, so it lacks rows. Use an empty server, "
+                f"or if its data was replaced since, give it another server_{'id' if session.is_mariadb else 'uuid'}",
+                Reason.FILTERED,
             )
         if beyond := gtids_beyond(self._restore.state, position):
             raise ProvisionError(

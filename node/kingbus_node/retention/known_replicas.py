@@ -12,6 +12,7 @@ from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.retention.connected_replicas import RequiredIndexes
 from kingbus_node.retention.disconnected_replicas import DisconnectedReader, resumable_readers
 from kingbus_node.serve.connections import ConnectionTable, ReplicaReport
+from kingbus_node.serve.filtered_replicas import replica_id
 from kingbus_node.serve.replica_history import ReplicaHistory
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.store.log import Log
@@ -39,7 +40,7 @@ class KnownReplicas:
 
     def disconnected_replicas(self) -> list[ReplicaReport]:
         """Return the disconnected replicas, except one that has been promoted to source."""
-        source = (source_identity(self._log.state) or "").replace("server_id:", "server-").removeprefix("uuid:")
+        source = replica_id(source_identity(self._log.state) or "")
         return [replica for replica in self._connections.disconnected_replicas() if replica.identity != source]
 
     def resumable_readers(self) -> list[DisconnectedReader]:

@@ -32,6 +32,7 @@ class Obstacle(StrEnum):
     EMPTY = auto()  # it has never been filled, or has lost its data
     NO_COMMON_GTID = auto()  # it shares no transaction with the cluster, so there is no point to rewind to
     SKIPPED = auto()  # it may have skipped transactions that have its own server_id
+    FILTERED = auto()  # it is a filtered replica, so it lacks rows
     BINLOG_FILTER = auto()
     NOT_APPLIED = auto()  # the server rejected the inverse, or did not arrive at the former rows
 

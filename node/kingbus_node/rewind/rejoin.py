@@ -232,6 +232,11 @@ class Rejoin:
             raise CannotRewindError(
                 f"{self._address} has run with the source's server_id, and has skipped transactions", Obstacle.SKIPPED
             )
+        if (filtered := self._cluster.find_filtered(self._session)) and filtered.is_recorded:
+            raise CannotRewindError(
+                f"{self._address} is a filtered replica of the user {filtered.user}, so it lacks rows",
+                Obstacle.FILTERED,
+            )
         lost = self._lost(kept, record)
         if not lost or (record is not None and status.server_id == record.other_id):
             return

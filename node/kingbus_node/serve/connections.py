@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
+from kingbus_node.serve.filtered_replicas import bounded
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.progress_table import ProgressTable
 from kingbus_node.serve.sql.view import ConnectedReplica, Process
@@ -79,9 +80,15 @@ class ReplicaReport:
         """The key that survives a reconnect: the replica's UUID, otherwise its server id, otherwise ''."""
         return self.uuid or (f"server-{self.server_id}" if self.server_id else "")
 
+    @property
+    def is_filtered_replica(self) -> bool:
+        """Whether the dump is filtered and may be a server's: those have an identity, and wait for more events."""
+        return bool(self.tables) and 0 < len(self.identity) <= _UUID_LENGTH and not self.once
+
 
 _MAX_DISCONNECTED: Final = 1000  # the most disconnected replicas to keep
 _DISCONNECTED_TTL: Final = 30 * 86400.0  # seconds after which a disconnected replica is no longer listed
+_UUID_LENGTH: Final = 36
 _MAX_GTID_TEXT: Final = 2048  # characters kept of a GTID set
 
 
@@ -117,6 +124,7 @@ class ConnectionTable:
         self._sent_bytes_ended = 0  # by dumps that have ended
         self._saved_bytes_ended = 0
         self._disconnected: dict[str, ReplicaReport] = {}  # disconnected replicas by identity, most recent last
+        self._filtered: dict[str, str] = {}  # the user of each filtered replica since `take_filtered`, by identity
 
     def __len__(self) -> int:
         return len(self._connections)
@@ -170,6 +178,8 @@ class ConnectionTable:
         """Record a dump. Return the other workers that have a dump of the same replica."""
         connection = self._connections[report.connection_id]
         connection.dump, connection.cell = report, cell
+        if report.is_filtered_replica:
+            self._filtered = bounded(self._filtered | {report.identity: report.user})
         return {
             other.worker
             for other in self._connections.values()
@@ -281,6 +291,15 @@ class ConnectionTable:
                 known = self._disconnected.get(report.identity)
                 if report.identity not in connected and (known is None or known.last_seen < report.last_seen):
                     self._record(report)
+
+    def take_filtered(self, *, connected: bool) -> dict[str, str]:
+        """Return the user of each filtered replica that has connected since the last call, by identity. With
+        `connected`, include those that still are.
+        """
+        with self.lock:
+            started, self._filtered = self._filtered, {}
+            dumps = self._dumps() if connected else ()
+            return {report.identity: report.user for report in dumps if report.is_filtered_replica} | started
 
     def forget(self, identity: str) -> bool:
         """Hide a disconnected replica from the status, at an administrator's request. Return False if it is unknown."""

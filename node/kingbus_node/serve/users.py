@@ -397,6 +397,11 @@ class Users:
         accounts, _ = self._loaded.get()
         return accounts.get(user)
 
+    def filtered(self) -> list[str]:
+        """Return the names of the users that have a table filter."""
+        accounts, _ = self._loaded.get()
+        return [name for name, user in accounts.items() if user.tables is not None]
+
     def problem(self) -> str:
         """Return why the current files could not be loaded, or "" if they were loaded."""
         return self._loaded.problem()
@@ -438,3 +443,8 @@ class UsersFileCheck:
         except UsersError as problem:
             return str(problem)
         return self._users.problem()
+
+    def filtered_users(self) -> list[str]:
+        """Return the names of the users that have a table filter, as of the last valid files."""
+        self.problem()
+        return [] if self._users is None else self._users.filtered()

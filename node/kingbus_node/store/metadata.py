@@ -175,6 +175,13 @@ class Channel(NamedTuple):
     options: Mapping[str, str | int | float]
 
 
+class FilteredReplica(NamedTuple):
+    """A server that has been sent a filtered dump: see `serve.filtered_replicas`."""
+
+    replica: str  # its server_uuid; on MariaDB, "server-" and its server_id
+    user: str
+
+
 class Key(Generic[_T]):
     """A typed attribute of `Metadata`. It has its default while the stored value is missing or of another type."""
 
@@ -227,6 +234,9 @@ class Metadata(Mapping[str, Json]):
     archive: Key[Archive | None] = Key("archive", None)
     archive_gap: Key[ArchiveGap | None] = Key("archive_hole", None)  # the latest
     writers: Key[Sequence[str]] = Key("writers", ())  # only in a restore's log: the whole archive's server_uuids
+
+    # The replicas
+    filtered_replicas: Key[Sequence[FilteredReplica]] = Key("filtered_replicas", ())  # oldest first
 
     # Promotions
     promotion: Key[Promotion | None] = Key("promotion", None)  # in progress

@@ -66,7 +66,9 @@ class RetentionCluster:
         """Build the node's admin commands without a source, which purging does not need."""
         unused: Any = None
         config: Any = SimpleNamespace(admin=AdminSettings())
-        return AdminCommands(config, node.log, node.cluster, unused, self.controllers[node.name], unused, unused, list)
+        return AdminCommands(
+            config, node.log, node.cluster, unused, self.controllers[node.name], unused, unused, list, list
+        )
 
     def start_of(self, file_id: int) -> int:
         self.lab.settle()

@@ -237,6 +237,9 @@ class FakeCommands:
     def rejoin(self, server: str) -> None:
         self._record("readmit", server)
 
+    def forget_filtered(self, replica: str) -> None:
+        self._record("forget filtered", replica)
+
     def add_member(self, name: str, address: str, role: MemberKind, priority: int) -> None:
         self._record("add", name, address, role, priority)
 

@@ -37,7 +37,7 @@ from kingbus_node.source.reader import SourceState, SourceStatus
 from kingbus_node.source.settings import Switch, seed
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import UnknownFileNameError
-from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.metadata import FilteredReplica, Metadata
 from kingbus_node.store.state import LogState
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected, Rejection
@@ -227,7 +227,14 @@ def bench(monkeypatch: pytest.MonkeyPatch) -> Bench:
     switching = SourceSwitcher(config(), log, *parts, readers.replicas)
     retention: Any = FakeRetention()
     commands = AdminCommands(
-        config(), log, *parts, retention, switching, FailoverController(config(), log, *parts, switching), list
+        config(),
+        log,
+        *parts,
+        retention,
+        switching,
+        FailoverController(config(), log, *parts, switching, list),
+        list,
+        list,
     )
     made = Bench(cluster, ingest, commands, readers, results=[PREFLIGHT])
     monkeypatch.setattr(module, "run_preflight", made.preflight)
@@ -297,6 +304,19 @@ def test_forced_switch_records_the_missing_gtids(bench: Bench) -> None:
     bench.results = [replace(PREFLIGHT, missing=f"{UUID}:8-9")]
     bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=True)
     assert bench.settings["accept_missing"] == f"{UUID}:8-9"
+
+
+def test_switch_to_filtered_replica_is_refused_until_that_is_forgotten(bench: Bench) -> None:
+    bench.cluster.state.metadata |= Metadata.filtered_replicas.to([FilteredReplica(UUID, "orders")])
+    for reset_log in (False, True):
+        with pytest.raises(CommandRejected, match="db2:3306 is a filtered replica"):
+            bench.commands.switch_source({"endpoints": ["db2:3306"]}, True, True, reset_log)
+    with pytest.raises(CommandRejected) as refused:
+        bench.commands.forget_filtered("server-2")
+    assert refused.value.kind is Rejection.NOT_FOUND
+    bench.commands.forget_filtered(UUID)
+    bench.commands.switch_source({"endpoints": ["db2:3306"]}, force=False)
+    assert bench.settings["endpoints"] == ["db2:3306"]
 
 
 def test_switch_to_possible_own_mariadb_replica_needs_force(bench: Bench) -> None:

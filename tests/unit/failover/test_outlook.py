@@ -34,6 +34,7 @@ def topology(
     made.metadata = Metadata(Metadata.promotion.to(promotion))
     made.state = Mock(flavor=flavor, metadata=made.metadata)
     made.candidates = lambda: [Candidate(str(OTHER), able, [])]
+    made.why_filtered.return_value = None
     made.awaits_repointing = lambda: repointing
     return made
 

@@ -33,7 +33,7 @@ def topology(**metadata):
     ]
     cluster.info_of = lambda name: {INFO_SERVE: NODES[name]} if NODES[name] else {}
     state = SimpleNamespace(flavor=Flavor.MYSQL, metadata=Metadata({"cluster_uuid": "ours", **metadata}))
-    return Topology(Config.model_validate({"source": SOURCE}), SimpleNamespace(state=state), cluster, Mock())
+    return Topology(Config.model_validate({"source": SOURCE}), SimpleNamespace(state=state), cluster, Mock(), list)
 
 
 def server(upstream=None, has_list=False):

@@ -23,7 +23,7 @@ def test_failed_change_of_one_server_keeps_source_status(monkeypatch: pytest.Mon
     status = ServerStatus(Flavor.MYSQL, "9.7.4", "1", "uuid:1", AccessMode.READ_WRITE, GtidSet())
     monkeypatch.setattr(Topology, "polls", dict.fromkeys((SOURCE, OTHER), LastPoll(status, None, time.monotonic() - 1)))
     monkeypatch.setattr(Topology, "connect", Mock(side_effect=Disconnected("it does not answer")))
-    servers = Topology(Mock(), Mock(), Mock(), Mock())
+    servers = Topology(Mock(), Mock(), Mock(), Mock(), list)
     with pytest.raises(Disconnected), servers.connect_for_changes(OTHER):
         pass
     assert servers.status(OTHER) is None

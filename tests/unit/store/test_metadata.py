@@ -32,6 +32,7 @@ STORED: list[tuple[str, str, Json]] = [
     ("archive", "archive", {"cluster": "c", "parts": [["e1cd", 1]], "foreign": "file:///archive"}),
     ("archive_gap", "archive_hole", [9, "binlogs were purged"]),
     ("writers", "writers", ["a"]),
+    ("filtered_replicas", "filtered_replicas", [["server-2", "orders"]]),
     ("promotion", "promotion", {"number": 1, "to": B, "former": A, "lossy": True, "automatic": False}),
     ("promotion_count", "promotions", 1),
     ("last_promotion", "finished_promotion", [1, B, A, 9]),
