@@ -54,7 +54,7 @@ def plain_rows(view: BlockView, first: int, stop: int, rewriter: Rewriter, check
     if (view.data[starts[types == EventType.MARIADB_GTID] + _MARIADB_FLAGS_AT] & MariadbGtidFlag.STANDALONE).any():
         return None
     roles = ROLE_OF_TYPE[types]
-    keep = roles != Role.HIDDEN
+    keep: Bools = roles != Role.HIDDEN
     rows = np.flatnonzero((roles == Role.MAP) | (roles == Role.ROWS))
     if not len(rows):
         return keep
