@@ -418,6 +418,8 @@ class Session:
             self._channel.set_write_timeout(self.info.write_timeout)
             self.info.interrupted = False
             if (account := self._server.users.find(self.info.user)) is not None:  # an old login keeps no old filter
+                if self.info.tables not in (None, account.tables):  # nor privileges that only that filter made safe
+                    self.info.privileges &= account.privileges
                 self.info.tables, self.info.uncompress_events = account.tables, account.uncompress_events
             try:
                 self._memory.set_usage(_COMMAND_FACTOR * len(payload))

@@ -50,3 +50,4 @@ class WorkerSettings:
     progress_fd: int
     port: int
     started: float
+    is_first: bool = False  # it logs what every worker would

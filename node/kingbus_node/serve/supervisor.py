@@ -102,7 +102,7 @@ class Supervisor:
         for wake_fd in self._wake_fds:  # it and the progress table outlive restarts of the process
             progress = ProgressTable.create(2 * options.max_connections)
             self.connections.progress.append(progress)
-            settings = WorkerSettings(options, wake_fd, progress.fd, self._port, time.monotonic())
+            settings = WorkerSettings(options, wake_fd, progress.fd, self._port, time.monotonic(), not self._workers)
             self._workers.append(
                 ChildProcess("serve", "kingbus_node.serve.worker", settings, self, (wake_fd, progress.fd))
             )

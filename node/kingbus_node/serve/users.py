@@ -20,7 +20,8 @@ Optional keys:
 
 A directory, such as a mounted Secret, has one file per user, named after the user and containing the password. Names
 that start with a dot are ignored, because Kubernetes keeps a Secret's versions there. A users.yaml in the directory is
-a list as above, which can add users or set options for the others (through `password_file`).
+a list as above, which can add users or set options for the others (through `password_file`). A file that it
+does not name is a user without a filter, so `_stray_files` keeps a filtered user's password from becoming one.
 
 Except for `query_as`, only password hashes are kept in memory. The files are reloaded when one changes. If they are
 invalid, the error is logged and the previous users stay in effect.
@@ -28,9 +29,11 @@ invalid, the error is logged and the previous users stay in effect.
 
 from __future__ import annotations
 
+import difflib
 import functools
 import hmac
 import logging
+import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -55,6 +58,8 @@ _KEYS: Final = frozenset((
 ))  # fmt: skip
 _LIST: Final = "users.yaml"
 """The file in a users directory that holds a YAML list instead of a password."""
+_MISNAMED_LISTS: Final = frozenset(("users.yaml", "users.yml", "user.yaml", "user.yml", "users.yaml.txt"))
+_SIMILAR: Final = 0.75  # the ratio of `difflib` from which one name may be a misspelling of another
 _CREDENTIAL_KEYS: Final = ("password", "password_file", "auth_string")
 _ALL_PLUGINS: Final = (Plugin.CACHING_SHA2, Plugin.NATIVE)
 
@@ -71,7 +76,10 @@ class QueryAccount:
 
 @dataclass(slots=True)
 class User(Account):
-    """An account with its permissions. `hint` is added to the log line when a login fails."""
+    """An account with its permissions. `hint` is added to the log line when a login fails.
+
+    `files` are the password files that its list item names, or None for a user of a directory that has no item.
+    """
 
     privileges: Privileges = ALL
     require_tls: bool = False
@@ -79,6 +87,7 @@ class User(Account):
     query_as: QueryAccount | None = None
     tables: TableFilter | None = None
     uncompress_events: bool = False
+    files: tuple[Path, ...] | None = None
 
 
 class UsersError(Exception):
@@ -137,12 +146,23 @@ def load_users(path: Path) -> tuple[dict[str, User], tuple[Path, ...]]:
 
 
 def replication_user(path: Path) -> str | None:
-    """Return the first user with the REPLICATION SLAVE privilege, or None."""
+    """Return the first user with the REPLICATION SLAVE privilege that receives the binlogs unchanged, or None."""
     try:
         accounts, _ = load_users(path)
     except UsersError:
         return None
-    return next((name for name, user in accounts.items() if Privilege.REPLICATION_SLAVE in user.privileges), None)
+    unchanged = (user for user in accounts.values() if user.tables is None and not user.uncompress_events)
+    return next((user.user for user in unchanged if Privilege.REPLICATION_SLAVE in user.privileges), None)
+
+
+def filter_warnings(accounts: Mapping[str, User]) -> list[str]:
+    """Return a sentence for each likely mistake in the users' table filters."""
+    filters = {name: user.tables for name, user in accounts.items() if user.tables is not None}
+    unlisted = [name for name, user in accounts.items() if filters and user.files is None]
+    return [
+        *(f"user {name!r}: {warning}" for name, tables in filters.items() for warning in tables.warnings()),
+        *(f"user {name!r}: is not in {_LIST}, so it receives all tables. List it there" for name in unlisted),
+    ]
 
 
 def plaintext_password(path: Path, user: str) -> str | None:
@@ -186,6 +206,11 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
                 raise
             missing.append(problem)
             account, extra = User(problem.user, _ALL_PLUGINS), _password_files(item, path.parent)
+        # Also without a password: the user's open sessions take their filter from here.
+        account.tables = _parse_tables(where("tables"), account.user, item["tables"]) if "tables" in item else None
+        uncompress = item.get("uncompress_events", False)
+        account.uncompress_events = _parse_boolean(where("uncompress_events"), account.user, uncompress)
+        account.files = tuple(extra)
         if account.empty and not document.is_quoted(number, "password"):  # `password: |` with nothing below it
             raise UsersError(f'{where("password")} ({account.user}): is empty. Write the password, or "" for none')
         if account.user in accounts:
@@ -203,14 +228,46 @@ def _load_directory(directory: Path) -> tuple[dict[str, User], tuple[Path, ...]]
     if (directory / _LIST) in files:
         listed, excluded = _load_list(directory / _LIST, missing)
         excluded.append(directory / _LIST)
+    elif misnamed := next((file for file in files if file.name.lower() in _MISNAMED_LISTS), None):
+        raise UsersError(f"{misnamed}: would be read as a password, and would restrict no user. Rename it to {_LIST}")
+    filtered = {os.path.realpath(file) for user in listed.values() if user.tables for file in user.files or ()}
     accounts = {
         file.name: _with_password(str(file), file.name, _read_password(file, file.name), None)
         for file in files
-        if file not in excluded and file.name not in listed
+        if file not in excluded and file.name not in listed and os.path.realpath(file) not in filtered
     }
     for error in missing:  # warn only on success: an invalid directory is reloaded every second
         logger.warning("%s; user %s cannot log in until the file exists", error, error.user)
+    for name, user in _stray_files(accounts, listed, {error.user for error in missing}).items():
+        text = "%s: is not a user, because it looks like the password of the filtered user %s. List it in %s"
+        logger.warning(text, directory / name, user, _LIST)
+        del accounts[name]
     return accounts | listed, (directory, *files, *excluded)
+
+
+def _stray_files(unlisted: Mapping[str, User], listed: Mapping[str, User], missing: Collection[str]) -> dict[str, str]:
+    """Return the unlisted files of a directory that seem to hold a filtered user's password, each with that user.
+
+    Such a file has a similar name, and either the same password (an editor's backup), or the user is among those whose
+    password file is `missing` (a misspelling).
+    """
+    return {
+        name: user.user
+        for user in listed.values()
+        if user.tables is not None
+        for name, other in unlisted.items()
+        if (user.user in missing or other.native == user.native)
+        and any(_is_similar(name, own) for own in (user.user, *(file.name for file in user.files or ())))
+    }
+
+
+def _is_similar(first: str, second: str) -> bool:
+    first, second = first.lower(), second.lower()
+    return (
+        first.partition(".")[0] == second.partition(".")[0]
+        or sorted(first) == sorted(second)
+        or difflib.SequenceMatcher(None, first, second).ratio() >= _SIMILAR
+    )
 
 
 def _describe_type(value: object) -> str:
@@ -254,12 +311,6 @@ def _parse_user(where: Callable[[str], str], item: object, directory: Path) -> t
     account.require_tls = _parse_boolean(where("require_tls"), user, item.get("require_tls", False))
     if "query_as" in item:
         account.query_as = _query_account(f"{where('query_as')} ({user})", user, item["query_as"], directory)
-    if "tables" in item:
-        try:
-            account.tables = TableFilter.parse(item["tables"])
-        except ValueError as problem:
-            raise UsersError(f"{where('tables')} ({user}): {problem}") from None
-    account.uncompress_events = _parse_boolean(where("uncompress_events"), user, item.get("uncompress_events", False))
     return account, _password_files(item, directory)
 
 
@@ -311,6 +362,15 @@ def _parse_privileges(where: str, user: str, given: object) -> Privileges:
         return privileges_of(given)
     except ValueError as unknown:
         raise UsersError(f"{where} ({user}): unknown privilege {str(unknown)!r}: expected {names} or ALL") from None
+
+
+def _parse_tables(where: str, user: str, given: object) -> TableFilter:
+    try:
+        tables = TableFilter.parse(given)
+    except ValueError as problem:
+        raise UsersError(f"{where} ({user}): {problem}") from None
+    str(tables).encode()  # refuses a lone surrogate, which the status could not show
+    return tables
 
 
 def _parse_boolean(where: str, user: str, given: object) -> bool:
@@ -378,9 +438,10 @@ def _decoys(accounts: Collection[Account]) -> list[Account]:
 class Users:
     """The accounts, reloaded when their files change. Thread-safe."""
 
-    def __init__(self, path: Path) -> None:
-        """Read the file. Raises `UsersError`."""
+    def __init__(self, path: Path, *, log_warnings: bool = False) -> None:
+        """Read the file. With `log_warnings`, log each of the `filter_warnings` once. Raises `UsersError`."""
         self._path = path
+        self._log_warnings = log_warnings
         self._files = [path]
         self._accounts: dict[str, User] = {}
         self._loaded = ReloadingFile(
@@ -417,7 +478,17 @@ class Users:
 
     def _load(self) -> tuple[dict[str, User], list[Account]]:
         """Return the accounts and their decoys, and note the files to watch. Raises `UsersError`."""
-        accounts, self._files[:] = load_users(self._path)
+        accounts, files = load_users(self._path)
+        # Some editors save a file by first moving it away. That must not lift the filters for a moment.
+        file = self._path / _LIST
+        if file in self._files and file not in files and any(user.tables for user in self._accounts.values()):
+            raise UsersError(f"{file}: is missing. Restore it, or write [] into it to give every user all tables")
+        self._files[:] = files
+        if self._log_warnings:
+            known = set(filter_warnings(self._accounts))
+            for warning in filter_warnings(accounts):
+                if warning not in known:
+                    logger.warning("%s: %s", self._path, warning)
         for user, account in accounts.items():
             old = self._accounts.get(user)
             if old is not None and old.sha2_stored == account.sha2_stored and account.sha2 is None:

@@ -118,7 +118,7 @@ class Worker:
         self._stop_deadline: float | None = None
         self._server = WorkerContext(
             view=self._view,
-            users=Users(options.users_file),
+            users=Users(options.users_file, log_warnings=settings.is_first),
             rsa=RsaPair(options.keys_dir),
             tls=self._tls.get,
             require_tls=options.tls_require,

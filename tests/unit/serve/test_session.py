@@ -8,6 +8,7 @@ import struct
 import threading
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 
 import pymysql
 import pytest
@@ -16,6 +17,7 @@ from hypothesis import strategies as st
 from support.servers.passwords import native_response
 from unit.serve.clients import PASSWORD, Client, Keys, RawClient, TestServer
 
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve import login_throttle
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.connection_info import ConnectionInfo
@@ -528,6 +530,20 @@ def test_replication_only_user_cannot_kill_others_or_purge(server: TestServer) -
             cursor.execute("PURGE BINARY LOGS TO 'binlog.000002'")
     assert server.neighbours.killed == []
     assert server.neighbours.purges == []
+
+
+def test_open_session_does_not_keep_privileges_that_were_removed_with_its_filter(
+    server: TestServer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    users = server._server.users
+    account = users.find("repl")
+    assert account is not None
+    monkeypatch.setattr(users, "find", lambda _: replace(account, tables=TableFilter(("shop.*",))))
+    with server.connect() as connection, connection.cursor() as cursor:
+        cursor.execute("SHOW BINARY LOGS")
+        monkeypatch.setattr(users, "find", lambda _: replace(account, privileges=frozenset()))
+        with pytest.raises(pymysql.err.OperationalError, match="SUPER, REPLICATION CLIENT"):
+            cursor.execute("SHOW BINARY LOGS")
 
 
 def test_change_user_switches_privileges(server: TestServer) -> None:

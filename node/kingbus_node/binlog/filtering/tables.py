@@ -26,6 +26,8 @@ _MAX_PATTERN: Final = 300  # characters: two quoted names of 64
 _SYSTEM_DATABASE: Final = "mysql"
 _SHADOW: Final = re.compile(r"(_+)(.+?)_(?:gho|ghc|(?:\d{14}_)?del|new|old)", re.DOTALL)
 _QUOTED: Final = re.compile(r"`(?:[^`]|``)+`")
+_INVISIBLE: Final = re.compile(r"[\x00-\x08\x0e-\x1f\x7f-\x9f\xad\u200b-\u200f\u202a-\u202e\u2060\ufeff]")
+_OTHER_WILDCARDS: Final = re.compile(r"[?\[{(|\\^]")  # of shells and regular expressions
 _CACHED_NAMES: Final = 4096
 
 
@@ -58,11 +60,14 @@ class TableFilter:
 
     def warnings(self) -> list[str]:
         """Return a sentence for each pattern that may not mean what was intended."""
-        return [
-            f"% in {pattern!r} matches only a percent sign; the wildcard is *"
-            for pattern in (*self.include, *self.exclude)
-            if "%" in _QUOTED.sub("", pattern)
-        ]
+        warnings = []
+        for pattern in (*self.include, *self.exclude):
+            unquoted = _QUOTED.sub("", pattern)
+            if "%" in unquoted:
+                warnings.append(f"% in {pattern!r} matches only a percent sign; the wildcard is *")
+            if found := _OTHER_WILDCARDS.search(unquoted):
+                warnings.append(f"{found[0]} in {pattern!r} matches only itself; the only wildcard is *")
+        return warnings
 
 
 def _strings(key: str, given: object) -> tuple[str, ...]:
@@ -82,6 +87,8 @@ def _check_pattern(pattern: str) -> None:
     if database is None:
         raise ValueError(f"{pattern!r}: expected DATABASE.TABLE, such as {pattern}.* or *.{pattern}")
     # In `exclude`, a pattern that silently matches nothing would give a table away.
+    if _INVISIBLE.search(_QUOTED.sub("", pattern)):
+        raise ValueError(f"{pattern!r}: has an invisible character. Type the pattern again")
     if any(not part.startswith("`") and re.search(r"""[\s,;'"‘’“”]""", part) for part in (database, table)):  # noqa: RUF001
         raise ValueError(
             f"{pattern!r}: expected one pattern, with backticks around a name that has a space, a comma or a quote"
