@@ -27,7 +27,9 @@ EXAMPLES = {
     ("SHOW PROCESSLIST", "SHOW FULL PROCESSLIST"): "The connections.",
     ("SHOW VARIABLES LIKE 'gtid%'", "SHOW GLOBAL STATUS"): "Both accept `LIKE` and `WHERE`.",
     ("SHOW COLLATION",): "The collations that a node can name in a result, without `Sortlen`.",
-    ("SHOW GRANTS",): "The user's privileges.",
+    ("SHOW GRANTS",): (
+        "The user's privileges. A [table filter](filters.md) adds the row `GRANT USAGE … /* binlog tables: shop.* */`."
+    ),
     ("SHOW WARNINGS", "SHOW ERRORS"): "Messages from the last statement.",
     ("SHOW DATABASES", "USE shop"): "A node has no databases, and accepts any name.",
     ("SELECT @@server_id, VERSION()",): "Literals, variables and functions, without tables or operators.",

@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from unit.serve.fakes import CLUSTER_UUID, SOURCE_UUID
 from unit.serve.sql_client import Connection
 
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.serve.sql.show import like
 from kingbus_node.serve.sql.view import PurgeOutcome
 from kingbus_node.wire.errors import ErrorCode, MalformedError, MySQLError
@@ -452,6 +453,22 @@ def test_processlist_truncates_info_unless_full(mysql: Connection, mariadb: Conn
     assert len(mysql.row("SHOW PROCESSLIST")[7] or "") == 100
     assert len(mysql.row("SHOW FULL PROCESSLIST")[7] or "") == 200
     assert mariadb.names("SHOW PROCESSLIST")[-1] == "Progress"
+
+
+@pytest.mark.parametrize(
+    ("tables", "comment"),
+    [
+        (TableFilter(("shop.*", "crm.*"), ("shop.card_*",)), "shop.*, crm.* except shop.card_*"),
+        (TableFilter(("a.`*/ WITH GRANT OPTION /*!\n`", "b.*/*/")), r"a.`*\/ WITH GRANT OPTION /\*!\n`, b.*\/\*\/"),
+    ],
+)
+def test_show_grants_adds_the_filter_as_a_comment(mysql, mariadb, tables, comment):
+    for client in (mysql, mariadb):
+        client.info.user = "cdc"
+        before = client.rows("SHOW GRANTS")
+        client.info.tables = tables
+        added = f"GRANT USAGE ON *.* TO `cdc`@`%` /* binlog tables: {comment} */"
+        assert client.rows("SHOW GRANTS") == [*before, (added,)]
 
 
 def test_show_grants_lists_the_current_users_privileges(mysql: Connection, mariadb: Connection) -> None:

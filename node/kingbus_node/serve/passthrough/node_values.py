@@ -12,7 +12,7 @@ from kingbus_node.serve.passthrough.statements import Kind
 from kingbus_node.serve.passthrough.upstream import Result, Upstream
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Dialect, TokenKind, tokenize
-from kingbus_node.serve.sql.privileges import Privilege, grants
+from kingbus_node.serve.sql.privileges import Privilege, filter_grants, grants
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 from kingbus_node.wire.resultset import ColumnType, ResultSet, Value
@@ -78,6 +78,7 @@ class NodeValues:
                 info = self._sql.info
                 granted = info.privileges & _REPLICATION_PRIVILEGES
                 own = grants(info.user, granted, require_tls=False, mariadb=self._dialect.mariadb) if granted else []
+                own += filter_grants(info.user, info.tables)
                 result.rows = [[_without_replication(row[0] or b"")] for row in result.rows]
                 result.rows += [[line.encode("utf-8", "surrogateescape")] for line in own]
 

@@ -6,10 +6,12 @@ has separate privileges for the list of replicas and for the replica status.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from enum import StrEnum
 from typing import Final
 
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 
@@ -69,7 +71,7 @@ def grants(user: str, granted: Privileges, *, require_tls: bool, mariadb: bool) 
     MySQL prints dynamic privileges in a separate row and lacks the MariaDB-only ones. MariaDB also prints the password
     hash, which a node does not reveal.
     """
-    account = f"`{user.replace('`', '``')}`@`%`"
+    account = _account(user)
 
     def line(names: Iterable[str], separator: str, none: str = "") -> str:
         return separator.join(name for name in names if privileges_of([name]) <= granted) or none
@@ -80,6 +82,22 @@ def grants(user: str, granted: Privileges, *, require_tls: bool, mariadb: bool) 
     dynamic = line(_MYSQL_DYNAMIC_NAMES, ",")
     first = f"GRANT {line(_MYSQL_NAMES, ', ', 'USAGE')} ON *.* TO {account}"
     return [first, f"GRANT {dynamic} ON *.* TO {account}"] if dynamic else [first]
+
+
+def filter_grants(user: str, tables: TableFilter | None) -> list[str]:
+    """Return the row of SHOW GRANTS for a user's table filter, if it has one.
+
+    Clients parse these rows, so it is a statement that grants nothing, with the filter in a comment.
+    """
+    if tables is None:
+        return []
+    text = "".join(char if char.isprintable() else ascii(char)[1:-1] for char in str(tables))
+    text = re.sub(r"(?<=\*)(?=/)|(?<=/)(?=\*)", r"\\", text)  # a pattern must not end the comment, or begin another
+    return [f"GRANT USAGE ON *.* TO {_account(user)} /* binlog tables: {text} */"]
+
+
+def _account(user: str) -> str:
+    return f"`{user.replace('`', '``')}`@`%`"
 
 
 def access_denied(mysql: str, in_mariadb: str, *, mariadb: bool) -> MySQLError:

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from kingbus_node.serve.sql.privileges import Privilege, grants
+from kingbus_node.serve.sql.privileges import Privilege, filter_grants, grants
 from kingbus_node.serve.sql.replica_status import replica_status
 from kingbus_node.serve.sql.session import SessionState
 from kingbus_node.serve.sql.statements import (
@@ -235,6 +235,7 @@ def show_grants(session: SessionState, show: ShowGrants) -> ResultSet:
         message = f"There is no such grant defined for user '{own}' on host '{host}'"
         raise error(ErrorCode.NONEXISTING_GRANT, message)
     lines = grants(own, session.info.privileges, require_tls=session.info.require_tls, mariadb=mariadb)
+    lines += filter_grants(own, session.info.tables)
     column = text_column(f"Grants for {own}@%", 4096)
     return ResultSet([column], [(line.encode("utf-8", "surrogateescape"),) for line in lines])
 
