@@ -7,11 +7,12 @@ import logging
 import ssl
 import time
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from logging.handlers import BufferingHandler
 from pathlib import Path
 
+from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.cluster.options import PeerTlsError, TlsFiles
 from kingbus_node.cluster.transport.tls import PeerTls
 from kingbus_node.config.schema import AdminTls, ArchiveSettings, Config, ServeTls, SourceSettings, SourceTls
@@ -34,6 +35,7 @@ class Findings:
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     users: list[dict[str, object]] = field(default_factory=list)
+    filters: dict[str, TableFilter | None] = field(default_factory=dict)  # by user
 
     @contextlib.contextmanager
     def checking(self, *failures: type[Exception], about: str = "") -> Iterator[None]:
@@ -65,6 +67,8 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
         stack.callback(users.logger.removeHandler, logged)
         accounts, _ = users.load_users(path)
         findings.warnings += [f"serve.users_file: {record.getMessage()}" for record in logged.buffer]
+        findings.warnings += users.filter_warnings(accounts)
+        findings.filters = {name: user.tables for name, user in accounts.items()}
         if not accounts:
             findings.warnings.append(f"serve.users_file: {path} has no users, so no replica can log in")
         for name, user in accounts.items():
@@ -76,6 +80,8 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
                     "require_tls": user.require_tls,
                     "privileges": privileges,
                     "query_as": None if user.query_as is None else user.query_as.user,
+                    "tables": None if user.tables is None else {k: [*v] for k, v in asdict(user.tables).items()},
+                    "uncompress_events": user.uncompress_events,
                 }
             )
             if user.query_as is not None and user.query_as.user in reserved:

@@ -167,3 +167,66 @@ def test_query_as_must_not_name_an_account_of_kingbus(folder, account):
     result = check(folder)
     assert result.exit_code == 1
     assert f"user 'cdc': query_as names '{account}', which is Kingbus's own account" in result.stderr
+
+
+FILTERED_USERS = """\
+- {user: repl, password: s3cret, uncompress_events: true}
+- user: cdc
+  password: s3cret
+  query_as: {user: app, password: s3cret}
+  tables: {include: [shop.*, "`a.b`.c"], exclude: [shop.card_*, hr.%], skip_gtids: [0-1-5]}
+"""
+NOTE = "Note: queries of cdc are not filtered: only the source's grants limit them"
+
+
+def test_lists_filters_and_their_warnings(folder):
+    (folder / "users.yaml").write_text(FILTERED_USERS)
+    result = check(folder)
+    assert result.exit_code == 0
+    assert result.stderr == "Warning: user 'cdc': % in 'hr.%' matches only a percent sign; the wildcard is *\n"
+    assert [" ".join(line.split()) for line in result.stdout.splitlines()[-4:]] == [
+        "USER INCLUDE EXCLUDE SKIP GTIDS UNCOMPRESS EVENTS",
+        "repl - - - yes",
+        "cdc shop.*, `a.b`.c shop.card_*, hr.% 0-1-5 no",
+        NOTE,
+    ]
+
+
+@pytest.mark.parametrize(
+    ("table", "rows"),
+    [
+        ("shop.orders", ["yes shop.* -"]),
+        ("`a.b`.c", ["yes `a.b`.c -"]),
+        ("hr.pay", ["no - -"]),
+        ("shop._card_numbers_gho", ["no shop.* shop.card_*"]),
+        ("shop.Card_x", ["yes if lower_case_table_names is 0 shop.* -", "no if it is 1 or 2 shop.* shop.card_*"]),
+    ],
+)
+def test_table_option_shows_which_patterns_match(folder, table, rows):
+    (folder / "users.yaml").write_text(FILTERED_USERS)
+    assert [" ".join(line.split()) for line in check(folder, "--table", table).stdout.splitlines()] == [
+        "TABLE USER ALLOWED INCLUDED BY EXCLUDED BY",
+        f"{table} repl yes (no filter) - -",
+        *(f"{table} cdc {row}" for row in rows),
+        NOTE,
+    ]
+
+
+def test_table_option_is_repeatable_and_appears_in_json(folder):
+    (folder / "users.yaml").write_text(FILTERED_USERS)
+    answer = json.loads(check(folder, "--table", "hr.pay", "--table", "`Shop`.x", "-o", "json").stdout)
+    assert [one["table"] for one in answer["tables"]] == ["hr.pay", "hr.pay", "Shop.x", "Shop.x"]
+    assert answer["tables"][3] == {
+        "table": "Shop.x",
+        "user": "cdc",
+        "filtered": True,
+        "case_sensitive": {"allowed": False, "include": [], "exclude": []},
+        "case_insensitive": {"allowed": True, "include": ["shop.*"], "exclude": []},
+    }
+
+
+@pytest.mark.parametrize("table", ["orders", "shop.*", "a.b.c", "", "shop. orders", "shop.a,b"])
+def test_table_option_takes_one_whole_name(folder, table):
+    result = check(folder, "--table", table)
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert "--table" in result.stderr
