@@ -153,6 +153,7 @@ class NodeBackend:
             losing=list(self.retention.at_risk),
             unreadable=self._archive_read_error(),
             users_error=self.users_file.problem(),
+            supports_filters=True,
             failover=config.source.failover.mode,
             servers=self.failover.servers() if cluster.is_leader else (),
             next_failover=self.failover.next_failover() if cluster.is_leader else None,
@@ -216,6 +217,7 @@ class NodeBackend:
             clock_ahead=None if source.clock is None else time.time() - source.clock,
             replica_errors=connections.dump_errors,
             sent_bytes=connections.sent_bytes(),
+            saved_bytes=connections.saved_bytes(),
             send_latency=connections.send_latency,
         )
 

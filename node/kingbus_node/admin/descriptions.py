@@ -238,6 +238,10 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "error": "The error with which the replica was refused; null if it was not.",
         "by_gtid": "The replica requests binlogs by GTID, not by file and position.",
         "needs_purged": "The `error` is that the replica needs binlogs that have been purged.",
+        "tables": "The user's table filter, such as `shop.* except shop.card_*`, cut to 1000 characters; null without "
+        "one.",
+        "saved_bytes": "Bytes that the table filter kept this node from sending to the replica, over all its "
+        "connections.",
         "only_there": "Errant transactions: GTIDs of a current or former source that the replica has and the cluster "
         "does not. MySQL only.",
     },
@@ -332,6 +336,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "losing": "Disconnected readers that need binlogs which will be purged within a day.",
         "unreadable": "Why this node cannot read binlogs from the archive; empty if it can.",
         "users_error": "Why this node rejected its changed users file; empty if it did not.",
+        "supports_filters": "This node accepts `tables` and `uncompress_events` in its users file.",
         "failover": "This node's `source.failover.mode`: `off`, `manual` or `automatic`.",
         "servers": "The managed servers; empty if `source.failover` is not configured.",
         "next_failover": "Whether and when Kingbus will replace the source; null while the source works, or if that "

@@ -184,6 +184,8 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield gauge("replicas", "Connections that receive binlogs from this node.", len(status.replicas))
     text = "Bytes that this node sent to replicas, past and present."
     yield counter("replicas_sent_bytes", text, counters.sent_bytes)
+    text = "Bytes that table filters kept this node from sending to replicas, past and present."
+    yield counter("replicas_saved_bytes", text, counters.saved_bytes)
     if (queries := status.query_connections) is not None:
         yield gauge("query_connections", "Pass-through connections from this node to the source.", queries.open)
         yield gauge("query_connections_limit", "The setting serve.max_query_connections.", queries.limit)
@@ -228,6 +230,15 @@ def _replica_metrics(replicas: Sequence[Replica]) -> Iterator[Metric]:
     for replica in newest:
         sent.add_metric([replica.id], replica.sent_bytes)
     yield sent
+    text = "The table filter of a replica that has one; always 1."
+    filters = GaugeMetricFamily("kingbus_replica_filter_info", text, labels=["replica", "tables"])
+    text = "Bytes that the replica's table filter kept this node from sending, on all its connections."
+    saved = CounterMetricFamily("kingbus_replica_saved_bytes", text, labels=["replica"])
+    for replica in newest:
+        if replica.tables:
+            filters.add_metric([replica.id, replica.tables], 1)
+            saved.add_metric([replica.id], replica.saved_bytes)
+    yield from (filters, saved)
 
 
 def _gauges(name: str, text: str, label: str, samples: Iterable[tuple[str, float | None]]) -> Metric:

@@ -140,6 +140,8 @@ def _replica(report: ReplicaReport, ends: _Ends, node: str, positions: ReplicaPo
         by_gtid=report.by_gtid,
         only_there=errant,
         needs_purged=report.needs_purged,
+        tables=report.tables or None,
+        saved_bytes=report.saved_before + report.saved_bytes,
     )
 
 

@@ -82,6 +82,8 @@ class Replica:
     by_gtid: bool = True
     only_there: str | None = None
     needs_purged: bool = False
+    tables: str | None = None
+    saved_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +176,7 @@ class Status:
     losing: Sequence[ReaderAtRisk] = ()
     unreadable: str = ""
     users_error: str = ""
+    supports_filters: bool = False
     query_connections: QueryConnections | None = None
     failover: str = "off"
     servers: Sequence[ServerHealth] = ()
@@ -265,6 +268,7 @@ class Counters:
     clock_ahead: float | None = None
     """Seconds by which this machine's clock is ahead of the source's; None if unknown."""
     sent_bytes: int = 0
+    saved_bytes: int = 0
     replica_errors: Mapping[int, int] = field(default_factory=dict)
     """Errors sent to replicas, by MySQL error number."""
     send_latency: LatencyHistogram = field(default_factory=LatencyHistogram)

@@ -85,7 +85,7 @@ def add_replica(
 @output_option
 @with_client
 def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
-    """List the replicas of all nodes, with the binlog position that each has been sent.
+    """List the replicas of all nodes, with the binlog position that each has been sent, and any table filter.
 
     To see how much a replica has applied, run SHOW REPLICA STATUS on it. For a semi-sync replica, -o json shows the
     acknowledged position in acked_file and acked_position.
@@ -101,6 +101,7 @@ def list_replicas(client: AdminClient, form: Format, show_all: bool) -> None:
 
 def add_connected(report: Report, replicas: Sequence[object]) -> Report:
     report.table(REPLICA_COLUMNS, [replica_row(replica) for replica in replicas])
+    _add_filters(report, replicas)
     errant = {text(field(r, "id")): text(field(r, "only_there")) for r in replicas if field(r, "only_there")}
     if errant:
         report.pairs({f"Errant transactions on {replica}:": gtids for replica, gtids in errant.items()})
@@ -110,10 +111,22 @@ def add_connected(report: Report, replicas: Sequence[object]) -> Report:
 def add_replicas(report: Report, replicas: Sequence[object]) -> Report:
     """Add a table of replicas that may be disconnected, and the errors of those that were refused."""
     report.table(_ALL_COLUMNS, [_history_row(replica) for replica in replicas])
+    _add_filters(report, replicas)
     refused = {text(field(r, "id")): text(field(r, "error")) for r in replicas if field(r, "error")}
     if refused:
         report.pairs({f"{replica} was refused:": why for replica, why in refused.items()})
     return report
+
+
+def _add_filters(report: Report, replicas: Sequence[object]) -> None:
+    """Add a line for each replica with a table filter. A filter is too long for a column."""
+    filters = {
+        f"Filter of {text(field(r, 'id'))}:": f"{text(field(r, 'tables'))} ({size(field(r, 'saved_bytes'))} saved)"
+        for r in replicas
+        if field(r, "tables")
+    }
+    if filters:
+        report.pairs(filters)
 
 
 def _history_row(replica: object) -> Sequence[str]:

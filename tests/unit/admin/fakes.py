@@ -97,7 +97,7 @@ class FakeNode:
         return self.unready
 
     def counters(self) -> Counters:
-        return Counters(source_events=7, sent_bytes=8192, replica_errors={1236: 2})
+        return Counters(source_events=7, sent_bytes=8192, saved_bytes=900, replica_errors={1236: 2})
 
     def binlogs(self) -> Sequence[Binlog]:
         return [

@@ -78,6 +78,16 @@ def test_a_replica_with_two_connections_has_one_series_of_each() -> None:
     assert found["kingbus_replica_sent_bytes_total", label] == 5000
 
 
+def test_only_a_filtered_replica_has_series_for_its_filter() -> None:
+    filtered = replace(REPLICA, id="cdc", tables='shop.`a"b`', saved_bytes=700)
+    found = samples(scrape(FakeNode(replace(STATUS, replicas=[filtered, REPLICA]))))
+    assert {key: value for key, value in found.items() if "saved" in key[0] or "filter" in key[0]} == {
+        ("kingbus_replica_filter_info", 'replica=cdc,tables=shop.`a"b`'): 1,
+        ("kingbus_replica_saved_bytes_total", "replica=cdc"): 700,
+        ("kingbus_replicas_saved_bytes_total", ""): 900,
+    }
+
+
 def test_disconnected_replica_has_no_series_but_stays_in_the_total() -> None:
     found = samples(scrape(FakeNode(replace(STATUS, replicas=[]))))
     assert not [name for name, label in found if label.startswith("replica=")]

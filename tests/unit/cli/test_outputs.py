@@ -32,10 +32,11 @@ MEMBERS = [
 BEHIND: Replica = replace(
     REPLICA, id="4e11fa47-71ca-11e1-9e33-c80aa9429562", server_id=3, lag_bytes=5 * 2**20, lag_seconds=400.0, user="cdc"
 )
+FILTERED = replace(BEHIND, tables="shop.* except shop.card_*", saved_bytes=3 * 2**30)
 NOW = replace(
     STATUS,
     members=MEMBERS,
-    replicas=[REPLICA, BEHIND],
+    replicas=[REPLICA, FILTERED],
     storage=replace(STATUS.storage, low_on_space=True, oldest=None),
     silent=["node-3"],
     ready=False,
