@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from support.kube.api import Namespace, minimal_cluster, with_field
-from support.kube.invalid_specs import INVALID_CREATES, INVALID_UPDATES, UUID
+from support.kube.invalid_specs import INVALID_CREATES, INVALID_UPDATES, UUID, one_user
 
 from kingbus_operator.api.types import Cluster, Json, Reclaim
 from kingbus_operator.planning.observed import dig
@@ -126,3 +126,26 @@ def test_map_field_can_be_emptied(namespace: Namespace, path: str, value: Json) 
     namespace.update(with_field(minimal_cluster(), path, value))
     left = dig(namespace.update(with_field(minimal_cluster(), path, {})), *path.split("."))
     assert left in (None, {})
+
+
+def test_table_filter_is_kept_and_can_be_removed_but_not_emptied(namespace: Namespace) -> None:
+    def body(**fields: object) -> Json:
+        return with_field(minimal_cluster(), "spec.access", one_user(**fields))
+
+    def user(**fields: object) -> object:
+        return dig(namespace.update(body(**fields)), "spec", "access", "users", 0)
+
+    plain = user()
+    assert isinstance(plain, dict)
+    tables = {"include": ["shop.*", "`a.b`.订单*"], "exclude": ["*.cards"], "skipGtids": [f"{UUID}:7", "0-1-5"]}
+    account = {"user": "cdc", "passwordSecretRef": {"name": "orders-cdc"}}
+    fields = {"tables": tables, "uncompressEvents": True, "queryAs": account}
+    assert user(**fields) == plain | fields
+    assert "empty or unknown field" in namespace.rejection(body(tables={}))
+    assert user(tables={"include": ["a.b"]}) == plain | {"tables": {"include": ["a.b"]}}
+    assert user() == plain
+
+
+def test_null_query_as_counts_as_absent(namespace: Namespace) -> None:
+    made = namespace.post(with_field(minimal_cluster(), "spec.access", one_user(queryAs=None)))
+    assert Cluster.parse(made).spec.access.query_accounts == {}

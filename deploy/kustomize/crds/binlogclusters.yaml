@@ -468,9 +468,67 @@ spec:
                           required:
                           - user
                           - passwordSecretRef
+                          nullable: false
+                        tables:
+                          description: 'Send this user only the changes to these tables. Put its password under the key .<name>
+                            of usersSecretRef, with a leading dot: unlike the key <name>, that never works without the filter.'
+                          type: object
+                          properties:
+                            include:
+                              description: 'Patterns DATABASE.TABLE of the tables that the user receives. The only wildcard
+                                is *. Default: all tables.'
+                              type: array
+                              minItems: 1
+                              maxItems: 1000
+                              nullable: true
+                              items:
+                                type: string
+                                pattern: "^(`([^`]|``)+`|[^`.,;'\"\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)\\.(`([^`]|``)+`|[^`.,;'\"\
+                                  \\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)$"
+                                maxLength: 300
+                            exclude:
+                              description: Patterns of the tables that the user does not receive, even if include matches
+                                them.
+                              type: array
+                              minItems: 1
+                              maxItems: 1000
+                              nullable: true
+                              items:
+                                type: string
+                                pattern: "^(`([^`]|``)+`|[^`.,;'\"\\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)\\.(`([^`]|``)+`|[^`.,;'\"\
+                                  \\x00-\\x20\\x7f-\\xa0\\xad  -‏‘’“”\L-  ⁠　\uFEFF]+)$"
+                                maxLength: 300
+                            skipGtids:
+                              description: 'Transactions that cannot be filtered and are to be sent empty: one GTID each,
+                                as the error that stopped the dump gives it.'
+                              type: array
+                              maxItems: 1000
+                              items:
+                                type: string
+                                pattern: ^([0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}(:[a-zA-Z_][a-zA-Z0-9_]{0,31})?:|([0-9]{1,9}|[1-3][0-9]{9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4}|429496[0-6][0-9]{3}|4294967[01][0-9]{2}|42949672[0-8][0-9]|429496729[0-5])-([0-9]{1,9}|[1-3][0-9]{9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4}|429496[0-6][0-9]{3}|4294967[01][0-9]{2}|42949672[0-8][0-9]|429496729[0-5])-)[1-9][0-9]{0,17}$
+                                maxLength: 100
+                          x-kubernetes-preserve-unknown-fields: true
+                          x-kubernetes-validations:
+                          - rule: 'size(dyn(self)) == (has(self.include) ? 1 : 0) + (has(self.exclude) ? 1 : 0) + (has(self.skipGtids)
+                              ? 1 : 0)'
+                            message: 'tables has an empty or unknown field: expected include, exclude and skipGtids'
+                          - rule: has(self.include) || has(self.exclude)
+                            message: 'tables needs include or exclude, as in {include: ["shop.*"]}: list the patterns, or
+                              remove tables'
                           nullable: true
+                        uncompressEvents:
+                          description: Send this user compressed transactions and events as ordinary events.
+                          type: boolean
+                          default: false
                       required:
                       - name
+                      x-kubernetes-preserve-unknown-fields: true
+                      x-kubernetes-validations:
+                      - rule: 'size(dyn(self)) == (has(self.name) ? 1 : 0) + (has(self.privileges) ? 1 : 0) + (has(self.requireTls)
+                          ? 1 : 0) + (has(self.queryAs) ? 1 : 0) + (has(self.tables) ? 1 : 0) + (has(self.uncompressEvents)
+                          ? 1 : 0)'
+                        message: 'a user has an empty or unknown field: expected name, privileges, requireTls, queryAs, tables
+                          and uncompressEvents'
                   tls:
                     description: The server certificate for replicas. By default the operator's CA issues it, and its ca.crt
                       is in the Secret <name>-tls.

@@ -49,6 +49,7 @@ _SCHEMA_KEYWORDS = (
     "maxLength",
     "minItems",
     "maxItems",
+    "nullable",
 )
 
 
@@ -124,6 +125,7 @@ def _object(model: type[BaseModel], schema: Json, definitions: Mapping[str, Json
     result: Json = {"type": "object", "properties": properties}
     if schema.get("required"):
         result["required"] = schema["required"]
+    result |= {key: value for key, value in schema.items() if key.startswith("x-kubernetes-")}
     rules = model.RULES if issubclass(model, Model) else ()
     if rules:
         result["x-kubernetes-validations"] = [_rule(rule) for rule in rules]
@@ -141,7 +143,7 @@ def _field(field: FieldInfo, schema: Json, definitions: Mapping[str, Json]) -> J
     elif schema.get("default") is not None:
         result["default"] = schema["default"]
     if body["type"] == "object" and "default" not in result and not field.is_required():
-        result["nullable"] = True  # server-side apply leaves null when all keys of a map are removed
+        result.setdefault("nullable", True)  # server-side apply leaves null when all keys of a map are removed
     return result
 
 
@@ -171,7 +173,7 @@ def _value(schema: Json, definitions: Mapping[str, Json], nested: type[BaseModel
         target = definitions[reference.removeprefix("#/$defs/")]
         if "properties" in target:
             assert nested is not None
-            return _object(nested, target, definitions)
+            return _object(nested, target, definitions) | {k: v for k, v in schema.items() if k == "nullable"}
         return _value({**target, **{k: v for k, v in schema.items() if k != "$ref"}}, definitions, None)
     result = {key: schema[key] for key in _SCHEMA_KEYWORDS if key in schema}
     result |= {key: value for key, value in schema.items() if key.startswith("x-kubernetes-")}

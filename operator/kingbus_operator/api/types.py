@@ -14,6 +14,7 @@ from typing import Annotated, ClassVar, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 from pydantic.alias_generators import to_camel
+from pydantic.config import JsonDict
 
 Json = dict[str, object]
 """A Kubernetes structure that is passed on unchanged."""
@@ -41,9 +42,27 @@ _POSITION = "[0-9]+-[0-9]+-[0-9]+"
 START_PATTERN = rf"^\s*({_GTIDS}(\s*,\s*{_GTIDS})*|{_POSITION}(\s*,\s*{_POSITION})*)\s*$"
 """A GTID set as MySQL prints it, tags included, or a MariaDB position."""
 
+_NOT_IN_NAMES = (
+    r"""`.,;'"\x00-\x20\x7f-\xa0\xad"""
+    "\u1680\u2000-\u200f\u2018\u2019\u201c\u201d\u2028-\u202f\u205f\u2060\u3000\ufeff"
+)
+_NAME_PART = f"(`([^`]|``)+`|[^{_NOT_IN_NAMES}]+)"
+TABLE_PATTERN = rf"^{_NAME_PART}\.{_NAME_PART}$"
+"""This pattern and the next accept only what a node does: one invalid filter would make it reject all users."""
+_UINT32 = (
+    "([0-9]{1,9}|[1-3][0-9]{9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4}"
+    "|429496[0-6][0-9]{3}|4294967[01][0-9]{2}|42949672[0-8][0-9]|429496729[0-5])"
+)
+GTID_PATTERN = (
+    "^([0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}(:[a-zA-Z_][a-zA-Z0-9_]{0,31})?:"
+    f"|{_UINT32}-{_UINT32}-)[1-9][0-9]{{0,17}}$"
+)
+
 Size = Annotated[str, Field(pattern=SIZE_PATTERN, max_length=24)]
 Duration = Annotated[str, Field(pattern=DURATION_PATTERN, max_length=24)]
 Name = Annotated[str, Field(min_length=1, max_length=253, pattern=NAME_PATTERN)]
+TablePattern = Annotated[str, Field(pattern=TABLE_PATTERN, max_length=300)]
+Gtid = Annotated[str, Field(pattern=GTID_PATTERN, max_length=100)]
 Strings = Annotated[dict[str, str], Field(max_length=64)]
 Affinity = Annotated[Json, Field(json_schema_extra={"x-pods": "V1Affinity"})]
 """This type and the next ones take their schemas from ``pods.json``, which ``scripts/pod-schema`` generates."""
@@ -64,6 +83,9 @@ class Rule:
     field: str | None = None
 
 
+_KEEP_UNKNOWN: JsonDict = {"x-kubernetes-preserve-unknown-fields": True}
+"""Lets a rule refuse a misspelt field, which the API server would otherwise drop unless the client asks it not to."""
+_KEEP_NULL: JsonDict = {"nullable": True}  # likewise, for a list whose items are commented out
 _NO_RESERVED_KEYS = "{}.all(k, !k.startsWith('kingbus.io/'))"
 _DAY = "(Mon|Tue|Wed|Thu|Fri|Sat|Sun)"
 _TIME = "([01][0-9]|2[0-3]):[0-5][0-9]"
@@ -400,8 +422,60 @@ class QueryAs(Model):
     )
 
 
+def _only_known_fields(*names: str) -> str:
+    """Return a rule that an object has no other fields, and none that is null. Its schema needs `_KEEP_UNKNOWN`."""
+    return "size(dyn(self)) == " + " + ".join(f"(has(self.{name}) ? 1 : 0)" for name in names)
+
+
+class Tables(Model):
+    """A table filter."""
+
+    model_config = ConfigDict(extra="forbid", json_schema_extra=_KEEP_UNKNOWN)
+    RULES = (
+        Rule(
+            _only_known_fields("include", "exclude", "skipGtids"),
+            "tables has an empty or unknown field: expected include, exclude and skipGtids",
+        ),
+        Rule(
+            "has(self.include) || has(self.exclude)",
+            'tables needs include or exclude, as in {include: ["shop.*"]}: list the patterns, or remove tables',
+        ),
+    )
+
+    include: list[TablePattern] | None = Field(
+        default=None,
+        min_length=1,
+        max_length=1000,
+        json_schema_extra=_KEEP_NULL,
+        description="Patterns DATABASE.TABLE of the tables that the user receives. The only wildcard is *. Default: "
+        "all tables.",
+    )
+    exclude: list[TablePattern] | None = Field(
+        default=None,
+        min_length=1,
+        max_length=1000,
+        json_schema_extra=_KEEP_NULL,
+        description="Patterns of the tables that the user does not receive, even if include matches them.",
+    )
+    skip_gtids: list[Gtid] | None = Field(
+        default=None,
+        max_length=1000,
+        description="Transactions that cannot be filtered and are to be sent empty: one GTID each, as the error that "
+        "stopped the dump gives it.",
+    )
+
+
 class User(Model):
     """Settings for a user whose password is in the users Secret."""
+
+    model_config = ConfigDict(json_schema_extra=_KEEP_UNKNOWN)
+    RULES = (
+        Rule(
+            _only_known_fields("name", "privileges", "requireTls", "queryAs", "tables", "uncompressEvents"),
+            "a user has an empty or unknown field: expected name, privileges, requireTls, queryAs, tables and "
+            "uncompressEvents",
+        ),
+    )
 
     name: str = Field(
         max_length=80,
@@ -416,9 +490,23 @@ class User(Model):
     require_tls: bool = Field(default=False, description="Refuse this user's connections unless they use TLS.")
     query_as: QueryAs | None = Field(
         default=None,
+        json_schema_extra={"nullable": False},  # the API server drops a null, which the rule would refuse
         description="Pass this user's queries through to the source under this account, so that a CDC tool needs no "
         "other host. Off by default. Adding or removing it, or naming another Secret, restarts the pods.",
     )
+    tables: Tables | None = Field(
+        default=None,
+        description="Send this user only the changes to these tables. Put its password under the key .<name> of "
+        "usersSecretRef, with a leading dot: unlike the key <name>, that never works without the filter.",
+    )
+    uncompress_events: bool = Field(
+        default=False, description="Send this user compressed transactions and events as ordinary events."
+    )
+
+    @property
+    def rewrites_events(self) -> bool:
+        """Return whether the user has a setting that nodes of earlier releases reject."""
+        return self.tables is not None or self.uncompress_events
 
 
 class Access(Model):

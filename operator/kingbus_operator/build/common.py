@@ -75,6 +75,8 @@ class Inputs:
     """Whether the Secret of ``source.credentialsSecretRef`` has the source's public key."""
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` is left out of the users file, because nodes would reject it."""
+    filters_supported: bool = True  # whether the nodes accept ``tables`` and ``uncompress_events``
+    dotted_users: frozenset[str] = frozenset()  # filtered users whose password has the key ``.<name>``
     cluster_domain: str = "cluster.local"
     listen_host: str = ANY_ADDRESS
     cluster_id: str = ""  # id of the pods' cluster; empty before bootstrap

@@ -7,7 +7,7 @@ from decimal import Decimal
 import yaml
 
 from kingbus_operator.api.quantity import quantity
-from kingbus_operator.api.types import Endpoint, Flavor, Json, StartFrom, TlsMode
+from kingbus_operator.api.types import Endpoint, Flavor, Json, StartFrom, TlsMode, User
 from kingbus_operator.build.common import (
     ADMIN_PORT,
     CONFIG_DIR,
@@ -44,25 +44,26 @@ def configmap(inputs: Inputs) -> Json:
 
 
 def users_file(inputs: Inputs) -> str:
-    return _yaml(_users(inputs))
+    return _yaml([_user(inputs, user) for user in inputs.cluster.spec.access.users])
 
 
-def _users(inputs: Inputs) -> list[Json]:
-    query_as = {
-        name: {"query_as": {"user": account.user, "password_file": f"{QUERY_AS_DIR}/{name}"}}
-        for name, account in inputs.cluster.spec.access.query_accounts.items()
-        if name not in inputs.query_as_disabled
+def _user(inputs: Inputs, user: User) -> Json:
+    """Build an item of the users file. Leave out unused settings: nodes of earlier releases reject their keys."""
+    item: Json = {
+        "user": user.name,
+        "password_file": f".{user.name}" if user.name in inputs.dotted_users else user.name,
+        "privileges": [str(privilege) for privilege in user.privileges],
+        "require_tls": user.require_tls,
     }
-    return [
-        {
-            "user": user.name,
-            "password_file": user.name,
-            "privileges": [str(item) for item in user.privileges],
-            "require_tls": user.require_tls,
-            **query_as.get(user.name, {}),
-        }
-        for user in inputs.cluster.spec.access.users
-    ]
+    if user.rewrites_events and not inputs.filters_supported:
+        return item | {"privileges": []}  # without an item, it would have all of them
+    if user.query_as is not None and user.name not in inputs.query_as_disabled:
+        item["query_as"] = {"user": user.query_as.user, "password_file": f"{QUERY_AS_DIR}/{user.name}"}
+    if user.tables is not None:
+        item["tables"] = user.tables.model_dump(exclude_none=True)
+    if user.uncompress_events:
+        item["uncompress_events"] = True
+    return item
 
 
 def _yaml(value: object) -> str:

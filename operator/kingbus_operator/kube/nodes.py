@@ -228,6 +228,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         copied=number(dig(status, "copying", "done_bytes")),
         changing_members=status.get("members_change") is True,
         awaited_voters=number(status.get("awaited_voters")),
+        supports_filters=status.get("supports_filters") is True,
     )
 
 

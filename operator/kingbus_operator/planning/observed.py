@@ -81,6 +81,7 @@ class NodeView:
     copied: int = 0  # bytes copied so far, while the node copies the log
     changing_members: bool = False  # whether `members` has an uncommitted change, which may still be rolled back
     awaited_voters: int = 0  # number of voters needed before replication starts; 0 once it has been reached
+    supports_filters: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +160,8 @@ class Observed:
     """Whether the Secret of ``source.credentialsSecretRef`` has publicKey; None if it does not exist."""
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` names a reserved account, lacks its password, or is not mounted by every pod yet."""
+    filters_supported: bool = True  # whether the users file may have ``tables`` and ``uncompress_events``
+    dotted_users: frozenset[str] = frozenset()  # filtered users whose password has the key ``.<name>``
     cluster_id: str = ""  # value of ``status.clusterId``
     mutated: Mapping[ObjectKey, Mapping[str, object]] = field(default_factory=dict)
     """The fields that the API server changed when each object was applied; see `differences`."""

@@ -219,6 +219,8 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         source_certificate=_secret_has_key(observed.source_certificate, "source-tls/tls.crt", live),
         source_key=_secret_has_key(observed.source_key, "public_key_file", live),
         query_as_disabled=observed.query_as_disabled,
+        filters_supported=observed.filters_supported,
+        dotted_users=observed.dotted_users,
         cluster_domain=desired.cluster_domain,
         listen_host=desired.listen_host,
         cluster_id=own_cluster(observed),

@@ -32,6 +32,7 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Nodes, Target
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import Problem
+from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, filters_supported
 from kingbus_operator.planning.observed import ClaimView, ObjectKey, Observed, PodView, container_field, dig, ordinal_in
 from kingbus_operator.shell.source_services import source_services
 
@@ -98,16 +99,28 @@ async def observe(
     foreign = [body for body in claim_bodies if _is_foreign(body, labels)]
     own_claims = [body for body in claim_bodies if not _is_foreign(body, labels)]
     query_problems = _query_as_problems(cluster, named)
+    views = sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal)
+    access, passwords = cluster.spec.access, _passwords(cluster, named)
+    users_file = secret_values(own_secrets.get(names.admin_secret)).get(USERS, "")
+    supported = filters_supported(cluster.spec, views, users_file)
+    mounted = all(USERS in _projected_paths(body) for body in bodies)
     observed = Observed(
         objects=objects,
-        pods=sorted((pod for pod in pods if pod is not None), key=lambda pod: pod.ordinal),
+        pods=views,
         claims=await _claims(api, cluster, own_claims, own),
         foreign_claims=await _claims(api, cluster, foreign, own),
-        problems=[*_secret_problems(cluster, named, kinds), *query_problems.values(), *unavailable.values()],
+        problems=[
+            *_secret_problems(cluster, named, kinds),
+            *filter_problems(access, passwords, supported=supported, mounted=mounted),
+            *query_problems.values(),
+            *unavailable.values(),
+        ],
         optional_kinds=kinds - unavailable.keys(),
         source_certificate=_secret_has_keys(named, cluster.spec.source.tls.secret_ref, "tls.crt", "tls.key"),
         source_key=_secret_has_keys(named, cluster.spec.source.credentials_secret_ref, "publicKey"),
         query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, bodies),
+        filters_supported=supported,
+        dotted_users=dotted_users(access, passwords),
         cluster_id=cluster.cluster_id,
         source_services=services,
     )
@@ -328,6 +341,12 @@ async def _named_secrets(api: Api, cluster: Cluster) -> dict[str, dict[str, str]
     return {name: secret_values(body) for name, body in zip(names, bodies, strict=True) if body is not None}
 
 
+def _passwords(cluster: Cluster, named: Mapping[str, Mapping[str, str]]) -> Mapping[str, str]:
+    """Return the contents of the users Secret."""
+    ref = cluster.spec.access.users_secret_ref
+    return {} if ref is None else named.get(ref.name, {})
+
+
 def _archive_secrets(cluster: Cluster) -> tuple[SecretRef | None, ...]:
     """Return the Secrets of the archive's credentials, encryption keys and CA, and of the backup account."""
     archive = cluster.spec.archive
@@ -344,11 +363,13 @@ def _secret_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]], k
     source, access = cluster.spec.source, cluster.spec.access
     account, keys, ca, backup = _archive_secrets(cluster)
     verifies = source.tls.mode in (TlsMode.VERIFY_CA, TlsMode.VERIFY_IDENTITY)
+    dotted = dotted_users(access, _passwords(cluster, named))
+    user_keys = tuple(f".{user.name}" if user.name in dotted else user.name for user in access.users)
     wanted = (
         ("SourceCredentials", source.credentials_secret_ref, ("username", "password")),
         ("SourceTls", source.tls.secret_ref, ("ca.crt",) if verifies else ()),
         ("SourceAdmin", source.failover.admin_secret_ref, ("username", "password")),
-        ("Users", access.users_secret_ref, tuple(user.name for user in access.users)),
+        ("Users", access.users_secret_ref, user_keys),
         ("AccessTls", access.tls.secret_ref, ("tls.crt", "tls.key")),
         ("ArchiveCredentials", account, ("credentials",)),
         ("ArchiveEncryption", keys, ("keys",)),
@@ -389,21 +410,22 @@ def _query_as_problems(cluster: Cluster, named: Mapping[str, Mapping[str, str]])
 
 def _query_as_unmounted(cluster: Cluster, pods: list[Json]) -> set[str]:
     """Return the users whose ``queryAs`` password some pod does not mount yet. That pod would refuse their logins."""
+    mounted = [_projected_paths(pod) for pod in pods if dig(pod, "metadata", "deletionTimestamp") is None]
+    users = cluster.spec.access.query_accounts
+    return {name for name in users if any(f"{QUERY_AS_DIR}/{name}" not in paths for paths in mounted)}
+
+
+def _projected_paths(pod: Json) -> set[object]:
+    """Return the files that a pod's projected volumes take from single keys of Secrets."""
 
     def items(value: object) -> list[object]:
         return value if isinstance(value, list) else []
 
-    mounted = [
-        {
-            dig(source, "secret", "items", 0, "path")
-            for volume in items(dig(pod, "spec", "volumes"))
-            for source in items(dig(volume, "projected", "sources"))
-        }
-        for pod in pods
-        if dig(pod, "metadata", "deletionTimestamp") is None
-    ]
-    users = cluster.spec.access.query_accounts
-    return {name for name in users if any(f"{QUERY_AS_DIR}/{name}" not in paths for paths in mounted)}
+    return {
+        dig(source, "secret", "items", 0, "path")
+        for volume in items(dig(pod, "spec", "volumes"))
+        for source in items(dig(volume, "projected", "sources"))
+    }
 
 
 def _secret_has_keys(named: Mapping[str, Mapping[str, str]], ref: SecretRef | None, *keys: str) -> bool | None:

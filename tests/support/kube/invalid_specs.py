@@ -15,7 +15,20 @@ def query_as(secret: str, users: int = 1) -> Json:
     return {"usersSecretRef": {"name": "orders-replicas"}, "users": listed}
 
 
+def one_user(**fields: object) -> Json:
+    """Return `spec.access` with a user that has these fields."""
+    return {"usersSecretRef": {"name": "orders-replicas"}, "users": [{"name": "cdc", **fields}]}
+
+
 INVALID_CREATES: list[tuple[str, object, str]] = [
+    ("spec.access", one_user(tables={}), "tables needs include or exclude"),
+    ("spec.access", one_user(tables=None), "a user has an empty or unknown field"),
+    ("spec.access", one_user(table={"include": ["a.*"]}), "a user has an empty or unknown field"),
+    ("spec.access", one_user(tables={"includes": ["a.*"], "exclude": ["b.*"]}), "tables has an empty or unknown field"),
+    ("spec.access", one_user(tables={"include": None, "exclude": ["b.*"]}), "tables has an empty or unknown field"),
+    ("spec.access", one_user(tables={"include": [], "exclude": ["b.*"]}), "should have at least 1 items"),
+    ("spec.access", one_user(tables={"exclude": ["a.b, c"]}), "tables.exclude[0] in body should match"),
+    ("spec.access", one_user(tables={"exclude": ["a.b"], "skipGtids": ["4294967296-1-1"]}), "skipGtids[0] in body"),
     ("spec.access", query_as("orders-cdc", 11), "at most 10 of access.users may have queryAs"),
     ("spec.access", query_as("orders-replicas"), "queryAs.passwordSecretRef must not be access.usersSecretRef"),
     ("spec.access", query_as("orders-source"), "queryAs must not use the Secret of the replication account"),

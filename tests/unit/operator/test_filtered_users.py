@@ -1,0 +1,131 @@
+"""`spec.access.users[].tables` and `uncompressEvents`: the users file, and that no pod serves a user unfiltered."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+
+import pytest
+import yaml
+from unit.operator.builders import inputs
+from unit.operator.fake_api import observe_objects, secret
+from unit.operator.model import desired
+
+from kingbus_node.binlog.filtering.tables import TableFilter
+from kingbus_node.serve.users import load_users
+from kingbus_operator.api.types import GTID_PATTERN, TABLE_PATTERN
+from kingbus_operator.build.configmap import USERS, users_file
+from kingbus_operator.build.statefulset import pod_template
+from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.planning.actions import Apply
+from kingbus_operator.planning.filtered_users import filters_supported
+from kingbus_operator.planning.observed import PodView
+from kingbus_operator.planning.plan import plan
+from kingbus_operator.shell.observe import secret_values
+
+READER = {"name": "reader"}
+CDC = {
+    "name": "cdc",
+    "tables": {"include": ["*.orders"], "exclude": ["`a: b`.*"], "skipGtids": ["0-1-5"]},
+    "uncompressEvents": True,
+}
+
+
+def with_users(*users, **changes):
+    return inputs(access={"usersSecretRef": {"name": "orders-replicas"}, "users": list(users)}, **changes)
+
+
+def reconcile(wanted, passwords, pods=()):
+    """Return the users file that the operator writes, and the reasons of the problems that it reports."""
+    objects = {
+        ("Secret", "orders-source"): secret({"username": "repl", "password": "x"}),
+        ("Secret", "orders-replicas"): secret(passwords),
+        **{("Pod", f"orders-{n}"): {"metadata": {"name": f"orders-{n}"}, "spec": s} for n, s in enumerate(pods)},
+    }
+    observed = observe_objects(objects, wanted.cluster).observed
+    actions = plan(replace(desired(), cluster=wanted.cluster), replace(observed, pods=())).actions
+    (admin,) = [one.manifest for one in actions if isinstance(one, Apply) and one.name == "orders-admin"]
+    return secret_values(admin)[USERS], [problem.reason for problem in observed.problems]
+
+
+def logins(directory, files):
+    """Return the filter of each user that can log in to a node with these files."""
+    for name, content in files.items():
+        (directory / name).write_text(content)
+    return {name: user.tables for name, user in load_users(directory)[0].items() if user.native}
+
+
+@pytest.mark.parametrize("key", ["cdc", ".cdc"])
+def test_node_reads_the_filter(tmp_path, key):
+    passwords = {"reader": "a", key: "b"}
+    text, problems = reconcile(with_users(READER, CDC), passwords)
+    expected = TableFilter(("*.orders",), ("`a: b`.*",), ("0-1-5",))
+    assert (logins(tmp_path, {USERS: text, **passwords}), problems) == ({"reader": None, "cdc": expected}, [])
+    reader, cdc = yaml.safe_load(text)
+    assert cdc["uncompress_events"] is True
+    assert not reader.keys() & {"tables", "uncompress_events"}, "older nodes reject the keys"
+
+
+@pytest.mark.parametrize("listed", [None, [READER], [READER, {"name": "cdc"}], [READER, CDC | {"name": "dcd"}]])
+def test_dotted_password_never_works_without_the_filter(tmp_path, listed):
+    passwords = {"reader": "a", ".cdc": "b"}
+    files = {} if listed is None else {USERS: reconcile(with_users(*listed), passwords)[0]}
+    assert logins(tmp_path, files | passwords) == {"reader": None}
+
+
+@pytest.mark.parametrize(
+    ("key", "before", "reported"), [("cdc", [], True), (".cdc", [], False), ("cdc", [READER], False)]
+)
+def test_pod_without_the_users_file_is_reported(key, before, reported):
+    _, problems = reconcile(with_users(CDC), {key: "x"}, [pod_template(with_users(*before))["spec"]])
+    assert ("FilterNotInForce" in problems) == reported
+
+
+def test_changing_a_filter_restarts_no_pod():
+    assert pod_template(with_users({"name": "cdc"})) == pod_template(with_users(CDC))
+
+
+def test_user_can_read_nothing_until_nodes_of_another_image_support_filters():
+    text, problems = reconcile(with_users(READER, CDC, image="kingbus:other"), {"reader": "a", "cdc": "b"})
+    reader, cdc = yaml.safe_load(text)
+    assert reader["privileges"]
+    assert cdc == {"user": "cdc", "password_file": "cdc", "privileges": [], "require_tls": False}
+    assert problems == ["FiltersUnsupported"]
+
+
+@pytest.mark.parametrize(
+    ("nodes", "before", "supported"),
+    [
+        ([("new", True), ("new", None)], False, True),
+        ([("new", True), ("old", False)], True, False),
+        ([("new", True), ("old", None)], False, False),
+        ([("new", True), ("newer", None)], True, True),
+        ([("new", None)], True, True),
+    ],
+)
+def test_filters_need_every_image_to_support_them(nodes, before, supported):
+    wanted = with_users(CDC)
+    views = {None: None, False: node_view({}, {}), True: node_view({"supports_filters": True}, {})}
+    pods = [PodView(f"orders-{n}", n, "", image=image, node=views[answer]) for n, (image, answer) in enumerate(nodes)]
+    written = users_file(replace(wanted, filters_supported=before))
+    assert filters_supported(wanted.cluster.spec, pods, written) is supported
+
+
+def test_crd_and_node_accept_the_same_characters_in_a_pattern():
+    def node_accepts(pattern):
+        try:
+            return bool(TableFilter.parse({"include": [pattern]}))
+        except ValueError:
+            return False
+
+    patterns = [f"a.b{chr(code)}c" for code in (*range(0x3100), 0xFEFF)]
+    patterns += ["a", "a.", ".a", "a.b.c", "``.a", "`a.b`.`c``d`", "`a`*.b", "`a b`.*", "*.*"]
+    assert [one for one in patterns if bool(re.fullmatch(TABLE_PATTERN, one)) != node_accepts(one)] == []
+
+
+def test_crd_accepts_only_single_gtids_that_a_node_accepts():
+    uuid = "3E11FA47-71ca-11e1-9e33-c80aa9429562"
+    valid = [f"{uuid}:1", f"{uuid}:tag_1:{'9' * 18}", "0-0-1", f"4294967295-3999999999-{'9' * 18}"]
+    invalid = [uuid, f"{uuid}:0", f"{uuid}:5-3", f"{uuid}:{'9' * 19}", "4294967296-1-1", "0-4300000000-1", "0-1", ""]
+    assert [gtid for gtid in valid + invalid if re.fullmatch(GTID_PATTERN, gtid)] == valid
+    assert TableFilter.parse({"include": ["a.b"], "skip_gtids": valid}).skip_gtids == tuple(valid)
