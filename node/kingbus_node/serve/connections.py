@@ -15,7 +15,7 @@ from typing import Final
 from kingbus_node.serve.filtered_replicas import bounded
 from kingbus_node.serve.latency import LatencyHistogram
 from kingbus_node.serve.progress_table import ProgressTable
-from kingbus_node.serve.sql.view import ConnectedReplica, Process
+from kingbus_node.serve.sql.view import DUMP_STATE, ConnectedReplica, Process, dump_command
 from kingbus_node.util.eviction import choose_eviction
 from kingbus_node.wire import limits
 
@@ -103,6 +103,11 @@ class Connection:
     database: str | None = None
     dump: ReplicaReport | None = None
     cell: int | None = None  # the dump's slot in its worker's `ProgressTable`
+
+    def command(self, mariadb: bool) -> str:
+        if self.dump is not None:
+            return dump_command(by_gtid=self.dump.by_gtid, mariadb=mariadb)
+        return "Sleep" if self.user else "Connect"
 
 
 class ConnectionTable:
@@ -239,7 +244,7 @@ class ConnectionTable:
             if one.registered
         ]
 
-    def processes(self) -> list[Process]:
+    def processes(self, mariadb: bool) -> list[Process]:
         """Return approximate SHOW PROCESSLIST rows for all connections. Only a connection's worker has the details."""
         now = time.time()
         return [
@@ -248,9 +253,9 @@ class ConnectionTable:
                 connection.user or "unauthenticated user",
                 f"{connection.host}:{connection.port}",
                 connection.database,
-                "Binlog Dump" if connection.dump is not None else "Sleep" if connection.user else "Connect",
+                connection.command(mariadb),
                 int(now - connection.since),
-                "",
+                "" if connection.dump is None else DUMP_STATE[mariadb],
                 None,
             )
             for connection in self._connections.copy().values()

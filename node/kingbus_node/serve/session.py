@@ -26,7 +26,7 @@ from kingbus_node.serve.sql.lexer import Dialect
 from kingbus_node.serve.sql.modes import greeting_flags
 from kingbus_node.serve.sql.privileges import Privilege, check
 from kingbus_node.serve.sql.variables import format_value
-from kingbus_node.serve.sql.view import NodeServices, Process, ServerView
+from kingbus_node.serve.sql.view import DUMP_STATE, NodeServices, Process, ServerView, dump_command
 from kingbus_node.serve.tls import ServerContext
 from kingbus_node.serve.users import User, Users
 from kingbus_node.store.errors import StoreError
@@ -147,7 +147,7 @@ class Session:
             self._sql.database,
             self._command,
             int(time.monotonic() - self._since),
-            _DUMP_STATE[self._server.view.mariadb] if self.info.dumping else "",
+            DUMP_STATE[self._server.view.mariadb] if self.info.dumping else "",
             self._statement,
         )
 
@@ -593,7 +593,7 @@ class Session:
 
     def _dump(self, request: DumpRequest) -> None:
         check(self.info.privileges, "DUMP", mariadb=self._server.view.mariadb)
-        self._set_command("Binlog Dump GTID" if request.gtid_set else "Binlog Dump")
+        self._set_command(dump_command(by_gtid=bool(request.gtid_set), mariadb=self._server.view.mariadb))
         self._memory.set_usage(_GTID_SET_FACTOR * len(request.gtid_set))
         if self._pass_through is not None:
             self._pass_through.copy_dump_variables()
@@ -601,12 +601,6 @@ class Session:
         self.info.dumping = True
         self._server.dump(request, self.info, self._channel)
         raise _QuitError
-
-
-_DUMP_STATE: Final = {
-    False: "Source has sent all binlog to replica; waiting for more updates",
-    True: "Master has sent all binlog to slave; waiting for more updates",
-}
 
 
 def _result_memory(result: SqlResult) -> int:

@@ -122,7 +122,7 @@ class Worker:
             rsa=RsaPair(options.keys_dir),
             tls=self._tls.get,
             require_tls=options.tls_require,
-            node=_NodeServices(self, core),
+            node=_NodeServices(self, core, self._view),
             unready_reason=self._unready_reason,
             dump=self._dump,
             timeouts=Timeouts(),
@@ -432,7 +432,8 @@ def _client_errors(advice: str = "try again") -> Iterator[None]:
 class _NodeServices:
     """Answers node-wide statements such as SHOW PROCESSLIST, KILL and PURGE through the core process."""
 
-    def __init__(self, worker: Worker, core: ControlSocket) -> None:
+    def __init__(self, worker: Worker, core: ControlSocket, view: LogView) -> None:
+        self._view = view
         self._worker = worker
         self._core = core
 
@@ -443,7 +444,7 @@ class _NodeServices:
     @_client_errors()
     def processes(self) -> Sequence[Process]:
         found = self._worker.local_processes()
-        for process in self._core.call(_REQUEST_SECONDS, ConnectionTable.processes):
+        for process in self._core.call(_REQUEST_SECONDS, ConnectionTable.processes, self._view.mariadb):
             found.setdefault(process.connection_id, process)
         return [found[conn_id] for conn_id in sorted(found)]
 

@@ -122,7 +122,9 @@ def test_process_list_shows_each_connections_command() -> None:
     table = ConnectionTable()
     table.open(0, "h", 1)
     open_dump(table, 0)
-    assert [process.command for process in table.processes()] == ["Connect", "Binlog Dump"]
+    assert [process.command for process in table.processes(mariadb=False)] == ["Connect", "Binlog Dump GTID"]
+    idle, dump = table.processes(mariadb=True)
+    assert (idle.state, dump.command, dump.state[:15]) == ("", "Binlog Dump", "Master has sent")
 
 
 def test_sent_bytes_survive_reconnect_to_another_worker() -> None:

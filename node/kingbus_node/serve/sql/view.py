@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
-from typing import NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from kingbus_node.binlog.filtering.tables import TableFilter
 from kingbus_node.store.source_variables import SourceVariables
@@ -54,6 +54,18 @@ class Process:
     seconds: int
     state: str
     info: str | None
+
+
+def dump_command(*, by_gtid: bool, mariadb: bool) -> str:
+    """Return the Command column of a dump."""
+    return "Binlog Dump GTID" if by_gtid and not mariadb else "Binlog Dump"
+
+
+DUMP_STATE: Final = {
+    False: "Source has sent all binlog to replica; waiting for more updates",
+    True: "Master has sent all binlog to slave; waiting for more updates",
+}
+"""The State column of a dump, by whether the flavor is MariaDB."""
 
 
 @dataclass(frozen=True, slots=True)
