@@ -10,7 +10,7 @@ from hypothesis import HealthCheck, settings
 
 from kingbus_node.util.startup import limit_blas_threads
 
-pytest.register_assert_rewrite("support.servers", "support.clusters")  # so that their assertions show values too
+pytest.register_assert_rewrite("support.servers", "support.clusters", "support.filters")  # to show their values too
 pytest_plugins = ["support.servers.fixtures", "support.servers.compatibility", "support.costs", "support.selection"]
 
 # `make test` tries the same examples on every run, so that failures are reproducible; `make fuzz` tries new ones.

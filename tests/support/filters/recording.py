@@ -1,0 +1,169 @@
+"""A loopback proxy that records all that a client receives, and cuts its dumps at random event boundaries."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import socket
+import threading
+import zlib
+from collections.abc import Iterable, Iterator
+from random import Random
+from typing import BinaryIO
+
+from kingbus_node.binlog.constants import HEADER_LENGTH, MAX_PACKET, EventType
+from kingbus_node.util.zstd import zstd
+from support.servers.raw import COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID
+
+HEARTBEATS = (EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
+ZLIB_EVENTS = range(EventType.QUERY_COMPRESSED, EventType.DELETE_ROWS_COMPRESSED + 1)
+_GTIDS = (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)
+_SEMI_SYNC = 0xEF
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
+_ZLIB_HEADER = re.compile(b"\x78\x9c")
+
+
+def event_type(event: bytes) -> int:
+    return event[4]
+
+
+def split_events(data: bytes) -> Iterator[bytes]:
+    """Yield the events of a binlog file after its magic number, or of an uncompressed payload."""
+    start = 0
+    while start < len(data):
+        size = int.from_bytes(data[start + 9 : start + 13], "little")
+        assert HEADER_LENGTH <= size <= len(data) - start
+        yield data[start : start + size]
+        start += size
+
+
+def readable(events: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield each event, and after a compressed one its uncompressed content."""
+    for event in events:
+        yield event
+        if event_type(event) == EventType.TRANSACTION_PAYLOAD:
+            yield zstd.ZstdDecompressor().decompress(event[event.index(_ZSTD_MAGIC, HEADER_LENGTH) :])
+        elif event_type(event) in ZLIB_EVENTS:
+            yield _inflated(event)
+
+
+def _inflated(event: bytes) -> bytes:
+    for match in _ZLIB_HEADER.finditer(event, HEADER_LENGTH):
+        with contextlib.suppress(zlib.error):  # the same two bytes, in a field before the stream
+            return zlib.decompress(event[match.start() :])
+    raise AssertionError(f"no zlib stream in {event[:200]!r}")
+
+
+class RecordingProxy:
+    """A proxy from `port` to `target_port`, for clients that use neither TLS nor the compressed protocol.
+
+    It cuts a dump after each event with the probability `cut_rate`. It spares the rest of a transaction once an event
+    has one of the texts in `spared`.
+    """
+
+    def __init__(self, target_port: int, seed: int = 0) -> None:
+        self.cut_rate = 0.0
+        self.spared: list[bytes] = []
+        self.cuts = 0
+        self.heartbeats = 0
+        self.events: list[bytes] = []
+        """The events of all dumps, without heartbeats."""
+        self.errors: list[bytes] = []
+        """The error packets that ended dumps."""
+        self._other: list[bytes] = []
+        self._target_port = target_port
+        self._random = Random(seed)
+        self._clients: set[socket.socket] = set()
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.port: int = self._listener.getsockname()[1]
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def received(self) -> Iterator[bytes]:
+        """Yield the payload of every packet so far, and the content of the compressed events."""
+        yield from (*self._other, *self.errors)
+        yield from readable(list(self.events))
+
+    def event_types(self) -> set[int]:
+        return set(map(event_type, list(self.events)))
+
+    def cut_now(self) -> None:
+        for client in list(self._clients):
+            _shutdown(client)
+
+    def close(self) -> None:
+        _shutdown(self._listener)  # ends the blocked accept()
+        self._listener.close()
+        self.cut_now()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):
+            while True:
+                threading.Thread(target=self._serve, args=(self._listener.accept()[0],), daemon=True).start()
+
+    def _serve(self, client: socket.socket) -> None:
+        with client, contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self._target_port)) as server:
+            for connection in (client, server):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self._clients.add(client)
+            dumping = threading.Event()
+            upward = threading.Thread(target=_forward_commands, args=(client, server, dumping), daemon=True)
+            upward.start()
+            try:
+                self._forward_responses(server, client, dumping)
+            finally:
+                self._clients.discard(client)
+                _shutdown(client)
+                upward.join()
+
+    def _forward_responses(self, server: socket.socket, client: socket.socket, dumping: threading.Event) -> None:
+        prefix, spared = 0, False
+        with server.makefile("rb") as stream:
+            for wire, payload in _packets(stream):
+                cut = False
+                if not dumping.is_set() or payload[0] == 0xFE:
+                    self._other.append(payload)
+                elif payload[0] == 0xFF:
+                    self.errors.append(payload)
+                else:
+                    # The first event is a Rotate with a timestamp of 0, so a semi-sync header is unambiguous.
+                    prefix = prefix or (3 if payload[1] == _SEMI_SYNC else 1)
+                    event = payload[prefix:]
+                    if event_type(event) in HEARTBEATS:
+                        self._other.append(payload)
+                        self.heartbeats += 1
+                    else:
+                        self.events.append(event)
+                        spared = spared and event_type(event) not in _GTIDS
+                        spared = spared or any(one in event[:1000] for one in self.spared)
+                        cut = not spared and self._random.random() < self.cut_rate
+                client.sendall(wire)
+                if cut:
+                    self.cuts += 1
+                    return
+
+
+def _forward_commands(client: socket.socket, server: socket.socket, dumping: threading.Event) -> None:
+    with contextlib.suppress(OSError), client.makefile("rb") as stream:
+        for wire, payload in _packets(stream):
+            if wire[3] == 0 and payload[0] in (COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID):
+                dumping.set()
+            server.sendall(wire)
+    _shutdown(server)
+
+
+def _packets(stream: BinaryIO) -> Iterator[tuple[bytes, bytes]]:
+    """Yield each complete logical packet: its bytes on the wire, and its payload."""
+    parts: list[bytes] = []
+    while len(header := stream.read(4)) == 4:
+        size = int.from_bytes(header[:3], "little")
+        parts += header, stream.read(size)
+        if len(parts[-1]) < size:
+            return
+        if size < MAX_PACKET:
+            yield b"".join(parts), b"".join(parts[1::2])
+            parts = []
+
+
+def _shutdown(connection: socket.socket) -> None:
+    with contextlib.suppress(OSError):
+        connection.shutdown(socket.SHUT_RDWR)
