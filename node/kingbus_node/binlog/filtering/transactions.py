@@ -149,6 +149,7 @@ class Plan:
     prepares: bytes | None = None  # the id of the MySQL XA transaction that it starts
     completes: bytes | None = None  # or of the one that it commits or rolls back
     unpacked: bool = False  # it was a TRANSACTION_PAYLOAD
+    has_longer_event: bool = False  # than the stored one, with the same end
     verdicts: bytearray = field(default_factory=bytearray)
     last_change: int = -1  # the number of the last row event or statement to send
     texts: dict[int, str] = field(default_factory=dict)  # for the events that get another statement, by number
@@ -258,6 +259,7 @@ class Rewriter:
                 plan.unpacked = True
                 yield from payload_events(event, at, plan.checksum)
             elif options.uncompress and code in UNCOMPRESSED_TYPES:
+                plan.has_longer_event = True
                 yield at, uncompressed(event, plan.checksum)
             elif code != _ANNOTATE or not options.omit_annotations:
                 yield at, event
@@ -368,7 +370,8 @@ class _Judge:
             self._send(number)
             if isinstance(verdict, str):
                 plan.verdicts[number], plan.texts[number] = _REPLACE, verdict
-                if not options.may_grow and not self._fits(event, verdict):
+                plan.has_longer_event |= not self._fits(event, verdict)
+                if plan.has_longer_event and not options.may_grow:
                     raise UnfilterableError("has a statement that a replica can get filtered only by GTID")
         self._waiting.clear()
 

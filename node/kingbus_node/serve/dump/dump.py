@@ -71,10 +71,13 @@ class Dump:
         """Whether the client connected by GTID rather than by file and position."""
         return self.request.kind is DumpKind.GTID or self.info.text_variable("slave_connect_state") is not None
 
-    def count_rewritten(self, stored: int, sent: int) -> None:
-        """Record that `stored` bytes of events were sent as `sent` bytes."""
+    def count_rewritten(self, stored: int, sent: int, has_longer_event: bool) -> None:
+        """Record that `stored` bytes of events were sent as `sent` bytes.
+
+        A MariaDB replica moves its count forward at each gap, so hidden events do not make up for a longer one.
+        """
         self.saved_bytes += max(0, stored - sent)
-        self.overrun |= sent > stored
+        self.overrun |= sent > stored or has_longer_event
 
     def request_stop(self, reason: StopReason) -> None:
         """Ask the dump to stop, from any thread. KILLED also aborts a blocked send.

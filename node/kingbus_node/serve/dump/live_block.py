@@ -48,7 +48,7 @@ class Packets:
     def __init__(self, data: bytearray, offsets: Sequence[int], *, requests_ack: bool = False) -> None:
         self.data = data
         self.requests_ack = requests_ack
-        self.rewritten: tuple[int, int] | None = None  # the bytes of the stored events, and of those in `data`
+        self.rewritten: tuple[int, int, bool] | None = None  # the arguments of `Dump.count_rewritten`
         self._offsets = offsets
         self._vectors = None
         if len(offsets) >= _VECTORIZE_FROM:
@@ -99,27 +99,31 @@ class LiveBlock:
         semi_sync, omit_annotations, rewriter = stream_format
         if rewriter is None:
             return _packets(self._data, self._offsets, self._types, semi_sync, omit_annotations)
-        events = self._rewritten(rewriter)
+        events, has_longer_event = self._rewritten(rewriter)
         if not events:
             return None
         packets = _packets(*as_packets(events), [event[4] for event in events], semi_sync, omit_annotations=False)
-        packets.rewritten = self.end_pos - self.start_pos, sum(map(len, events))
+        packets.rewritten = self.end_pos - self.start_pos, sum(map(len, events)), has_longer_event
         return packets
 
-    def _rewritten(self, rewriter: Rewriter) -> list[bytes]:
-        """Return the rewritten events; none if they are large, depend on earlier XA transactions, or stop a dump."""
+    def _rewritten(self, rewriter: Rewriter) -> tuple[list[bytes], bool]:
+        """Return the rewritten events, and whether one is longer than the stored one.
+
+        There are none if they are large, depend on earlier XA transactions, or stop a dump.
+        """
         events: list[bytes] = []
-        position, room = self.start_pos, MAX_BYTES
+        position, room, has_longer_event = self.start_pos, MAX_BYTES, False
         for transaction in self._transactions:
             try:
                 plan = rewriter.plan(transaction.copy, position, self._checksum, limit=room)
                 if plan.prepares or plan.completes:
-                    return []
+                    return [], False
                 events += map(head_of, rewriter.events(plan))
             except (UnfilterableError, BinlogError):
-                return []
+                return [], False
             position, room = plan.end, room - plan.size
-        return events
+            has_longer_event |= plan.has_longer_event
+        return events, has_longer_event
 
     @cached_property
     def _transactions(self) -> list[list[bytes]]:

@@ -166,7 +166,7 @@ class Rewriting:
             if isinstance(event, LargeEvent):
                 self._out.send_large(size, self._while_serving(event.reader.rest()))
         self._is_first &= plan.gtid is None
-        self._dump.count_rewritten(plan.end - plan.start, sent)
+        self._dump.count_rewritten(plan.end - plan.start, sent, plan.has_longer_event)
 
     def _while_serving(self, chunks: Iterable[bytes]) -> Iterator[bytes]:
         for chunk in chunks:

@@ -19,8 +19,8 @@ The order of events follows MySQL 9.7.4 and MariaDB 10.11.19:
 8. All data is verified against its entry's checksum before it is sent (`store/cursor.py`).
 9. Near the end of the log a dump hands its socket to the worker's shared send loop (`live`), and its thread sleeps
    until a heartbeat is due, the client sends something, the dump is stopped or the loop drops it.
-10. A user with a table filter or `uncompress_events` gets rewritten transactions (`rewriting`). If they were longer
-    than the stored ones, an artificial ROTATE corrects a replica's count of bytes before a HEARTBEAT checks it.
+10. A user with a table filter or `uncompress_events` gets rewritten transactions (`rewriting`). If one, or an event
+    of it, was longer than stored, an artificial ROTATE corrects a replica's count before a HEARTBEAT checks it.
 
 `LogReader` exposes only complete, committed transactions, so a dump cannot send a partial one. A dump holds one block
 in memory, whatever the event size. A client that does not read blocks only its own thread. Replicas may send semi-sync
