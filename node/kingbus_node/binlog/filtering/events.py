@@ -11,7 +11,15 @@ from struct import Struct
 from typing import Final, TypeAlias
 
 from kingbus_node.binlog.checksum import with_checksum
-from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, MAX_EVENT, EventFlag, EventType, Flavor
+from kingbus_node.binlog.constants import (
+    CHECKSUM_LENGTH,
+    HEADER_LENGTH,
+    MAX_EVENT,
+    EventFlag,
+    EventType,
+    Flavor,
+    MariadbGtidFlag,
+)
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
 from kingbus_node.binlog.stream import (
@@ -54,6 +62,7 @@ _ANY_DATABASE: Final = b"\x0c\xfe"  # the status variable that makes a parallel 
 _XID: Final = bytes(8)
 _MARIADB_GTID_NUMBER: Final = slice(HEADER_LENGTH, HEADER_LENGTH + 12)  # sequence number and domain
 _MARIADB_GTID_REST: Final = bytes(7)  # no flags
+_MARIADB_XA_ID: Final = Struct("<iBB")  # the format, and the lengths of the id's two parts
 
 
 def each_event(chunks: Iterable[bytes]) -> Iterator[Event]:
@@ -75,6 +84,17 @@ def content_of(event: Event, checksum: bool) -> Reader:
     """Return a reader of an event from its header up to its checksum. A large event can be read only once."""
     size = size_of(event) - CHECKSUM_LENGTH * checksum
     return Reader([event[:size]] if isinstance(event, bytes) else event.reader.chunks(size))
+
+
+def prepared_xa_id(event: bytes) -> bytes | None:
+    """Return the XA id, as XA COMMIT has it, of a MariaDB GTID that stands for XA START. Raises BinlogError."""
+    at = _MARIADB_GTID_NUMBER.stop
+    if event[4] != _E.MARIADB_GTID or len(event) <= at or not event[at] & MariadbGtidFlag.PREPARED_XA.value:
+        return None
+    body = Reader([event[at + 1 :]])
+    body.skip(8 if event[at] & MariadbGtidFlag.GROUP_COMMIT_ID.value else 0)
+    format_id, gtrid, bqual = _MARIADB_XA_ID.unpack(body.read(_MARIADB_XA_ID.size))
+    return f"X'{body.read(gtrid).hex()}',X'{body.read(bqual).hex()}',{format_id}".encode()
 
 
 def filler(like: Event, size: int, end: int, checksum: bool) -> Event:

@@ -12,8 +12,8 @@ With a filter:
 3. A statement is judged by `statements`. Its user variables, seeds and LOAD DATA blocks are sent only with it.
 4. The GTID, BEGIN, COMMIT, savepoints and XA statements are always sent. Statement texts beside row events never are.
 5. A hidden statement that is a transaction by itself becomes an empty transaction.
-6. MySQL refuses to prepare an XA transaction without changes, so that becomes an empty transaction too. The caller must
-   then do the same to its XA COMMIT or XA ROLLBACK.
+6. An XA transaction without changes becomes an empty transaction too: MySQL refuses to prepare it, and MariaDB rolls it
+   back. The caller must then do the same to its XA COMMIT or XA ROLLBACK.
 7. An unknown event is hidden if it is marked as ignorable. Otherwise the transaction cannot be filtered.
 """
 
@@ -42,6 +42,7 @@ from kingbus_node.binlog.filtering.events import (
     filler,
     head_of,
     payload_events,
+    prepared_xa_id,
     size_of,
     uncompressed,
     with_statement_end,
@@ -146,7 +147,7 @@ class Plan:
     size: int = 0  # of its events, once they are unpacked
     gtid: Placed | None = None
     empty: bool = False  # it is replaced by an empty transaction
-    prepares: bytes | None = None  # the id of the MySQL XA transaction that it starts
+    prepares: bytes | None = None  # the id of the XA transaction that it starts
     completes: bytes | None = None  # or of the one that it commits or rolls back
     unpacked: bool = False  # it was a TRANSACTION_PAYLOAD
     has_longer_event: bool = False  # than the stored one, with the same end
@@ -318,7 +319,7 @@ class _Judge:
         role = ROLES[head[4]]
         plan.verdicts.append(_SEND if role is Role.GTID or role is Role.COMMIT or role is Role.FILE else _HIDE)
         if role is Role.GTID:
-            plan.gtid = placed
+            plan.gtid, plan.prepares = placed, prepared_xa_id(head)
             self._skipped = self._allowed.has_skips and self._allowed.skips(plan.gtid_text or "")
         elif role is Role.COMMIT:
             self._delimited = True
@@ -362,7 +363,7 @@ class _Judge:
         plan, options = self._plan, self._rewriter.options
         if control := control_statement(event, plan.checksum):
             plan.verdicts[number], self._delimited = _SEND, True
-            if control[1] and options.flavor is Flavor.MYSQL and plan.prepares is None:
+            if control[1] not in (None, b"END") and plan.prepares is None:
                 plan.prepares, plan.completes = (control[2], None) if control[1] == b"START" else (None, control[2])
         elif not self._skipped and (
             verdict := judge_statement(Statement.read(content_of(event, plan.checksum)), self._allowed)

@@ -1,4 +1,4 @@
-"""Tells whether a filtered user got the first half of a MySQL XA transaction, and so needs its XA COMMIT."""
+"""Tells whether a filtered user got the first half of an XA transaction, and so needs its XA COMMIT."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import numpy as np
 
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import EventType
-from kingbus_node.binlog.filtering.events import Event, head_of, payload_events, size_of
+from kingbus_node.binlog.filtering.events import Event, head_of, payload_events, prepared_xa_id, size_of
 from kingbus_node.binlog.filtering.statements import UnfilterableError
 from kingbus_node.binlog.filtering.transactions import ROLES, Plan, Rewriter, Role, control_statement
 from kingbus_node.serve.dump.stored_events import begins_transactions, events_from, transaction_at
@@ -82,7 +82,8 @@ class PreparedXa:
                 checksum, first = has_valid_crc(gtid), event
                 if head[4] == EventType.TRANSACTION_PAYLOAD:
                     first = next(payload_events(event, at, checksum), (at, event))[1]
-                if (control := control_statement(first, checksum)) and control.groups() == (b"START", xid):
+                control = control_statement(first, checksum)
+                if prepared_xa_id(gtid) == xid or (control and control.groups() == (b"START", xid)):
                     yield int(record["file_id"]), at - len(gtid), checksum
             if at >= end:
                 return
