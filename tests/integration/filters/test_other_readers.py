@@ -24,7 +24,7 @@ FILTER = random_filter(Random(0))
 USERS = {"some": {"tables": FILTER.setting()}, "plain": {"tables": FILTER.setting(), "uncompress_events": True}}
 
 
-@pytest.fixture(scope="module", params=list(Flavor), ids=str)
+@pytest.fixture(scope="module", params=[Flavor.MARIADB, pytest.param(Flavor.MYSQL, marks=pytest.mark.long)], ids=str)
 def history(request, module_pool, tmp_path_factory):
     """Yield a testbed and the secrets of its workload, half of which is compressed. The oldest files are archived."""
     archive = {"url": f"file://{tmp_path_factory.mktemp('bucket')}", "interval": "100ms"}
@@ -59,12 +59,14 @@ def test_raw_files_have_only_the_allowed_tables(history, user, tmp_path):
 
 
 def test_replayed_output_makes_exactly_the_allowed_tables(history, tmp_path):
+    """The user has `uncompress_events`, because MariaDB cannot replay a compressed two-phase ALTER."""
     testbed, secrets = history
     source, target, proxy = testbed.source, testbed.replica({"local-infile": "ON"}).server, testbed.proxy()
-    script = mysqlbinlog(testbed, proxy.port, "some", f"--local-load={tmp_path}")
+    script = mysqlbinlog(testbed, proxy.port, "plain", f"--local-load={tmp_path}")
     client = source.binaries.binlog.with_name("mysql" if source.flavor is Flavor.MYSQL else "mariadb")
     login = ("--no-defaults", "--host=127.0.0.1", f"--port={target.port}", "--user=root")
-    run(client, *login, "--binary-mode", "--local-infile", stdin=script, text=False)
+    # MySQL's client would send each comment as a statement, which CREATE TABLE … SELECT does not allow in its replay.
+    run(client, *login, "--binary-mode", "--local-infile", "--skip-comments", stdin=script, text=False)
     assert contents(target) == contents(source, FILTER.allows)
     if source.flavor is Flavor.MYSQL:  # MariaDB does not log an empty transaction
         assert executed_gtids(target) == executed_gtids(source)

@@ -30,6 +30,7 @@ def ids(server, table):
     return [key for (key,) in server.sql(f"SELECT id FROM {table} ORDER BY id")]
 
 
+@pytest.mark.long(but="mysql")
 def test_stop_names_the_gtid_and_skip_gtids_gets_past_it(start, flavor):
     testbed = start(SOURCE[flavor], {"orders": {"tables": ONLY_ORDERS}})
     source, replica = testbed.source, testbed.replica().follow("orders")
@@ -72,8 +73,8 @@ def test_stop_names_the_gtid_and_skip_gtids_gets_past_it(start, flavor):
 @pytest.mark.parametrize(
     ("release", "position"),
     [
-        ("mysql-8.4", FilePosition()),
         ("mariadb-10.11", None),
+        pytest.param("mysql-8.4", FilePosition(), marks=pytest.mark.long),
         pytest.param("mysql-8.4", None, marks=pytest.mark.long),
         pytest.param("mariadb-10.11", FilePosition(), marks=pytest.mark.long),
     ],
