@@ -110,6 +110,15 @@ def with_statement_end(event: Event, checksum: bool) -> Event:
     return _with_head(event, head[:FLAGS_AT] + bytes([head[FLAGS_AT] | STATEMENT_END]), checksum, checksum)
 
 
+def with_end_position(event: Event, start: int, checksum: bool) -> Event:
+    """Return the event at position `start` with its end_log_pos, which MariaDB 11.4 leaves at 0 in a transaction."""
+    head = head_of(event)
+    if any(head[13:17]):
+        return event
+    end = (start + size_of(event)) & 0xFFFFFFFF
+    return _with_head(event, head[:13] + end.to_bytes(4, "little"), checksum, checksum)
+
+
 def with_text(event: Event, text: str, flavor: Flavor, checksum: bool) -> Event:
     """Return a QUERY event with another statement, padded to the same size unless that is longer.
 

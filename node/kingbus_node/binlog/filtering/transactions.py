@@ -45,6 +45,7 @@ from kingbus_node.binlog.filtering.events import (
     prepared_xa_id,
     size_of,
     uncompressed,
+    with_end_position,
     with_statement_end,
     with_text,
 )
@@ -269,6 +270,13 @@ class Rewriter:
 
     def _places(self, plan: Plan, is_first: bool) -> Iterator[tuple[int, Event | None]]:
         """Yield each place at which a dump may start, and the event to send there, if any."""
+        places = self._filtered_places(plan, is_first)
+        if self.options.may_grow or self.options.flavor is Flavor.MYSQL:
+            return places
+        # A MariaDB replica that connects by position learns of a gap only from the next event's end_log_pos.
+        return ((at, None if event is None else with_end_position(event, at, plan.checksum)) for at, event in places)
+
+    def _filtered_places(self, plan: Plan, is_first: bool) -> Iterator[tuple[int, Event | None]]:
         options, checksum = self.options, plan.checksum
         same_size = options.fill is Fill.SAME_SIZE and not plan.unpacked
         if plan.empty and plan.gtid is not None:

@@ -28,6 +28,7 @@ _PLAIN: Final = np.isin(ROLE_OF_TYPE, (Role.GTID, Role.FILE, Role.MAP, Role.ROWS
 _PLAIN[[EventType.QUERY, EventType.XID, EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS]] = True
 _COMPRESSED: Final = np.isin(np.arange(256), (EventType.TRANSACTION_PAYLOAD, *UNCOMPRESSED_TYPES))
 _ID_AND_FLAGS: Final = np.dtype([("both", "<u8")])
+_END_POSITION: Final = np.dtype([("before", "V13"), ("end", "<u4")])
 _ID_MASK: Final = np.uint64((1 << 48) - 1)
 _MARIADB_FLAGS_AT: Final = HEADER_LENGTH + 12
 
@@ -48,6 +49,8 @@ def plain_rows(view: BlockView, first: int, stop: int, rewriter: Rewriter, check
         return None
     bounds = np.append(view.starts, len(view.data))
     starts, ends = bounds[first:stop] + EVENT_AT, bounds[first + 1 : stop + 1] - CHECKSUM_LENGTH * checksum
+    if not options.may_grow and not gather(view.block.data, starts, _END_POSITION)["end"].all():  # it has to be set
+        return None
     queries = np.flatnonzero(types == EventType.QUERY)
     if not is_begin_or_commit(view.block.data, starts[queries], ends[queries]).all():
         return None
