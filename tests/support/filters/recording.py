@@ -38,19 +38,19 @@ def split_events(data: bytes) -> Iterator[bytes]:
 
 
 def readable(events: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield each event, and after a compressed one its uncompressed content."""
+    """Yield the events, with their compressed parts uncompressed. Those may hold pieces of markers in any order."""
     for event in events:
-        yield event
         if event_type(event) == EventType.TRANSACTION_PAYLOAD:
-            yield zstd.ZstdDecompressor().decompress(event[event.index(_ZSTD_MAGIC, HEADER_LENGTH) :])
-        elif event_type(event) in ZLIB_EVENTS:
-            yield _inflated(event)
+            start, decompressor = event.index(_ZSTD_MAGIC, HEADER_LENGTH), zstd.ZstdDecompressor()
+            yield event[:start] + decompressor.decompress(event[start:]) + decompressor.unused_data
+        else:
+            yield _inflated(event) if event_type(event) in ZLIB_EVENTS else event
 
 
 def _inflated(event: bytes) -> bytes:
     for match in _ZLIB_HEADER.finditer(event, HEADER_LENGTH):
         with contextlib.suppress(zlib.error):  # the same two bytes, in a field before the stream
-            return zlib.decompress(event[match.start() :])
+            return event[: match.start()] + zlib.decompress(event[match.start() :])
     raise AssertionError(f"no zlib stream in {event[:200]!r}")
 
 
@@ -79,7 +79,7 @@ class RecordingProxy:
         threading.Thread(target=self._accept, daemon=True).start()
 
     def received(self) -> Iterator[bytes]:
-        """Yield the payload of every packet so far, and the content of the compressed events."""
+        """Yield the payload of every packet so far, with compressed events made readable."""
         yield from (*self._other, *self.errors)
         yield from readable(list(self.events))
 
