@@ -1,6 +1,6 @@
 """The tools of docs/cdc.md, each started from its recipe and keeping a copy of the database `shop`.
 
-The Java tools print one JSON object for each row change, with the keys that Maxwell uses: `table`, `type` (`delete`,
+The programs print one JSON object for each row change, with the keys that Maxwell uses: `table`, `type` (`delete`,
 or anything else for a new version of the row) and `data`.
 """
 
@@ -9,19 +9,26 @@ from __future__ import annotations
 import json
 import os
 import subprocess
+import sys
 from collections import defaultdict
+from importlib.metadata import version
+from pathlib import Path
 
 from support.commands import run
 from support.servers.compatibility import name_of
 
 from clients.programs import java_tool
+from clients.recipes import USER
 from clients.shop import read_rows
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.replication import ReplicationBroken, status
 
 
-class JavaTool:
-    """A tool in a JVM. Subclasses name the program, and write its settings in `arguments`."""
+class Tool:
+    """A tool in a process of its own. Subclasses name the program, and write its settings in `arguments`.
+
+    `settings` are lines to add to the recipe's.
+    """
 
     name = ""
     program = ("", "", "")
@@ -32,9 +39,9 @@ class JavaTool:
     restarts_allowed = 0
     """How often the tool may exit and be started again, as a service manager would do."""
 
-    def __init__(self, pool, source, directory):
-        self._pool, self._source, self._directory = pool, source, directory
-        self._command, self._version = java_tool(*self.program)
+    def __init__(self, pool, source, directory, settings=""):
+        self._pool, self._source, self._directory, self._settings = pool, source, directory, settings
+        self._command, self._version = self._build()
         self._process = None
         self._output, self._errors = directory / "tool.out", directory / "tool.err"
         self._bytes_read = 0
@@ -42,6 +49,9 @@ class JavaTool:
 
     def __str__(self):
         return f"{self.name} {self._version}"
+
+    def _build(self):
+        return java_tool(*self.program)
 
     def arguments(self, recipes):
         raise NotImplementedError
@@ -65,7 +75,7 @@ class JavaTool:
 
     def _write_settings(self, text):
         path = self._directory / "settings"
-        path.write_text(text)
+        path.write_text(text + self._settings)
         return str(path)
 
     def rows(self):
@@ -101,7 +111,7 @@ class JavaTool:
             self._process.wait()
 
 
-class Debezium(JavaTool):
+class Debezium(Tool):
     program = ("debezium", "kingbus.clients.DebeziumChanges", "debezium")
     _EXTRA_SETTINGS = """\
 name=shop
@@ -134,7 +144,7 @@ snapshot.select.statement.overrides.shop.orders=SELECT * FROM shop.orders WHERE 
 """
 
 
-class FlinkCdc(JavaTool):
+class FlinkCdc(Tool):
     name = "Flink CDC"
     program = ("flink", "ShopJob.java", "flink-cdc")  # Java compiles the file, and with it the recipe, at each start
     _JOB = """\
@@ -157,7 +167,7 @@ class ShopJob {
         return []
 
 
-class Canal(JavaTool):
+class Canal(Tool):
     name = "Alibaba canal"
     program = ("canal", "kingbus.clients.CanalChanges", "canal")
     takes_snapshot = False
@@ -168,7 +178,7 @@ class Canal(JavaTool):
         return [self._write_settings(*recipes.blocks("Alibaba canal", "properties"))]
 
 
-class Maxwell(JavaTool):
+class Maxwell(Tool):
     name = "Maxwell"
     program = ("maxwell", "com.zendesk.maxwell.Maxwell", "maxwell")
     takes_snapshot = False
@@ -182,6 +192,20 @@ class Maxwell(JavaTool):
         )
         (settings,) = recipes.blocks("Maxwell", "properties")
         return ["--config", self._write_settings(settings.replace("\nport=3307\n", f"\nport={state.port}\n"))]
+
+
+class PythonMysqlReplication(Tool):
+    """A program around the library, which needs no recipe. Its setting is `by=gtid` or `by=position`."""
+
+    name = "python-mysql-replication"
+    takes_snapshot = False
+
+    def _build(self):
+        return (sys.executable, str(Path(__file__).parent / "python" / "changes.py")), version("mysql-replication")
+
+    def arguments(self, recipes):
+        login = f"port={recipes.port}\nuser={USER}\npassword={recipes.password}\n"
+        return [self._write_settings(f"{login}flavor={self._source.flavor.name.lower()}\n")]
 
 
 class SeededReplica:

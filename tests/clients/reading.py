@@ -136,6 +136,30 @@ def reader_settings(port: int, source: Server, until: str, **more: str | int | b
     return {**defaults, **more}
 
 
+def debezium_settings(directory: Path, port: int, until: str, **more: str) -> ReaderSettings:
+    """Return Debezium's properties, with its offsets and schema history in `directory`."""
+    properties = {
+        "name": "orders",
+        "connector.class": "io.debezium.connector.mysql.MySqlConnector",
+        "topic.prefix": "orders",
+        "offset.storage": "org.apache.kafka.connect.storage.FileOffsetBackingStore",
+        "offset.storage.file.filename": str(directory / "offsets"),
+        "offset.flush.interval.ms": "0",
+        "schema.history.internal": "io.debezium.storage.file.history.FileSchemaHistory",
+        "schema.history.internal.file.filename": str(directory / "history"),
+        "database.hostname": "127.0.0.1",
+        "database.port": str(port),
+        "database.user": REPLICATION_USER,
+        "database.password": REPLICATION_PASSWORD,
+        "database.server.id": "5454",
+        "database.ssl.mode": "preferred",
+        "table.include.list": "w.rows_,w.blobs",
+        "heartbeat.interval.ms": "1000",
+        "until": until,
+    }
+    return properties | {name.replace("_", "."): value for name, value in more.items()}
+
+
 def write_marker(workload: Workload, marker: str) -> str:
     """Write the row that makes a program exit, and return the source's executed GTID set."""
     workload.source.sql(f"INSERT INTO w.rows_ VALUES ({uuid4().int >> 65}, NULL, '{marker}', NULL)")

@@ -8,6 +8,8 @@ from dataclasses import dataclass
 import yaml
 from support.servers.documents import blocks, statements
 
+from kingbus_node.demo.waiting import wait_until
+
 PAGE = "docs/cdc.md"
 USER = "cdc"
 NODE_PASSWORD = "password-at-node"
@@ -37,11 +39,24 @@ def create_source_account(source):
     source.sql(*statements(PAGE, "## Accounts")[0])
 
 
-def add_node_user(node):
-    """Add the page's user to the users file of a running node, which reloads it."""
-    (node.directory / "cdc.pw").write_text(NODE_PASSWORD)
-    (node.directory / "cdc-at-source.pw").write_text(SOURCE_PASSWORD)
+def add_user(nodes, **settings):
+    """Give running nodes the page's user, with additional `settings`, and wait until they have reloaded their users."""
+    (entry,) = yaml.safe_load(*blocks(PAGE, "## Accounts", "yaml"))
+    for node in nodes:
+        (node.directory / "cdc.pw").write_text(NODE_PASSWORD)
+        (node.directory / "cdc-at-source.pw").write_text(SOURCE_PASSWORD)
+        set_user(node, entry | settings)
+
+
+def set_user(node, entry):
+    """Add or replace a user in the users file of a running node, and wait until a serve process has reloaded it."""
+
+    def reloads():
+        return len(re.findall(r"read \d+ users", node.log.read_text()))
+
+    before = reloads()
     users, changed = node.directory / "users.yaml", node.directory / "users.new"
-    (entry,) = blocks(PAGE, "## Accounts", "yaml")
-    changed.write_text(yaml.safe_dump(yaml.safe_load(users.read_text()) + yaml.safe_load(entry)))
+    others = [other for other in yaml.safe_load(users.read_text()) if other["user"] != entry["user"]]
+    changed.write_text(yaml.safe_dump([*others, entry]))
     changed.replace(users)
+    wait_until(lambda: reloads() > before, 60, f"{node!r} to reload its users")

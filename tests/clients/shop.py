@@ -46,6 +46,9 @@ class Shop:
             f"INSERT INTO shop.orders_{number} VALUES (2, {next(self._ids)}, 'b')",
         )
 
+    def assert_copied(self, source, copy):
+        assert_same_rows(read_rows(source), copy)
+
     @contextmanager
     def writing(self, port):
         """Write through `port` while the block runs, and reconnect after errors."""
@@ -91,10 +94,9 @@ def read_rows(server):
     return {table: {row["id"]: row for row in server.table(f"SELECT * FROM shop.{table}")} for table in tables}
 
 
-def assert_same_rows(source, copy):
-    """Compare a copy with the source, in the columns that the source has now."""
-    expected = read_rows(source)
-    assert sorted(copy) == sorted(expected)
+def assert_same_rows(expected, copy):
+    """Compare a copy with the source's rows, in the columns that the source has now."""
+    assert sorted(copy) == sorted(expected), (sorted(copy), sorted(expected))
     for table, rows in expected.items():
         names = list(next(iter(rows.values())))
         wanted, found = _as_text(rows, names), _as_text(copy[table], names)

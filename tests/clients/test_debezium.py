@@ -11,36 +11,11 @@ from support.servers.cdc_workload import source_name, write_common_kinds
 from support.servers.compatibility import Works
 
 from clients.conftest import Chains
-from clients.programs import ReaderSettings, debezium
-from clients.reading import assert_equal, run_reader, write_marker
-from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
+from clients.programs import debezium
+from clients.reading import assert_equal, debezium_settings, run_reader, write_marker
 
 pytestmark = [pytest.mark.thorough, pytest.mark.timeout(600)]
 every_release = pytest.mark.parametrize("release", ["mysql-8.0", "mysql-8.4", "mysql-9.7"])
-
-
-def connector(directory: Path, port: int, until: str, **more: str) -> ReaderSettings:
-    """Return the connector's properties, with its offsets and schema history in `directory`."""
-    properties = {
-        "name": "orders",
-        "connector.class": "io.debezium.connector.mysql.MySqlConnector",
-        "topic.prefix": "orders",
-        "offset.storage": "org.apache.kafka.connect.storage.FileOffsetBackingStore",
-        "offset.storage.file.filename": str(directory / "offsets"),
-        "offset.flush.interval.ms": "0",
-        "schema.history.internal": "io.debezium.storage.file.history.FileSchemaHistory",
-        "schema.history.internal.file.filename": str(directory / "history"),
-        "database.hostname": "127.0.0.1",
-        "database.port": str(port),
-        "database.user": REPLICATION_USER,
-        "database.password": REPLICATION_PASSWORD,
-        "database.server.id": "5454",
-        "database.ssl.mode": "preferred",
-        "table.include.list": "w.rows_,w.blobs",
-        "heartbeat.interval.ms": "1000",
-        "until": until,
-    }
-    return properties | {name.replace("_", "."): value for name, value in more.items()}
 
 
 @every_release
@@ -51,14 +26,16 @@ def test_debezium_snapshots_source_and_streams_from_node(
     write_common_kinds(chain)
     write_marker(chain.workload, "in the snapshot")
     root = {"database_user": "root", "database_password": ""}
-    with run_reader(program, connector(tmp_path, chain.source.port, "in the snapshot", **root), tmp_path) as running:
+    with run_reader(
+        program, debezium_settings(tmp_path, chain.source.port, "in the snapshot", **root), tmp_path
+    ) as running:
         read = running.finish()
     stored = (tmp_path / "offsets").read_bytes()
     assert b'"pos"' in stored
     assert b'"snapshot"' not in stored, "the snapshot is not complete: it would be taken again, at the node"
     write_common_kinds(chain)
     write_marker(chain.workload, "from a node")
-    with run_reader(program, connector(tmp_path, chain.node.port, "from a node"), tmp_path, read) as running:
+    with run_reader(program, debezium_settings(tmp_path, chain.node.port, "from a node"), tmp_path, read) as running:
         read = running.finish()
         assert_equal(chain.source, read, gtids=False)
     assert read.gtids
@@ -74,7 +51,9 @@ def test_debezium_without_snapshot_learns_schema_from_binlog(
     write_common_kinds(chain)
     write_marker(chain.workload, "without a snapshot")
     never = {"snapshot_mode": "never"}
-    with run_reader(program, connector(tmp_path, chain.node.port, "without a snapshot", **never), tmp_path) as running:
+    with run_reader(
+        program, debezium_settings(tmp_path, chain.node.port, "without a snapshot", **never), tmp_path
+    ) as running:
         assert_equal(chain.source, running.finish(), gtids=False)
     works(str(program), "without snapshot", source_name(chain))
 
@@ -85,6 +64,6 @@ def test_debezium_reads_over_tls(release: str, chains: Chains, tmp_path: Path, w
     write_common_kinds(chain)
     write_marker(chain.workload, "over TLS")
     tls = {"snapshot_mode": "never", "database_ssl_mode": "required"}
-    with run_reader(program, connector(tmp_path, chain.node.port, "over TLS", **tls), tmp_path) as running:
+    with run_reader(program, debezium_settings(tmp_path, chain.node.port, "over TLS", **tls), tmp_path) as running:
         assert_equal(chain.source, running.finish(), gtids=False)
     works(str(program), "TLS", source_name(chain))

@@ -11,6 +11,7 @@ import com.alibaba.otter.canal.protocol.CanalEntry.EntryType;
 import com.alibaba.otter.canal.protocol.CanalEntry.EventType;
 import com.alibaba.otter.canal.protocol.CanalEntry.RowChange;
 import com.alibaba.otter.canal.protocol.CanalEntry.RowData;
+import com.alibaba.otter.canal.protocol.position.EntryPosition;
 import com.alibaba.otter.canal.sink.AbstractCanalEventSink;
 import com.google.protobuf.InvalidProtocolBufferException;
 import java.io.FileReader;
@@ -63,6 +64,10 @@ public final class CanalChanges extends AbstractCanalEventSink<List<Entry>> {
             take(settings, "dbUsername"), take(settings, "dbPassword")));
         parser.setSlaveId(Long.parseLong(take(settings, "mysql.slaveId")));
         parser.setIsGTIDMode(Boolean.parseBoolean(take(settings, "gtidon")));
+        String timestamp = take(settings, "master.timestamp");
+        if (timestamp != null) {
+            parser.setMasterPosition(new EntryPosition(Long.valueOf(timestamp)));
+        }
         parser.setTableMetaTSDBFactory(new CanalSchemaHistory());
         parser.setTsdbJdbcUrl(""); // unused, but must not be null
         parser.setTsdbJdbcUserName("");

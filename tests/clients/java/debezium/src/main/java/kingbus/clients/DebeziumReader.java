@@ -93,18 +93,21 @@ public final class DebeziumReader {
             })
             .notifying((List<RecordChangeEvent<SourceRecord>> records,
                 DebeziumEngine.RecordCommitter<RecordChangeEvent<SourceRecord>> committer) -> {
-                boolean snapshot = false;
+                boolean last = done;
                 for (RecordChangeEvent<SourceRecord> record : records) {
+                    if (last) {
+                        break; // the stored offset is the marker's, also inside a transaction
+                    }
                     try {
                         take(record.record());
                     } catch (Exception failure) {
                         throw new IllegalStateException(failure);
                     }
                     committer.markProcessed(record);
-                    snapshot = record.record().sourceOffset().containsKey("snapshot");
+                    last = found && !record.record().sourceOffset().containsKey("snapshot");
                 }
                 committer.markBatchFinished(); // stores the offset: see offset.flush.interval.ms
-                done = done || found && !snapshot;
+                done = last;
             })
             .build();
         Thread thread = new Thread(engine);
