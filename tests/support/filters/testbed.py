@@ -45,7 +45,7 @@ class Replica:
         """Replicate as `user`, by GTID or from `start`, with ten heartbeats a second."""
         prefix = "SOURCE" if replica_keyword(self.server) == "REPLICA" else "MASTER"
         options = f", {prefix}_SSL = 0, {prefix}_HEARTBEAT_PERIOD = 0.1"
-        self.proxy.spared = _uninterruptible(self.server) if start is None else []
+        self.proxy.spared = _uninterruptible(self.server, by_gtid=start is None)
         replicate(self.server, Upstream(self.proxy.port, user), start, options=options)
         return self
 
@@ -64,13 +64,14 @@ class Replica:
         return wait_until(error, 60, "the receiver to stop", found=lambda: status(self.server))
 
 
-def _uninterruptible(replica: Server) -> list[bytes]:
-    """Return texts of the transactions that a replica by GTID cannot receive twice, with or without a filter."""
-    if replica.flavor is Flavor.MARIADB:  # it skips the events that it already has
+def _uninterruptible(replica: Server, *, by_gtid: bool) -> list[bytes]:
+    """Return texts of the transactions in which a replica cannot resume, with or without a filter."""
+    if replica.flavor is Flavor.MARIADB:
         return []
-    # MyISAM cannot roll back. Parallel workers end a partial transaction with ROLLBACK, which XA refuses (error 1399).
+    # MySQL applies a MyISAM change twice by GTID, and stops with error 1766 by position. By GTID, parallel workers end
+    # a partial transaction with ROLLBACK, which XA refuses with error 1399.
     workers = replica.value(f"SELECT @@{replica_keyword(replica)}_parallel_workers")
-    return [b"_myisam", b"XA START"] if workers else [b"_myisam"]
+    return [b"_myisam", b"XA START"] if by_gtid and workers else [b"_myisam"]
 
 
 class FilterTestbed:
