@@ -37,7 +37,7 @@ from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.state import is_primary
-from kingbus_node.ingest.manager import IngestManager
+from kingbus_node.ingest.manager import POSITIONS, IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.kube.expected_cluster import expected_cluster
 from kingbus_node.kube.leader_service import LeaderService
@@ -277,6 +277,7 @@ class Node:
         published = {
             admin_status.INFO_ADMIN: admin_status.admin_url(config, config.admin.listen),
             INFO_SERVE: replica_address(config),
+            POSITIONS: "yes",
         }
         options = ClusterOptions.of(
             config.raft,

@@ -7,6 +7,7 @@ There is no I/O, clock, thread or global state here, so tests run in microsecond
 `transactions`  finds transaction boundaries and their GTIDs
 `gtid`          MySQL GTID sets, with tags: text, both binary forms, set operations
 `mariadb`       MariaDB's GTID positions and binlog state
+`position`      a position in a source's history: GTIDs, or a file and an offset
 `event`         decodes single events; `build` creates artificial ones (rotate, heartbeat, ...)
 `stream`        splits the bytes of a file into events, and unpacks compressed ones
 `table_map`     a table's columns; `rows` splits row events into values, and `values` decodes those

@@ -313,6 +313,10 @@ class Cluster:
         """Return the `ClusterOptions.info` from the last greeting of this member (name or address); empty if none."""
         return self._table.info_of(name)
 
+    def members_without(self, feature: str) -> list[str]:
+        """Return the names of the members that are not known to have this key in their `ClusterOptions.info`."""
+        return [member.name for member in self.members() if feature not in self.info_of(member.address)]
+
     @property
     def copying(self) -> CopyProgress | None:
         """The progress of copying the log from another node, or None if no copy is running."""

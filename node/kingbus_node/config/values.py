@@ -11,7 +11,7 @@ from pydantic_core import PydanticCustomError
 
 from kingbus_node.util import units
 from kingbus_node.util.addresses import MYSQL_PORT, Address
-from kingbus_node.util.gtid_text import normalize_gtids
+from kingbus_node.util.gtid_text import FILE_POSITION, normalize_gtids
 
 _UUID = r"[0-9a-f]{8}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{4}-?[0-9a-f]{12}"
 _GTIDS_OF_UUID = rf"{_UUID}(?::(?:[a-z_][a-z0-9_]{{0,31}}|\d+(?:-\d+)?))+"  # after the UUID: tags and intervals
@@ -94,7 +94,11 @@ def _parse_start(value: object) -> str:
             return text.lower()
         if MYSQL_GTID_SET.fullmatch(text) or MARIADB_POSITION.fullmatch(text):
             return text
-    raise _expected_error("earliest, current, a GTID set (uuid:1-5,...) or a MariaDB GTID position (0-1-5,...)")
+        if FILE_POSITION.fullmatch(value.strip()):
+            return value.strip()
+    raise _expected_error(
+        "earliest, current, FILE:POSITION, a GTID set (uuid:1-5,...) or a MariaDB GTID position (0-1-5,...)"
+    )
 
 
 def _parse_workers(value: object) -> object:

@@ -47,6 +47,7 @@ from kingbus_node.raft.errors import (
 from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor
+from kingbus_node.source.errors import Refused
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.settings import Switch, effective_settings, first_endpoint, override_warnings, seed
@@ -60,6 +61,8 @@ from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
+POSITIONS: Final = "positions"
+"""The key of a node's `ClusterOptions.info` which says that it supports a source without GTIDs."""
 _FIRST_RETRY: Final = 0.1
 _MAX_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
@@ -98,6 +101,8 @@ class Membership(Protocol):
 
     @property
     def has_quorum_contact(self) -> bool: ...
+
+    def members_without(self, feature: str, /) -> list[str]: ...
 
 
 class IngestManager:
@@ -369,7 +374,8 @@ class IngestManager:
             switch=switch,
             lend=None if self._lend is None else partial(self._lend, leader_term),
             on_ack=self._on_ack,
-            on_connect=poll.poll_now,
+            on_file=poll.poll_now,
+            check_members=self._check_members,
         )
         probe = SourceProbe(settings, reader.tracker, self._log)
         recorder = UnloggedRecorder(self._log, probe, propose)
@@ -393,6 +399,14 @@ class IngestManager:
         if switch is not None:  # the outcome of the switch is known once the reader's entries are committed
             self._await_commit(leader_term, leader_term.last_index)
         return self._restart
+
+    def _check_members(self) -> None:
+        """Refuse to do without GTIDs while a member would then lead or serve wrongly."""
+        if names := self._cluster.members_without(POSITIONS):
+            raise Refused(
+                "the source has transactions without GTIDs, or a gtid_mode other than ON, and these nodes run an "
+                f"older release or cannot be reached: {', '.join(names)}. Upgrade or start them"
+            )
 
     def _stop_reader(self, reader: SourceReader, leader_term: LeaderTerm) -> None:
         """Stop the reader and wait for it. Its last proposals must not interleave with those of the next reader."""

@@ -14,8 +14,8 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
-from kingbus_node.source.connection import QueryError, SourceConnection
-from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.source.connection import SourceConnection
+from kingbus_node.source.errors import Disconnected, SourceError
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_gaps import describe_purged, missing_gtids, position_in, purged_position
 from kingbus_node.source.gtid_reuse import find_reused_gtid
@@ -30,15 +30,6 @@ _HEARTBEAT = 30.0  # only negotiated; no dump runs long enough to need it
 
 
 @dataclass(frozen=True, slots=True)
-class LogEnd:
-    """The end of the log: the server that wrote it, that server's file name, and the position."""
-
-    identity: str
-    file: str
-    position: int
-
-
-@dataclass(frozen=True, slots=True)
 class Preflight:
     """The result of checking a candidate source."""
 
@@ -47,7 +38,6 @@ class Preflight:
     missing: str  # GTIDs that the log has and the server lacks
     purged: str  # GTIDs that the server has purged and the log lacks; '' if there are none or it is unknown
     position: str = ""  # the server's position in the log, for MariaDB
-    without_gtid: str = ""  # the position of its first transaction without a GTID after the end of the log
 
 
 def run_preflight(
@@ -57,16 +47,15 @@ def run_preflight(
     log_gtids: ExecutedSet | None,
     deleted: Collection[int] = (),
     unlogged: GtidSet | None = None,
-    end: LogEnd | None = None,
 ) -> Preflight:
     """Check the first endpoint that responds. `flavor`, `log_gtids`: the log's flavor and GTIDs; None if it is empty.
-    `deleted`: see `missing_gtids`. `unlogged`: see `unlogged_gtids`. `end`: the end of the log.
+    `deleted`: see `missing_gtids`. `unlogged`: see `unlogged_gtids`.
     Raises Disconnected if none responds, or Refused if the server cannot be a source for this log at all.
     """
     failures: list[str] = []
     for endpoint in settings.endpoints:
         try:
-            info, without_gtid = _query_server(endpoint, settings, replica, flavor, end)
+            info = _query_server(endpoint, settings, replica, flavor)
         except Disconnected as error:
             failures.append(f"{endpoint}: {error}")
             continue
@@ -74,35 +63,16 @@ def run_preflight(
             return Preflight(endpoint, info, "", "")
         purged = _purged_gtids(log_gtids, info, unlogged or GtidSet())
         missing = missing_gtids(log_gtids, info, deleted=deleted)
-        return Preflight(endpoint, info, missing, purged, position_in(log_gtids, info), without_gtid)
+        return Preflight(endpoint, info, missing, purged, position_in(log_gtids, info))
     raise Disconnected(failures[0] if len(failures) == 1 else "no endpoint is reachable: " + "; ".join(failures))
 
 
 def _query_server(
-    endpoint: Address, settings: SourceSettings, replica: ReplicaIdentity, flavor: Flavor | None, end: LogEnd | None
-) -> tuple[SourceInfo, str]:
+    endpoint: Address, settings: SourceSettings, replica: ReplicaIdentity, flavor: Flavor | None
+) -> SourceInfo:
     with contextlib.closing(SourceConnection.open(endpoint, settings, Wakeup())) as connection:
         info = check_and_register(connection, settings, replica, _HEARTBEAT, flavor)
-        info = with_purged(connection, info, ExtraDumps(endpoint, settings, replica, info.flavor))
-        same = end is not None and info.flavor is Flavor.MYSQL and info.identity == end.identity
-        return info, _find_anonymous_transaction(connection, end) if end is not None and same else ""
-
-
-def _find_anonymous_transaction(connection: SourceConnection, end: LogEnd) -> str:
-    """Return ``file:position`` of the first transaction without a GTID after `end`, which a switch would skip, or ''.
-    Only the start of each file is checked, because a change of gtid_mode starts a new file.
-    """
-    names: list[str] = []
-    with contextlib.suppress(QueryError, Refused):  # the account may lack the privilege
-        names = [str(row[0]) for row in connection.query("SHOW BINARY LOGS")]
-    offset = f" FROM {end.position}"
-    for name in names[names.index(end.file) :] if end.file in names else ():
-        with contextlib.suppress(QueryError, Refused):  # or there may be no event after that position
-            for row in connection.query(f"SHOW BINLOG EVENTS IN '{name}'{offset} LIMIT 4"):
-                if row[2] == "Anonymous_Gtid":
-                    return f"{name}:{row[1]}"
-        offset = ""
-    return ""
+        return with_purged(connection, info, ExtraDumps(endpoint, settings, replica, info.flavor))
 
 
 def check_gtid_reuse(log: ReadableLog, settings: SourceSettings, replica: ReplicaIdentity, result: Preflight) -> str:

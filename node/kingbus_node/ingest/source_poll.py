@@ -10,11 +10,12 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 from typing import Final
 
+from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.raft.errors import ConsensusError
 from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused
-from kingbus_node.source.history import binlog_end, check_identity, reaches
+from kingbus_node.source.history import binlog_end, check_identity
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
@@ -66,7 +67,7 @@ class SourcePoll:
         threading.Thread(target=self._run, args=(reader, find_imports), name="source-poll", daemon=True).start()
 
     def poll_now(self) -> None:
-        """Poll at once. Called when the reader has connected, because the source may have been restarted."""
+        """Poll at once. Called for each file that the reader begins, as after a restart or a change of gtid_mode."""
         self._due.set()
 
     def stop(self) -> None:
@@ -83,13 +84,15 @@ class SourcePoll:
             try:
                 with self._connect(current) as connection:
                     check_identity(connection, str(current.identity))
-                    variables = self._read_variables(connection)
+                    listing = list_globals(connection)
+                    self._store_gtid_mode(reader, str(current.identity), listing.get("gtid_mode", GTIDS_ON))
+                    variables = self._read_variables(connection, listing)
                     if _was_reset(connection, current):
                         logger.warning("the source's binlog ends before %s %s", current.file, current.position)
                         reader.reconnect()  # which compares the source with the log, and refuses it with the reason
                     else:
                         find_imports(connection)
-                self._store(str(current.identity), variables)
+                self._store_variables(str(current.identity), variables)
                 failing = False
             except ConsensusError as error:
                 logger.debug("cannot store the source's variables now: %s", error)
@@ -120,8 +123,7 @@ class SourcePoll:
         finally:
             self._interrupter.close()
 
-    def _read_variables(self, connection: SourceConnection) -> SourceVariables:
-        listing = list_globals(connection)
+    def _read_variables(self, connection: SourceConnection, listing: Listing) -> SourceVariables:
         if self._detector.has_changed(listing) or self._latest is None:
             self._latest = None  # so that a failed read is repeated
             self._latest = read_variables(connection, listing)
@@ -129,15 +131,25 @@ class SourcePoll:
         # Daylight saving time changes the offset without changing any variable of MariaDB.
         return replace(self._latest, utc_offset=utc_offset(connection))
 
-    def _store(self, identity: str, variables: SourceVariables) -> None:
+    def _store_gtid_mode(self, reader: SourceReader, identity: str, mode: str) -> None:
+        at_login = reader.tracker.info
+        is_checked = self._log.state.metadata.by_position or (at_login is not None and at_login.gtid_mode != GTIDS_ON)
+        if mode != GTIDS_ON and not is_checked:
+            reader.reconnect()  # which checks that all nodes can do without GTIDs, and records the mode
+        else:
+            self._store(identity, lambda metadata: metadata.difference(Metadata.gtid_mode.to(mode)))
+
+    def _store_variables(self, identity: str, variables: SourceVariables) -> None:
+        self._store(
+            identity, lambda known: {} if stored_variables(known) == variables else variables.to_metadata(identity)
+        )
+
+    def _store(self, identity: str, make_change: Change) -> None:
+        """Propose a change, if there is one and the log's source is still the server `identity`."""
+
         def change(metadata: Metadata) -> Changes:
-            if (
-                self._interrupter.stopped.is_set()
-                or metadata.source.identity != identity
-                or stored_variables(metadata) == variables
-            ):
-                return {}
-            return variables.to_metadata(identity)
+            is_current = metadata.source.identity == identity and not self._interrupter.stopped.is_set()
+            return make_change(metadata) if is_current else {}
 
         if change(self._log.state.metadata):
             self._propose(change, time.monotonic() + _TIMEOUT)
@@ -149,4 +161,4 @@ def _was_reset(connection: SourceConnection, earlier: SourceStatus) -> bool:
         end = binlog_end(connection)
     except (QueryError, Refused):  # without REPLICATION CLIENT, the dump fails once the source has written enough
         return False
-    return not reaches(end, (earlier.file or "", earlier.position or 0))
+    return not end.reaches(FilePosition(earlier.file or "", earlier.position or 0))

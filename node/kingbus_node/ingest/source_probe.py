@@ -26,11 +26,12 @@ from typing import Final, TypeVar
 from kingbus_node.binlog.constants import FIRST_POSITION
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.checks import clock_offset_of, gtid_position
 from kingbus_node.source.connection import Interrupter, SourceConnection
 from kingbus_node.source.errors import SourceError
-from kingbus_node.source.history import BinlogPosition, binlog_end, check_identity, reaches
+from kingbus_node.source.history import binlog_end, check_identity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
 from kingbus_node.store.metadata import ForgottenDomain
@@ -82,15 +83,19 @@ class SourceProbe:
         end = self._query(status, binlog_end, seconds)
         if end is None:
             return None
-        received: BinlogPosition | None = None
+        received: FilePosition | None = None
         while time.monotonic() < deadline and tracker.connections == connection:
-            if received is None and (batcher := tracker.batcher) is not None and reaches(batcher.skipped_to, end):
-                received = batcher.position
+            if received is None and (batcher := tracker.batcher) is not None and batcher.skipped_to.reaches(end):
+                received = FilePosition(*batcher.position)
             state = self._log.state
-            if state.file is not None and received is not None and source_identity(state) == status.identity:
-                log_end = state.file.source_name, state.end_pos
-                if reaches(log_end, received):
-                    return state.visible_index
+            is_current = source_identity(state) == status.identity
+            if (
+                state.file is not None
+                and received is not None
+                and is_current
+                and state.file.source_end.reaches(received)
+            ):
+                return state.visible_index
             time.sleep(_POLL_INTERVAL)
         return None
 

@@ -12,13 +12,14 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import outcome_unknown
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.manager import IngestManager
-from kingbus_node.ingest.preflight import LogEnd, Preflight, check_gtid_reuse, run_preflight
+from kingbus_node.ingest.preflight import Preflight, check_gtid_reuse, run_preflight
 from kingbus_node.raft.errors import (
     ChangeRefusedError,
     ConsensusClosedError,
@@ -35,12 +36,12 @@ from kingbus_node.source.checks import OWN_REPLICA, ReplicaIdentity
 from kingbus_node.source.errors import DeadlineMissedError, Disconnected, SourceError
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.gtid_gaps import deleted_domains
-from kingbus_node.source.metadata import source_identity, unlogged_gtids
+from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.source.resume import refuse_other_server
 from kingbus_node.store.entry import Json
 from kingbus_node.store.errors import UnknownFileNameError
 from kingbus_node.store.metadata import ForcedSwitch, Metadata
 from kingbus_node.store.readable import ReadableLog
-from kingbus_node.store.state import LogState
 from kingbus_node.util.errors import CommandRejected, Rejection
 
 logger = logging.getLogger(__name__)
@@ -190,19 +191,21 @@ class SourceSwitcher:
         before = ""
         while True:
             log_gtids = None if reset_log else state.executed
-            result = run_preflight(wanted, replica, state.flavor, log_gtids, deleted, unlogged, _log_end(state))
+            result = run_preflight(wanted, replica, state.flavor, log_gtids, deleted, unlogged)
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if filtered := find_filtered(self._log.state.metadata, result.info.identity):
                 raise CommandRejected(f"{result.endpoint} {filtered.describe('Switch to another server')}")
+            if (
+                not reset_log
+                and state.file is not None
+                and (state.metadata.by_position or result.info.gtid_mode != GTIDS_ON)
+            ):
+                refuse_other_server(state, result.info)
+                return replace(result, missing="")  # the dump compares the server's binlog with the log
             if not force:
                 self._refuse_own_replica(result)
             if result.missing != before:
                 before, progressed = result.missing, time.monotonic()
-            if result.without_gtid and not force:
-                raise CommandRejected(
-                    f"{result.endpoint} has transactions without a GTID, starting at {result.without_gtid}, which "
-                    "replicas would never get. See docs/operations.md, KingbusSourceRefused"
-                )
             if result.purged and not accept_purged:
                 raise CommandRejected(
                     f"{result.endpoint} has purged binary logs that Kingbus needs (missing: {result.purged}). "
@@ -275,10 +278,3 @@ def as_rejection() -> Iterator[None]:
         raise outcome_unknown(str(error)) from error
     except ConsensusError as error:
         raise CommandRejected(str(error), Rejection.UNAVAILABLE) from error
-
-
-def _log_end(state: LogState) -> LogEnd | None:
-    identity, file = source_identity(state), state.file
-    if identity is None or file is None or not file.source_name:
-        return None
-    return LogEnd(identity, file.source_name, file.end_pos)

@@ -40,6 +40,7 @@ from kingbus_node.binlog.event import GtidList, Heartbeat, PreviousGtids, Rotate
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.groups import Groups, MysqlGroups
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import COMPLETE, OFFSET_MASK, Bools, Events, Ints, format_checksum, packet_lengths
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.checks import SourceInfo
@@ -151,14 +152,25 @@ class Batcher:
         return self._file, self._pos
 
     @property
-    def skipped_to(self) -> tuple[str, int]:
+    def skipped_to(self) -> FilePosition:
         """Like `position`, but including any range that the source has reported as skipped."""
-        return self._file, max(self._pos, self._skip_to or 0)
+        return FilePosition(self._file, max(self._pos, self._skip_to or 0))
 
     @property
     def positioned(self) -> bool:
         """Whether the source has found the start position: it has sent new events or a heartbeat."""
         return self._positioned
+
+    @property
+    def has_confirmed(self) -> bool:
+        """Whether a dump by position has repeated the end of the log exactly."""
+        return (
+            self._plan.position is not None and bool(self._file) and self._pos >= self._log_end and not self._unfinished
+        )
+
+    def expect_anonymous(self, anonymous: bool) -> None:
+        """Say which kind of transaction `take_small` accepts. A change of kind must pass the `AnonymousMarker`."""
+        self._scalar.anonymous = anonymous
 
     def take_base(self) -> ExecutedSet | None:
         """Return, once, the GTIDs that precede the first file, or None. The caller logs them before the events."""

@@ -19,6 +19,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import (
     ER_UNKNOWN_SYSTEM_VARIABLE,
@@ -98,6 +99,7 @@ class SourceInfo:
     warnings: tuple[str, ...] = ()
     login_warnings: tuple[str, ...] = ()
     semi_sync_dormant: bool = False
+    gtid_mode: str = GTIDS_ON
 
     @property
     def identity(self) -> str:
@@ -242,11 +244,6 @@ def _register_mysql(
     )
     checksum = _checksum(_value(connection, "SELECT @source_binlog_checksum"))
     mode = _variable(connection, "GTID_MODE") or "OFF"
-    if mode != "ON":
-        raise Refused(
-            f"the source at {connection.endpoint} has gtid_mode = {mode}: expected ON. See 'Enabling GTID "
-            "Transactions Online' in the MySQL manual"
-        )
     server_uuid = _value(connection, "SELECT @@GLOBAL.SERVER_UUID").lower()
     if server_uuid == replica.uuid.lower():
         raise Refused(
@@ -274,6 +271,7 @@ def _register_mysql(
         executed=executed,
         purged=purged,
         committing=owned,
+        gtid_mode=mode,
         semi_sync_dormant=enabled == "0",
         row_metadata=_variable(connection, "binlog_row_metadata") or "",
         warnings=warnings,

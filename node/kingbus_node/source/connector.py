@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import logging
 import random
+from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.source.anonymous import has_anonymous_after
 from kingbus_node.source.checks import (
     ReplicaIdentity,
     SourceInfo,
@@ -26,9 +29,10 @@ from kingbus_node.source.errors import (
 )
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_reuse import refuse_reused_gtid
+from kingbus_node.source.history import binlog_end
 from kingbus_node.source.metadata import source_identity, source_metadata
 from kingbus_node.source.metadata_changes import metadata_changes
-from kingbus_node.source.resume import make_plan
+from kingbus_node.source.resume import Plan, make_plan, plan_by_position
 from kingbus_node.source.settings import Switch
 from kingbus_node.source.variables import list_globals, read_variables
 from kingbus_node.store.metadata import Metadata
@@ -48,8 +52,17 @@ class Connector:
     """Opens one reader's dumps. `switch`: the source switch that `settings` come from, if the log has others."""
 
     def __init__(
-        self, context: DumpContext, settings: SourceSettings, replica: ReplicaIdentity, switch: Switch | None
+        self,
+        context: DumpContext,
+        settings: SourceSettings,
+        replica: ReplicaIdentity,
+        switch: Switch | None,
+        check_members: Callable[[], None],
     ) -> None:
+        self.by_position = False
+        """Whether the last dump was planned without GTIDs."""
+        self._check_members = check_members
+        self._met_anonymous = False  # a dump by GTID has ended at a transaction without one
         self._context = context
         self._log = context.log
         self._settings = settings
@@ -70,20 +83,13 @@ class Connector:
             if not same:
                 info = with_purged(connection, info, extra)
             context.status.record_source(info)
-            plan = make_plan(
-                log,
-                info,
-                replica.server_id,
-                settings.start,
-                file_is_gone=self._purged_file == (info.identity, log.state.file_id),
-                gtid_position=partial(gtid_position, connection),
-                switch=switch,
-            )
+            plan = self._plan(connection, info, replica.server_id, switch)
             if same and plan.position is None:  # the source has purged a file; a refusal must name the missing GTIDs
                 info = with_purged(connection, info, extra)
             if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
                 refuse_reused_gtid(log, plan.last_file.format, info, extra)  # a dump by GTID alone would not notice
             variables = self._new_variables(connection, info, same=same)
+            self._met_anonymous &= not log.state.metadata.by_position  # from then on, the log knows
             changes = metadata_changes(log.state, info, plan, switch)
             if variables is not None and (
                 Metadata.source.name in changes or variables != stored_variables(log.state.metadata)
@@ -92,8 +98,42 @@ class Connector:
             link = start_dump(connection, plan.command, plan.connect_state, context.wakeup)
             return OpenedDump(link, info, plan, changes)
 
+    def _plan(self, connection: SourceConnection, info: SourceInfo, server_id: int, switch: Switch | None) -> Plan:
+        """Plan the dump by GTID if that cannot miss a transaction, and else by position."""
+        log, state, start = self._log, self._log.state, self._settings.start
+        file_is_gone = self._purged_file == (info.identity, state.file_id)
+        reset_log = switch is not None and switch.reset_log
+        self.by_position = info.gtid_mode != GTIDS_ON or (
+            not reset_log and (state.metadata.by_position or self._met_anonymous)
+        )
+        if not self.by_position:
+            position = partial(gtid_position, connection)
+            plan = make_plan(
+                log, info, server_id, start, file_is_gone=file_is_gone, gtid_position=position, switch=switch
+            )
+            self.by_position = (
+                info.flavor is Flavor.MYSQL
+                and plan.last_file is not None
+                and plan.position is None
+                and source_identity(state) == info.identity
+                and not (switch is not None and switch.forced)
+                and has_anonymous_after(connection, plan.last_file.file.source_end)
+            )
+            if not self.by_position:
+                return plan
+        if not state.metadata.by_position:
+            self._check_members()
+        end = partial(_binlog_end, connection)
+        return plan_by_position(
+            log, info, server_id, start, file_is_gone=file_is_gone, binlog_end=end, reset_log=reset_log
+        )
+
+    def record_anonymous(self) -> None:
+        """Record that the source has a transaction without a GTID after the log's end."""
+        self._met_anonymous = True
+
     def record_purged_file(self) -> None:
-        """Record that the source has purged the log's last file, so that the next dump resumes by GTID."""
+        """Record that the source has purged the log's last file, so that the next dump does not ask for it."""
         info = self._context.status.info
         self._purged_file = None if info is None else (info.identity, self._log.state.file_id)
 
@@ -123,3 +163,10 @@ class Connector:
             return self._replica
         server_id = self._replica.server_id + STRIDE * random.randrange(1, _STRIDES)
         return replace(self._replica, server_id=server_id % _IDS or STRIDE)
+
+
+def _binlog_end(connection: SourceConnection) -> FilePosition:
+    try:
+        return binlog_end(connection)
+    except (QueryError, Refused) as error:
+        raise Refused(f"source.start: current needs REPLICATION CLIENT on a source without GTIDs: {error}") from error

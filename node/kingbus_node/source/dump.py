@@ -13,8 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, NoReturn
 
+from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.source.acknowledger import Acknowledger
+from kingbus_node.source.anonymous import AnonymousMarker
 from kingbus_node.source.batch import Batcher
 from kingbus_node.source.checks import (
     SourceInfo,
@@ -98,6 +100,10 @@ class Dump:
         self._batcher = Batcher(
             self._framer, self._info, self._plan, context.log, status.counters, context.entry_bytes, rechecked
         )
+        self._marker = AnonymousMarker(
+            is_anonymous=(context.log.state.metadata | self._changes).gtids_after_anonymous == ""
+        )
+        self._batcher.expect_anonymous(self._marker.is_anonymous)
         self._acks = Acknowledger(self._link, status.counters, context.on_ack)
         self._queue = ProposalQueue(context.consensus, self._acks.proposed, context.wakeup.set)
         self._lend = context.lend
@@ -192,8 +198,11 @@ class Dump:
         if base is not None:
             self._changes[KEY_PURGED] = base.to_json()
         batch = self._batcher.collect(everything=everything)
-        if not batch.entries:
+        if not batch.entries and not (self._changes and self._batcher.has_confirmed):
             return
+        if self._info.flavor is Flavor.MYSQL:  # an entry that this adds can only delay an acknowledgement
+            batch.entries = list(self._marker.mark(batch.entries))
+            self._batcher.expect_anonymous(self._marker.is_anonymous)
         if self._changes:
             batch.entries = [Entry(Kind.STATE, meta=Meta(json=self._changes)), *batch.entries]
             self._changes = {}

@@ -54,6 +54,10 @@ class PositionGone(SourceError):
     """A source that no longer has the file in which the log ends. Resume by GTID instead of by position."""
 
 
+class AnonymousTransaction(SourceError):
+    """A transaction without a GTID, which ended a dump by GTID. Resume by file and position alone."""
+
+
 class UnexpectedFile(SourceError):
     """A new binlog `file` that may belong to another history. Reconnect, which compares the source with the log."""
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADER_LENGTH, EventType
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source import requests
 from kingbus_node.source.checks import IDENTITY_VARIABLES, MARIADB_CAPABILITY
@@ -19,14 +20,10 @@ from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Diverged, DumpError, Refused
 from kingbus_node.source.extra_dump import HEAD_EVENTS, read_events
 from kingbus_node.source.link import DumpSocket
-from kingbus_node.source.names import split
 from kingbus_node.source.refusals import FATAL_READING_BINLOG
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.commands import DumpFlag
-
-BinlogPosition = tuple[str, int]
-"""A binlog file name on the source, and a position in it."""
 
 FORMAT_CREATED: Final = slice(HEADER_LENGTH + 52, HEADER_LENGTH + 56)
 LOG_POS: Final = 13
@@ -105,7 +102,7 @@ def check_identity(connection: SourceConnection, identity: str) -> None:
         raise Refused(f"{connection.endpoint} leads to several servers: expected {identity}, found {kind}:{found}")
 
 
-def binlog_end(connection: SourceConnection) -> BinlogPosition:
+def binlog_end(connection: SourceConnection) -> FilePosition:
     """Return the position at which the server's binlog ends. The account needs REPLICATION CLIENT."""
     try:
         rows = connection.query("SHOW BINARY LOG STATUS")
@@ -114,10 +111,4 @@ def binlog_end(connection: SourceConnection) -> BinlogPosition:
     if not rows:
         raise Refused("the source has binary logging disabled")
     name, position, *_ = rows[0]
-    return str(name), int(position or 0)
-
-
-def reaches(position: BinlogPosition, end: BinlogPosition) -> bool:
-    """Return whether `position` is at or after `end`. Both are positions on the same server."""
-    (_, number), (_, other) = split(position[0]), split(end[0])
-    return (number or 0, position[1]) >= (other or 0, end[1])
+    return FilePosition(str(name), int(position or 0))

@@ -33,7 +33,9 @@ def metadata_changes(state: LogState, info: SourceInfo, plan: Plan, switch: Swit
     if info.semi_sync and not info.semi_sync_dormant and not metadata.semi_sync:
         changes |= Metadata.semi_sync.to(True)
     reset_log = switch is not None and switch.reset_log
-    source = source_metadata(info, state, switched=switch is not None, reset_log=reset_log)
+    changes |= metadata.difference(Metadata.gtid_mode.to(info.gtid_mode))
+    switched = switch is not None and plan.position is None  # by position, only the server's address has changed
+    source = source_metadata(info, state, switched=switched, reset_log=reset_log)
     if metadata.source != source:
         changes |= Metadata.source.to(source)
         if metadata.unlogged and source_identity(state) != info.identity:
@@ -47,6 +49,7 @@ def metadata_changes(state: LogState, info: SourceInfo, plan: Plan, switch: Swit
         changes |= (
             Metadata.reset_file.to(state.file_id + 1) | Metadata.accepted_purged.to({}) | Metadata.unlogged.to("")
         )
+        changes |= metadata.difference(Metadata.gtids_after_anonymous.to(None))
     if plan.base is not None and not plan.base_in_file:
         changes[KEY_PURGED] = plan.base.to_json()
         if plan.last_file is not None:

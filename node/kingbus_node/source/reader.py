@@ -23,6 +23,7 @@ from kingbus_node.source.checks import (
 from kingbus_node.source.connector import Connector
 from kingbus_node.source.dump import Dump, DumpContext
 from kingbus_node.source.errors import (
+    AnonymousTransaction,
     Cause,
     Diverged,
     LoginRefused,
@@ -76,7 +77,8 @@ class SourceReader:
         switch: Switch | None = None,
         lend: Lender | None = None,
         on_ack: Callable[[float], None] = lambda _seconds: None,
-        on_connect: Callable[[], None] = lambda: None,
+        on_file: Callable[[], None] = lambda: None,
+        check_members: Callable[[], None] = lambda: None,
     ) -> None:
         """Create the reader. Nothing runs before `start`, which may be called once.
 
@@ -85,7 +87,8 @@ class SourceReader:
         switch: the source switch that `settings` come from, if the log has other settings.
         lend: hands the connection to the Raft loop once caught up (`live`). Without it, this thread does all reading.
         on_ack: called after each acknowledgement with the seconds since the source's commit.
-        on_connect: called in the thread whenever a dump starts.
+        on_file: called in the thread whenever a dump starts, or reaches another file.
+        check_members: raises Refused unless all nodes support a source without GTIDs.
         on_end: called in the thread when it ends, after `stop` or when nothing more can be proposed.
 
         The owner must pass only commits of this reader's own leader term to `committed`. Another leader may have
@@ -94,10 +97,10 @@ class SourceReader:
         self._settings = settings
         self._on_end = on_end
         self._first = 0 if switch is None else settings.endpoints.index(switch.endpoint)
-        self.tracker = StatusTracker(settings.endpoints, heartbeat, on_connect)
+        self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file)
         self._context = DumpContext(log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack)
         self._stopped = self._context.interrupter.stopped
-        self._connector = Connector(self._context, settings, replica, switch)
+        self._connector = Connector(self._context, settings, replica, switch, check_members)
         self._thread = threading.Thread(target=self._run, name="source-reader", daemon=True)
         self._rechecked = ""  # the file of the last `UnexpectedFile`
         self._corrupt = False  # the last connection ended on corrupt data
@@ -172,9 +175,15 @@ class SourceReader:
             with closing(opened.link):
                 Dump(self._context, opened, self._rechecked).run()
         except PositionGone as error:
-            logger.info("%s; resuming by GTID", error)
+            logger.info("%s; resuming by GTID if the transactions have them", error)
             self._connector.record_purged_file()
             return True
+        except AnonymousTransaction as error:
+            logger.info("%s; resuming by file and position", error)
+            self._connector.record_anonymous()
+            if not self._connector.by_position:
+                return True
+            self._fail(SourceState.REFUSED, error)
         except UnexpectedFile as error:
             logger.info("%s; reconnecting to compare it with the log", error)
             self._rechecked = error.file
@@ -184,7 +193,8 @@ class SourceReader:
             self._stopped.wait(_FREE_SPACE_INTERVAL)
             return True
         except Refused as error:
-            self._fail(SourceState.REFUSED, f"{error}{_advice(error, endpoint)}", error.missing, error.cause)
+            advice = _advice(error, endpoint, by_position=self._connector.by_position)
+            self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, error.cause)
         except (SourceError, CorruptLogError) as error:  # another node may have an intact copy of the log
             self._corrupt = isinstance(error, StreamError)
             self._fail(SourceState.CONNECTING, error)
@@ -216,8 +226,13 @@ class SourceReader:
                 raise Stopped("stopped while waiting for the log")
 
 
-def _advice(error: Refused, endpoint: Address) -> str:
+def _advice(error: Refused, endpoint: Address, *, by_position: bool) -> str:
     """Return the advice to append to a refusal, if any."""
+    if isinstance(error, Diverged) and by_position:
+        return (
+            ". Without GTIDs, the log can continue only this server's own history. To begin a new one, run `kingbus "
+            f"source switch {endpoint} --reset-log`, and rebuild the replicas"
+        )
     if isinstance(error, Diverged) and not error.missing:
         # Files and positions differ. Only an administrator can tell whether the GTIDs denote the same transactions.
         return (

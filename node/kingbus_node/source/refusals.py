@@ -9,7 +9,16 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from kingbus_node.source.errors import Cause, Disconnected, Diverged, DumpError, PositionGone, Refused, SourceError
+from kingbus_node.source.errors import (
+    AnonymousTransaction,
+    Cause,
+    Disconnected,
+    Diverged,
+    DumpError,
+    PositionGone,
+    Refused,
+    SourceError,
+)
 
 FATAL_READING_BINLOG: Final = 1236
 
@@ -27,11 +36,7 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Source
     if error.code in _TRANSIENT_ERRORS:
         return Disconnected(f"the source ended the dump: {error}")
     if "anonymous transaction" in text:
-        return Refused(
-            "the source has transactions without a GTID, written while gtid_mode was not ON, which cannot be "
-            f"replicated by GTID. See docs/operations.md, KingbusSourceRefused. Source error: {error}",
-            code=error.code,
-        )
+        return AnonymousTransaction(f"the source has transactions without a GTID: {error}")
     if error.code != FATAL_READING_BINLOG:
         return Refused(f"the source refuses to send its binlog: {error}", code=error.code)
     if by_position:
@@ -49,6 +54,8 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Source
                 f"have been reset or restored from a backup. Source error: {error}",
                 code=error.code,
             )
+    if "Could not find first log file name" in text:
+        return Refused(f"the source does not have the file that source.start names: {error}", code=error.code)
     if "more GTIDs than the" in text or "is not in the master's binlog" in text:
         return Diverged(f"the source lacks transactions that are in the log: {error}", code=error.code)
     if "purged" in text:

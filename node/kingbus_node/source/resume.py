@@ -12,8 +12,11 @@ a new transaction. In order of preference, a dump starts:
    transaction in the log; this is checked first, so that a refusal can list what is missing. A source switch always
    resumes by GTID: the administrator vouches for the GTIDs, while file names, positions and identities may mislead (the
    old server may have been restored or reset, or a new one may have its server_id).
-3. *From the start*, if the log is empty: at the source's oldest file, its current state, or a given GTID set. Earlier
-   transactions count as executed and purged (`Plan.base`).
+3. *From the start*, if the log is empty: at the source's oldest file, its current state, a given GTID set, or the start
+   of a given file. Earlier transactions count as executed and purged (`Plan.base`).
+
+Where transactions lack GTIDs, or may, only the first and the last way exist (`plan_by_position`). The comparison in the
+first is then the only proof that the source still has the log's history.
 
 A partly received transaction is fetched again. The reader cancels it before planning, so the log always ends at a
 transaction boundary.
@@ -21,6 +24,7 @@ transaction boundary.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
@@ -30,6 +34,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON, FilePosition
 from kingbus_node.binlog.scan import CONTINUATION, OFFSET_MASK, PACKET_HEADER, event_of
 from kingbus_node.source import requests
 from kingbus_node.source.checks import SourceInfo, version_number
@@ -113,16 +118,18 @@ class Plan:
     forbidden: tuple[MariadbGtid, ...] | GtidSet = ()
 
 
-def read_last_file(log: ReadableLog) -> LastFile | None:
-    """Return the log's last binlog file, or None if the log is empty or has been reset."""
+def read_last_file(log: ReadableLog, *, max_position: float = math.inf) -> LastFile | None:
+    """Return the log's last binlog file, or None if the log is empty or has been reset.
+    Its overlap starts at `max_position` or earlier.
+    """
     state = log.state
     if state.file is None or state.file.id < state.oldest_file:
         return None
     event = bytes(event_of(memoryview(log.read(state.file.start_index).payload), 0))
-    return LastFile(state.file, event, _overlap(log, state))
+    return LastFile(state.file, event, _overlap(log, state, max_position))
 
 
-def _overlap(log: ReadableLog, state: LogState) -> Overlap:
+def _overlap(log: ReadableLog, state: LogState, max_position: float) -> Overlap:
     """Return the tail of the log that a resumed dump repeats: from the last DATA entry in which an event begins."""
     gtids: list[bytes] = []
     indexes: list[int] = []
@@ -134,10 +141,12 @@ def _overlap(log: ReadableLog, state: LogState) -> Overlap:
         ends = [*(packet & OFFSET_MASK for packet in entry.packets.tolist()[1:]), len(entry.payload)]
         for packet, end in zip(entry.packets.tolist(), ends, strict=True):
             at = packet & OFFSET_MASK
-            if packet < CONTINUATION:
+            if packet < CONTINUATION and position <= max_position:
                 # The source always sends the FORMAT_DESCRIPTION, partly modified, so it is compared separately.
                 offset = end if entry.flags & Flag.FILE_START else at
                 return Overlap(position, tuple(reversed(indexes)), offset, tuple(gtids))
+            if position > max_position:
+                break
             position += end - at - PACKET_HEADER
     raise AssertionError("the log has a binlog file but not its first event")
 
@@ -211,13 +220,57 @@ def make_plan(
     )
 
 
+def plan_by_position(
+    log: ReadableLog,
+    info: SourceInfo,
+    server_id: int,
+    start: str,
+    *,
+    file_is_gone: bool,
+    binlog_end: Callable[[], FilePosition],
+    reset_log: bool,
+) -> Plan:
+    """Like `make_plan`, for a MySQL source or a log whose transactions may lack GTIDs. `binlog_end` asks the source."""
+    last_file = None if reset_log else read_last_file(log, max_position=_MAX_FILE_POSITION)
+    if last_file is None:
+        if start not in ("earliest", "current") and FilePosition.match(start) is None:
+            raise Refused(
+                f"source.start is a GTID set, but the source has gtid_mode = {info.gtid_mode}: expected earliest, "
+                "current or FILE:POSITION"
+            )
+        return _first_plan(info, server_id, str(binlog_end()) if start == "current" else start)
+    refuse_other_server(log.state, info)
+    name, position = last_file.file.source_name, last_file.overlap.position
+    if file_is_gone:
+        raise Diverged(
+            f"the source does not have {name}, in which the log ends. It has purged that file, or was reset or "
+            "restored from a backup"
+        )
+    assert isinstance(log.state.executed, GtidSet)  # the source is not asked to skip them, so they must not come again
+    command = requests.binlog_dump(name, position, _mysql_flags(info), server_id)
+    return Plan(command, None, last_file, position, skips=False, same_source=True, forbidden=log.state.executed.copy())
+
+
+def refuse_other_server(state: LogState, info: SourceInfo) -> None:
+    """Refuse any server but the one that wrote the log's last file: without GTIDs, no other can be positioned."""
+    known = source_identity(state)
+    if known != info.identity:
+        raise Refused(
+            f"this server ({info.identity}) is not the source that the log continues ({known or 'unknown'}), and a "
+            f"change of server needs GTIDs. {HOW_TO_TURN_GTIDS_ON}. To begin a new history instead, run `kingbus "
+            "source switch --reset-log`, and rebuild the replicas"
+        )
+
+
 def _first_plan(info: SourceInfo, server_id: int, start: str) -> Plan:
     source_gtids, purged = info.executed, info.purged
     flags = _mysql_flags(info) if info.flavor is Flavor.MYSQL else int(DumpFlag.MARIADB_ANNOTATE_ROWS)
-    first_file = requests.binlog_dump("", FIRST_POSITION, flags, server_id)
+    # A file is read from its start, which tells the GTIDs before it and lets readers have all of it.
+    place = FilePosition.match(start)
+    first_file = requests.binlog_dump("" if place is None else place.file, FIRST_POSITION, flags, server_id)
     base: ExecutedSet
     try:
-        if start == "earliest":
+        if start == "earliest" or place is not None:
             base = executed_set(info.flavor)
         elif start == "current":
             base = source_gtids.copy()
@@ -225,7 +278,7 @@ def _first_plan(info: SourceInfo, server_id: int, start: str) -> Plan:
             base = MariadbState.parse(start) if info.flavor is Flavor.MARIADB else GtidSet.parse(start)
     except BinlogError:
         raise Refused(f"source.start is {start!r}: expected a GTID set for {info.flavor}, like the source") from None
-    if start == "earliest" or (isinstance(base, MariadbState) and not base):
+    if start == "earliest" or place is not None or (isinstance(base, MariadbState) and not base):
         return Plan(first_file, None, None, None, skips=False, same_source=True, base=purged, base_in_file=True)
     if isinstance(base, MariadbState):
         return Plan(first_file, str(base), None, None, skips=True, same_source=True, base=base)

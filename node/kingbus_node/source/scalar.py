@@ -4,8 +4,8 @@ The vectorised parser (`framing`, `batch`) costs the same for five events as for
 call has a fixed price. At the end of the log a source sends one small transaction at a time, so this module handles
 that case event by event. It makes the same checks and produces the same entry.
 
-It accepts only whole, ordinary transactions that have a GTID. It never reports an error: anything else, corruption
-included, is left in the buffer for the vectorised parser, which handles it or reports the error.
+It accepts only whole, ordinary transactions, all with a GTID or all without. It never reports an error: anything else,
+corruption included, is left in the buffer for the vectorised parser, which handles it or reports the error.
 """
 
 from __future__ import annotations
@@ -52,6 +52,7 @@ _QUERY: Final = int(EventType.QUERY)
 _XID: Final = int(EventType.XID)
 _PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
 _GTID: Final = int(EventType.GTID)
+_ANONYMOUS_GTID: Final = int(EventType.ANONYMOUS_GTID)
 _GTID_TAGGED: Final = int(EventType.GTID_TAGGED)
 _GTID_MARIADB: Final = int(EventType.MARIADB_GTID)
 
@@ -72,12 +73,14 @@ class Transactions(NamedTuple):
 
 
 class ScalarParser:
-    """Parses small transactions event by event, which is faster than numpy for a few. Keeps no state between calls."""
+    """Parses small transactions event by event, which is faster than numpy for a few. Parsing changes no state."""
 
     def __init__(self, flavor: Flavor, forbidden: tuple[MariadbGtid, ...] | GtidSet, *, semi_sync: bool) -> None:
         """`forbidden`: GTIDs that the log holds and that must not come again; see `resume.Plan`."""
         self._forbidden = forbidden if isinstance(forbidden, GtidSet) and forbidden else None
         self._forbidden_state = MariadbState(sorted(forbidden) if isinstance(forbidden, tuple) else ())
+        self.anonymous = False
+        """Whether it accepts the transactions without a GTID instead of those with one."""
         self._flavor = flavor
         self._mariadb = flavor is Flavor.MARIADB
         self._header = _SEMI_SYNC if semi_sync else _PLAIN
@@ -122,7 +125,11 @@ class ScalarParser:
             event = data[at + event_at : end]
             if checksums and crc32(event) != VALID_CRC:
                 return None
-            if state == _BETWEEN:
+            if state == _BETWEEN and self.anonymous:
+                if kind != _ANONYMOUS_GTID:
+                    return None
+                state = _AFTER_GTID
+            elif state == _BETWEEN:
                 gtid = self._mariadb_gtid(event, server, trailer) if self._mariadb else self._mysql_gtid(event, trailer)
                 if gtid is None:
                     return None

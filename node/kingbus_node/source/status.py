@@ -78,10 +78,11 @@ class _Health:
 class StatusTracker:
     """Records a reader's progress and failures. Only the thread that has the connection writes; any may read."""
 
-    def __init__(self, endpoints: tuple[Address, ...], heartbeat: float, on_connect: Callable[[], None]) -> None:
+    def __init__(self, endpoints: tuple[Address, ...], heartbeat: float, on_file: Callable[[], None]) -> None:
         self._endpoints = endpoints
         self._heartbeat = heartbeat
-        self._on_connect = on_connect
+        self._on_file = on_file
+        self._file = ""
         self._health = _Health(SourceState.STOPPED)
         self._failures: dict[Address, _Health] = {}  # each endpoint's last one since any of them was connected
         self.endpoint = endpoints[0]
@@ -128,13 +129,16 @@ class StatusTracker:
         self.batcher, self._at_start = batcher, replace(self.counters)
 
     def record_connected(self, info: SourceInfo, position: tuple[str, int]) -> None:
-        """Record that the dump has reached a binlog file. Only a dump's first call has an effect."""
+        """Record that the dump has reached a binlog file. A further call for the same file has no effect."""
+        previous, self._file = self._file, position[0]
         if self._health.state is SourceState.CONNECTED:
+            if previous != self._file:
+                self._on_file()
             return
         self.connections += 1
         self._failures.clear()
         self._health = _Health(SourceState.CONNECTED)
-        self._on_connect()
+        self._on_file()
         logger.info(
             "source %s: connected to %s, %s, %s, semi-sync %s, reading %s from %d",
             self.endpoint,

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, get_args, get_type_hints, overload
 
+from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import decode, encode
 
@@ -221,6 +222,9 @@ class Metadata(Mapping[str, Json]):
     settings: Key[Settings] = Key("source_settings", Settings())
     variables: Key[Variables | None] = Key("source_variables", None)
     semi_sync: Key[bool] = Key("semi_sync", False)  # a source has used it with this cluster
+    gtid_mode: Key[str] = Key("gtid_mode", GTIDS_ON)  # as the leader last read it
+    # The first GTIDs after the log's last anonymous transaction: "" until one follows, None if it never had any.
+    gtids_after_anonymous: Key[str | None] = Key("gtids_after_anonymous", None)
 
     # GTIDs that are in no binlog of the log
     reset_file: Key[int] = Key("anew", 0)  # the id of the first file after the last log reset
@@ -266,6 +270,11 @@ class Metadata(Mapping[str, Json]):
 
     def __init__(self, stored: Mapping[str, Json] | None = None) -> None:
         self._stored = {name: value for name, value in (stored or {}).items() if value is not None}
+
+    @property
+    def by_position(self) -> bool:
+        """Whether GTIDs cannot say how far the log has come, so that it is bound to one server and one history."""
+        return self.gtid_mode != GTIDS_ON or self.gtids_after_anonymous == ""
 
     def __or__(self, changes: Mapping[str, Json]) -> Metadata:
         return Metadata({**self._stored, **changes})

@@ -29,7 +29,7 @@ NODE_VARIABLES: Final = frozenset((
     "have_openssl", "have_ssl", "protocol_compression_algorithms", "require_secure_transport", "ssl_cipher",
     "tls_ciphersuites", "tls_version",
     # GTID state
-    "enforce_gtid_consistency", "gtid_binlog_pos", "gtid_binlog_state", "gtid_current_pos", "gtid_executed",
+    "gtid_binlog_pos", "gtid_binlog_state", "gtid_current_pos", "gtid_executed",
     "gtid_mode", "gtid_next", "gtid_owned", "gtid_purged", "gtid_slave_pos", "wsrep_start_position",
     # Limits
     "binlog_expire_logs_seconds", "connect_timeout", "expire_logs_days", "interactive_timeout", "max_connections",

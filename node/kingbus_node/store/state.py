@@ -27,6 +27,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, executed_set
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.store.entry import WHOLE, Flag, Header, Json, Kind, Meta
 from kingbus_node.store.errors import InvalidEntryError
 from kingbus_node.store.metadata import Metadata
@@ -55,6 +56,11 @@ class CurrentFile(NamedTuple):
     end_pos: int
     closed: bool  # the source has ended it with ROTATE or STOP
     skipped: int = 0  # bytes before `end_pos` that the source skipped because the log had those transactions
+
+    @property
+    def source_end(self) -> FilePosition:
+        """Where it ends, under the source's name for it."""
+        return FilePosition(self.source_name, self.end_pos)
 
 
 @dataclass(slots=True)
@@ -94,6 +100,13 @@ class LogState:
     def end_pos(self) -> int:
         """Where the log ends in the current source file, 0 before the first."""
         return 0 if self.file is None else self.file.end_pos
+
+    @property
+    def position(self) -> Position | None:
+        """How far the log has come in the source's history. A file has the name under which it is served."""
+        if not self.metadata.by_position:
+            return self.executed
+        return None if self.file is None else FilePosition(self.file.name, self.file.end_pos)
 
     def copy(self) -> LogState:
         return replace(

@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import re
+from typing import Final
+
+FILE_POSITION: Final = re.compile(r"([^\s/:]+\.\d{1,18}):(\d{1,19})")
+"""FILE:POSITION, which stands wherever a source without GTIDs has no set to give."""
 
 
 def normalize_gtids(text: str) -> str:

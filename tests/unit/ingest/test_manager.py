@@ -42,6 +42,7 @@ class MemoryCluster(MemoryLog):
     def __init__(self) -> None:
         super().__init__()
         self.cluster_id = "a-cluster"
+        self.members_without = lambda _feature: []
         self.current: FakeLeaderTerm | None = None
         self.listeners: list[TermListener] = []
         self.refused = 0

@@ -32,6 +32,7 @@ class FakeView:
     hostname: str = "node-1"
     checksum: str = "CRC32"
     row_metadata: str = "FULL"
+    gtid_mode: str = "ON"
     source_variables: SourceVariables | None = None
     clusters: str = CLUSTER_UUID
     tls_required: bool = False

@@ -169,8 +169,6 @@ def test_mysql_handshake_matches_native_replica(setup: Setup) -> None:
 @pytest.mark.parametrize(
     ("variables", "words"),
     [
-        ({"gtid_mode": "OFF"}, "gtid_mode = OFF: expected ON"),
-        ({"gtid_mode": "ON_PERMISSIVE"}, "gtid_mode = ON_PERMISSIVE: expected ON"),
         ({"server_id": "100"}, "server_id 100, the same as this cluster"),
         ({"server_uuid": OUR_UUID.upper()}, "server_uuid"),
         ({"log_bin": "0"}, "has binary logging disabled"),
@@ -208,7 +206,7 @@ def test_status_state_and_error_change_atomically(setup: Setup, monkeypatch: pyt
         status = tracker.snapshot()
         seen.add((status.state, status.error))
 
-    setup.source.variables = {"gtid_mode": "OFF"}
+    setup.source.variables = {"log_bin": "0"}
     reader = setup.started()
     monkeypatch.setattr(StatusTracker, "__setattr__", set_and_record, raising=False)
     wait_until(lambda: reader.status().state is SourceState.REFUSED, 60, "a refusal", interval=0.002)

@@ -12,6 +12,9 @@ Rules 1 to 6 follow MySQL 9.7.4:
 6. If the replica has the first GTID of the file from rule 4, all FORMAT_DESCRIPTION events are sent without their
    creation time. The replica is reconnecting and must keep its temporary tables.
 7. Kingbus only: a replica is refused if it has transactions that were discarded when the log was reset.
+8. Every GTID dump is refused unless the source has gtid_mode = ON, as by the source itself.
+9. Kingbus only: a replica is refused if it may lack the log's anonymous transactions, which rule 4 would skip silently.
+   It has them if it has one of the GTIDs that follow them.
 
 For rule 2, a node stands in for the current source. If a replica has GTIDs of that source that the log lacks, they are
 either still on their way or were lost by the source, for example in a crash. In the second case the source will reuse
@@ -34,13 +37,16 @@ from kingbus_node.binlog.constants import ChecksumAlgorithm, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import FormatDescription
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.serve.connection_info import ConnectionInfo
 from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.mysql_filter import MysqlFilter
 from kingbus_node.serve.dump.refusals import (
     discarded_transactions,
+    gtid_mode_not_on,
     malformed_gtid_set,
+    may_lack_anonymous,
     past_restore_target,
     purged_gtids_error,
     replica_ahead,
@@ -48,6 +54,7 @@ from kingbus_node.serve.dump.refusals import (
 )
 from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
 from kingbus_node.store.catalogue import FileInfo
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.wire.commands import DumpKind, DumpRequest
@@ -57,13 +64,16 @@ _BLOCK = 65536
 
 def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: ArtificialEvents) -> Start:
     """Return where a MySQL GTID dump starts, and its filter. Raises `MySQLError` or `MaybeLateError`."""
-    replica_gtids = decode_set(request.gtid_set)
+    replica_gtids, metadata = decode_set(request.gtid_set), reader.metadata()
+    if metadata.gtid_mode != GTIDS_ON:
+        raise gtid_mode_not_on(metadata.gtid_mode)
     if request.file:
         file = find_file(reader, request.file)
         clears_created = False
     else:
         check_discarded(reader, replica_gtids)
         check_ahead(reader, replica_gtids)
+        check_anonymous(metadata, replica_gtids)
         file = find_start(reader, replica_gtids)
         first = first_gtid(reader, file)
         clears_created = bool(first) and replica_gtids >= first
@@ -88,6 +98,13 @@ def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
         overlap = replica_gtids & (GtidSet.parse(discarded) - state.executed)
         if overlap:
             raise discarded_transactions(overlap)
+
+
+def check_anonymous(metadata: Metadata, replica_gtids: GtidSet) -> None:
+    """Refuse a replica whose GTIDs do not show that it has the log's anonymous transactions (rule 9)."""
+    later = metadata.gtids_after_anonymous
+    if later is not None and not replica_gtids.overlaps(GtidSet.parse(later)):
+        raise may_lack_anonymous()
 
 
 def writer_uuids(state: LogState) -> set[str]:

@@ -270,6 +270,22 @@ def replica_ahead() -> MySQLError:
     return fatal_dump_error(_AHEAD[:_MESSAGE_LIMIT])
 
 
+def gtid_mode_not_on(mode: str) -> MySQLError:
+    return fatal_dump_error(
+        "The replication sender thread cannot start in AUTO_POSITION mode: this server has "
+        f"GTID_MODE = {mode} instead of ON."
+    )
+
+
+def may_lack_anonymous() -> MySQLError:
+    """Return the error for a GTID dump that would skip anonymous transactions which the replica may not have."""
+    return fatal_dump_error(
+        "Cannot replicate anonymous transaction when AUTO_POSITION = 1: the replica has no GTID that follows the "
+        "source's transactions without one, so it may lack them. Replicate by file and position until it has a later "
+        "transaction, or provision it from a newer backup."
+    )
+
+
 def anonymous_transaction(file: str, position: int) -> MySQLError:
     """Return the error for a transaction without a GTID in a GTID dump."""
     return fatal_dump_error(

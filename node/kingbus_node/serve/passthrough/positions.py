@@ -20,10 +20,11 @@ from typing import Final
 
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.passthrough.upstream import Upstream
 from kingbus_node.source.errors import Diverged, SourceError
-from kingbus_node.source.history import BinlogPosition, Fingerprint, check_fingerprint, reaches
+from kingbus_node.source.history import Fingerprint, check_fingerprint
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.errors import NoEventError, PositionInsideEventError, PositionPastEndError, PurgedError
@@ -50,11 +51,11 @@ class Positions:
     def translate(self, name: str, position: int) -> tuple[str, int]:
         """Return the node's file and position for `position` in the source's file `name`. Raises `MySQLError`."""
         self.source_names = {}
-        wanted = name, position
+        wanted = FilePosition(name, position)
         _, before = self._await_log(lambda _: True)
-        state, last = self._await_log(lambda file: reaches(_end(file), wanted))
-        reached = reaches(_end(last), wanted)
-        if not reached or reaches(_end(before), wanted):
+        state, last = self._await_log(lambda file: file.source_end.reaches(wanted))
+        reached = last.source_end.reaches(wanted)
+        if not reached or before.source_end.reaches(wanted):
             self._compare(last)
         if reached:
             served = self._stored_name(last, wanted)
@@ -89,10 +90,14 @@ class Positions:
             time.sleep(_POLL_SECONDS)
 
     def _has_all(self, state: LogState) -> bool:
-        executed, gtids = state.executed, self._upstream.logged_gtids()
+        """Return whether GTIDs show that the log has all of the source's transactions."""
+        executed = state.position
+        if executed is None or isinstance(executed, FilePosition):
+            return False
+        gtids = self._upstream.logged_gtids()
         if isinstance(executed, MariadbState):
             return all(map(executed.has, MariadbState.parse(gtids)))
-        return executed is not None and executed >= GtidSet.parse(gtids)
+        return executed >= GtidSet.parse(gtids)
 
     def _compare(self, last: CurrentFile) -> None:
         route = self._upstream.route
@@ -119,7 +124,7 @@ class Positions:
             assert block is not None  # the entry is visible
             return BlockView.of(block).event(0)
 
-    def _stored_name(self, last: CurrentFile, wanted: BinlogPosition) -> str:
+    def _stored_name(self, last: CurrentFile, wanted: FilePosition) -> str:
         """Return the served name of a position's file, if a dump can start at that position."""
         name, position = wanted
         with contextlib.suppress(PurgedError, NoEventError, PositionPastEndError):
@@ -128,10 +133,6 @@ class Positions:
                     self._reader.locate(file.id, position)
                     return file.name
         raise _no_position(f"position {position} of the source's {name} is not in the log")
-
-
-def _end(file: CurrentFile) -> BinlogPosition:
-    return file.source_name, file.end_pos
 
 
 def _no_position(reason: str) -> MySQLError:

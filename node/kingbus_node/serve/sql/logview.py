@@ -90,6 +90,10 @@ class LogView:
         return self._reader.metadata().source.row_metadata or ("NO_LOG" if self.mariadb else "MINIMAL")
 
     @property
+    def gtid_mode(self) -> str:
+        return self._reader.metadata().gtid_mode
+
+    @property
     def source_variables(self) -> SourceVariables | None:
         return stored_variables(self._reader.metadata())
 

@@ -113,8 +113,7 @@ OWN: Final = (
     _g("tls_version", "TLSv1.2,TLSv1.3", Availability.AS_SOURCE),
     _g("protocol_compression_algorithms", lambda view: ",".join(view.compression_algorithms), Availability.MYSQL),
     # GTID state
-    _g("gtid_mode", "ON", Availability.MYSQL),
-    _g("enforce_gtid_consistency", "ON", Availability.MYSQL),
+    _g("gtid_mode", lambda view: view.gtid_mode, Availability.MYSQL),
     _g("gtid_executed", lambda view: view.executed(), Availability.MYSQL),
     _g("gtid_purged", lambda view: view.purged(), Availability.MYSQL),
     _b("gtid_owned", "", Availability.MYSQL),
@@ -146,6 +145,7 @@ OWN: Final = (
 """The variables that describe the node. Their names are `store.source_variables.NODE_VARIABLES`."""
 
 DEFAULTS: Final = (
+    _g("enforce_gtid_consistency", "ON", Availability.MYSQL),
     _g("binlog_checksum", lambda view: view.checksum),
     _b("binlog_format", "ROW"),
     _b("binlog_row_image", "FULL"),

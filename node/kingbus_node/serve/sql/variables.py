@@ -85,6 +85,8 @@ class SystemVariables:
         if not at_source:
             return None
         value = source.global_values[name]
+        if value is None and name == "enforce_gtid_consistency":  # a leader of an older release does not store it
+            return known
         return Variable(name, Scope.BOTH, value) if known is None else replace(known, value=value)
 
     def read(self, name: str, scope: str = "") -> VariableValue:

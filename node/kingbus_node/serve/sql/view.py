@@ -86,6 +86,7 @@ class ServerView(Protocol):
     server_id: the node's, from its configuration.
     checksum: @@binlog_checksum, CRC32 or NONE.
     row_metadata: the source's @@binlog_row_metadata, which decides whether events have column names.
+    gtid_mode: the source's.
     source_variables: None until the log has them.
     compression_algorithms: @@protocol_compression_algorithms.
     clusters: the comma-separated ids of the Kingbus clusters that the data has passed through, this one first. A
@@ -108,6 +109,8 @@ class ServerView(Protocol):
     def checksum(self) -> str: ...
     @property
     def row_metadata(self) -> str: ...
+    @property
+    def gtid_mode(self) -> str: ...
     @property
     def source_variables(self) -> SourceVariables | None: ...
     @property
