@@ -259,12 +259,13 @@ spec:
                     properties:
                       from:
                         description: 'Earliest: the source''s oldest binlog. Current: its current position. GtidSet: every
-                          transaction that is not in gtidSet.'
+                          transaction that is not in gtidSet. Position: the binlog file that position names.'
                         type: string
                         enum:
                         - Earliest
                         - Current
                         - GtidSet
+                        - Position
                         default: Earliest
                       gtidSet:
                         description: 'A MySQL GTID set (uuid:1-5,...) or a MariaDB GTID position (0-1-5,...). Requires from:
@@ -272,6 +273,11 @@ spec:
                         type: string
                         minLength: 1
                         maxLength: 65536
+                      position:
+                        description: 'FILE:POSITION, such as binlog.000042:157. Requires from: Position.'
+                        type: string
+                        pattern: ^[^\s/:]+\.[0-9]{1,18}:[0-9]{1,19}$
+                        maxLength: 512
                     x-kubernetes-validations:
                     - rule: (self.from == 'GtidSet') == has(self.gtidSet)
                       message: 'from GtidSet needs gtidSet, and gtidSet needs from GtidSet: set both, or only from Earliest
@@ -281,6 +287,9 @@ spec:
                       message: 'start.gtidSet is not a GTID set: write it as MySQL prints it (uuid:1-5,...), or as a MariaDB
                         position such as 0-1-5'
                       fieldPath: .gtidSet
+                    - rule: (self.from == 'Position') == has(self.position)
+                      message: 'from Position needs position, and position needs from Position: set both'
+                      fieldPath: .position
                     default:
                       from: Earliest
                   failover:
@@ -1741,6 +1750,9 @@ spec:
                     type: string
                   purged:
                     description: Transactions that the cluster has purged.
+                    type: string
+                  position:
+                    description: The end of the log as FILE:POSITION, while the source has no GTIDs.
                     type: string
                 nullable: true
               connectedReplicas:

@@ -31,13 +31,13 @@ from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.serve_backend import ServeBackend
 from kingbus_node.admin.server import AdminError, AdminServer
 from kingbus_node.cluster.cluster import Cluster
-from kingbus_node.cluster.options import ClusterOptions, PeerTlsError
+from kingbus_node.cluster.options import POSITIONS, ClusterOptions, PeerTlsError
 from kingbus_node.config.loader import ConfigError, load
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.controller import FailoverController
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address
 from kingbus_node.failover.state import is_primary
-from kingbus_node.ingest.manager import POSITIONS, IngestManager
+from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher
 from kingbus_node.kube.expected_cluster import expected_cluster
 from kingbus_node.kube.leader_service import LeaderService

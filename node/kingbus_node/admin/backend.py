@@ -22,7 +22,6 @@ from kingbus_node.admin.views import (
     BinlogPosition,
     BootstrapResult,
     Counters,
-    Gtid,
     Health,
     QueryConnections,
     RepairResult,
@@ -123,7 +122,7 @@ class NodeBackend:
             last_index=log.last_index,
             members=members,
             source=admin_status.source_state(source, state, cluster),
-            gtid=Gtid(admin_status.format_gtids(state.executed), admin_status.format_gtids(state.purged)),
+            gtid=admin_status.gtid(state),
             replicas=replicas,
             storage=Storage(
                 segments=stats.segments,

@@ -120,6 +120,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
     "Gtid": {
         "executed": "All transactions that the log contains or once contained, as in `gtid_executed`.",
         "purged": "The executed transactions that are in no binlog file, as in `gtid_purged`.",
+        "position": "The end of the log as FILE:POSITION while the source's transactions have no GTIDs; else null.",
     },
     "LastFailover": {
         "time": "The Unix time of the switch to the new source.",

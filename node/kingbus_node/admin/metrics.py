@@ -21,6 +21,7 @@ from prometheus_client.registry import Collector
 
 from kingbus_node.admin.health import assess
 from kingbus_node.admin.views import Counters, HealthState, Node, Replica, Status
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.ingest.status import StateName
 from kingbus_node.serve.latency import BUCKETS, LatencyHistogram
 
@@ -163,6 +164,9 @@ def snapshot(status: Status, counters: Counters, version: str) -> Iterator[Metri
     yield _gauges("source_state", text, "state", [(name, name == source.state) for name in states])
     text = "1 while the source is refused because it has purged these GTIDs or never had them."
     yield _gauges("source_missing", text, "gtids", [(source.missing.replace("\n", ""), 1)] if source.missing else [])
+    text = "Where the log ends in the binlog file. Only while the source's transactions have no GTIDs."
+    end = FilePosition.match(status.gtid.position or "")
+    yield _gauges("binlog_position", text, "file", [] if end is None else [end])
     yield gauge("source_connected", "1 while this node replicates from the source.", source.state == "connected")
     yield gauge("source_lag_seconds", "Age of the newest event received; 0 when caught up.", source.lag_seconds)
     yield counter("source_events", "Binlog events received from the source.", counters.source_events)

@@ -8,10 +8,11 @@ from dataclasses import replace
 from typing import Final
 
 from kingbus_node.admin.replica_lag import ReplicaPositions
-from kingbus_node.admin.views import Binlog, Member, Replica, Role
+from kingbus_node.admin.views import Binlog, Gtid, Member, Replica, Role
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.members import MemberStatus
 from kingbus_node.config.schema import Config
@@ -161,6 +162,11 @@ def bytes_after(name: str, position: int, ends: _Ends) -> int | None:
     return None if found is None else max(0, found[0] - position) + found[1]
 
 
+def gtid(state: LogState) -> Gtid:
+    position = str(state.position) if isinstance(state.position, FilePosition) else None
+    return Gtid(format_gtids(state.executed), format_gtids(state.purged), position)
+
+
 def source_state(status: SourceStatus, state: LogState, cluster: Cluster) -> Source:
     view = source_view(status, state, is_leader=cluster.is_leader)
     if cluster.leader is None and view.state != "stopped":
@@ -195,7 +201,7 @@ def replica_status(config: Config, log: Log, status: SourceStatus) -> dict[str, 
         "server_id": state.metadata.source.server_id,
         "uuid": state.metadata.source.server_uuid,
         "executed": format_gtids(state.executed),
-        "auto_position": 1,
+        "auto_position": int(not state.metadata.by_position),
         "using_gtid": "Slave_Pos",
     }
 

@@ -49,6 +49,7 @@ class Gtid:
 
     executed: str
     purged: str
+    position: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

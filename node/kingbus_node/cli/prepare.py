@@ -52,6 +52,7 @@ def _object_name(text: str) -> str:
     type=click.Choice(["manual", "automatic"]),
     help="Who promotes a candidate: you, or on MySQL also the cluster. A new cluster gets manual.",
 )
+@click.option("--gtids", is_flag=True, help="Turn GTIDs on, which otherwise happens only for failover.")
 @click.option("--user", metavar="NAME", type=_user, help="The account that reads the binlog, instead of kingbus.")
 @click.option(
     "--admin-user", metavar="NAME", type=_user, help="The account that promotes servers, instead of kingbus_admin."
@@ -74,6 +75,7 @@ def prepare_source(
     server: Address,
     candidates: tuple[Address, ...],
     mode: str | None,
+    gtids: bool,
     user: str | None,
     admin_user: str | None,
     directory: Path,
@@ -91,7 +93,7 @@ def prepare_source(
         from kingbus_node.cli.provision import provisioning
         from kingbus_node.prepare.steps import Request, prepare
         from kingbus_node.provision.login import Login
-    request = Request(server, candidates, directory, mode, user, admin_user, kubernetes)
+    request = Request(server, candidates, directory, mode, user, admin_user, kubernetes, gtids)
     with provisioning(server, dry_run=dry_run) as observer:
         result = prepare(request, Login.read(defaults_file), observer)
         left = list(_work_left(result))

@@ -37,7 +37,7 @@ def _settings_options(command: Callable[_P, _R]) -> Callable[..., _R]:
             type=click.Choice(TLS_MODES),
             help="As MySQL's --ssl-mode. It may not be weaker than source.tls.mode in the nodes' configuration.",
         ),
-        click.option("--start", help="Where an empty log starts: earliest, current or a GTID set."),
+        click.option("--start", help="Where an empty log starts: earliest, current, a GTID set or FILE:POSITION."),
         click.option("--retry-initial", metavar="DURATION", help="The first delay before reconnecting, such as 100ms."),
         click.option("--retry-max", metavar="DURATION", help="The longest delay before reconnecting, such as 10s."),
     ]

@@ -153,8 +153,7 @@ def report(response: object) -> Report:
             **_passthrough_rows(field(response, "query_connections")),
             **({"Not in effect": overruled} if overruled else {}),
             "Received": f"{field(source, 'file')}:{text(field(source, 'position'))}" if field(source, "file") else "-",
-            "Executed": text(field(response, "gtid", "executed")),
-            "Purged": text(field(response, "gtid", "purged")),
+            **_gtid_rows(field(response, "gtid")),
             "Storage": f"{size(field(storage, 'bytes'))} in {text(segments)} segment{'s' * (segments != 1)}, "
             f"oldest {_age(field(storage, 'oldest'))}, {size(field(storage, 'free_bytes'))} free"
             + (f", {text(field(storage, 'damaged'))} CORRUPT" if field(storage, "damaged") else ""),
@@ -204,6 +203,12 @@ def _promotion_rows(failover: object, promotion: object) -> dict[str, str]:
 def _format_promotion(promotion: object) -> str:
     former, to = (text(field(promotion, name)) for name in ("former", "to"))
     return f"{utc(field(promotion, 'time'))} from {former} to {to}"
+
+
+def _gtid_rows(gtid: object) -> dict[str, str]:
+    if position := field(gtid, "position"):
+        return {"Position": f"{text(position)} (the source has no GTIDs)"}
+    return {"Executed": text(field(gtid, "executed")), "Purged": text(field(gtid, "purged"))}
 
 
 def _passthrough_rows(connections: object) -> dict[str, str]:

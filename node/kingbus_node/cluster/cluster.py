@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
+from functools import partial
 
 from kingbus_node.cluster.bootstrap import (
     STANDALONE,
@@ -31,12 +32,12 @@ from kingbus_node.cluster.log_transfer import STREAM, CopyProgress, SegmentServe
 from kingbus_node.cluster.loop import Loop
 from kingbus_node.cluster.members import MemberKind, MemberStatus, MemberTable
 from kingbus_node.cluster.membership import Membership
-from kingbus_node.cluster.options import ClusterOptions
+from kingbus_node.cluster.options import POSITIONS, ClusterOptions
 from kingbus_node.cluster.repair import Repairer
 from kingbus_node.cluster.transport.hello import Hello, Purpose
 from kingbus_node.cluster.transport.transport import StreamHandler, Transport
 from kingbus_node.raft.core import Raft
-from kingbus_node.raft.errors import NotLeaderError
+from kingbus_node.raft.errors import NotLeaderError, ProtocolError
 from kingbus_node.raft.expected_cluster import cluster_mismatch
 from kingbus_node.raft.settings import Settings
 from kingbus_node.store.log import Log
@@ -110,6 +111,7 @@ class Cluster:
             tls=tls,
             timeout=max(5.0, 3 * options.election_timeout),
             is_member=self._is_peer,
+            check_peer=partial(_check_peer, log),
         )
         self._loop: Loop = Loop(
             log, journal, terms, inbox, self._transport, name, options, on_sync=on_sync, on_commit=on_commit
@@ -377,6 +379,11 @@ class Cluster:
         self.repairer.close()
         self._loop.close()
         self._terms.shut_down()
+
+
+def _check_peer(log: Log, peer: Hello) -> None:
+    if peer.purpose is not Purpose.STREAM and POSITIONS not in peer.info and log.state.metadata.needs_positions:
+        raise ProtocolError(f"{peer.name} runs a release that needs GTIDs, and this log is without them: upgrade it")
 
 
 def _listen(address: Address) -> socket.socket:

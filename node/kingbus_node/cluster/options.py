@@ -12,6 +12,8 @@ from kingbus_node.raft.errors import RaftError
 from kingbus_node.util.addresses import Address
 
 DEFAULT_IN_FLIGHT = 64 << 20
+POSITIONS = "positions"
+"""The key in `ClusterOptions.info` by which a node says that it supports a source without GTIDs."""
 
 
 class PeerTlsError(RaftError):

@@ -223,6 +223,7 @@ class FailoverController:
     def check_rejoin(self, name: str, identity: str, server_id: str) -> RejoinCheck:
         """Return what a rewind or rebuild of a server needs. Raises CommandRejected if there must be none."""
         self._cluster.leader_term()
+        self._topology.require_gtids()
         refuse_source(self._topology, name, identity)
         endpoint = self._topology.resolve(name)
         self._refuse_rejoin(endpoint)
@@ -237,6 +238,7 @@ class FailoverController:
     def rejoin(self, name: str, *, provisioning: bool = False) -> None:
         """Make a former source a replica of this cluster: see `rejoin_server`. Raises CommandRejected."""
         leader_term = self._cluster.leader_term()
+        self._topology.require_gtids()
         endpoint = self._topology.resolve(name)
         with as_rejection(), self._switcher.lock.hold(f"{endpoint} is being made a replica"):
             self._refuse_rejoin(endpoint)
@@ -249,6 +251,7 @@ class FailoverController:
             self._topology.record(leader_term, Metadata.skipped.to(others))
 
     def _choose_candidate(self, to: str | None, *, dry_run: bool = False) -> Address:
+        self._topology.require_gtids()
         if not (self._topology.is_managed or (dry_run and self._topology.is_polled)):
             raise CommandRejected("cannot promote a server: source.failover.mode is off (see docs/failover.md)")
         candidates = self._topology.candidates()

@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.protection import why_not_replica
+from kingbus_node.failover.protection import why_no_failover, why_not_replica
 from kingbus_node.failover.topology import Topology
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.status import SourceState, SourceStatus
@@ -112,6 +112,8 @@ def _obstacle(topology: Topology, voters: int) -> tuple[str, str]:
     """
     if topology.state.flavor is Flavor.MARIADB:
         return "that needs MySQL", "Run `kingbus source promote`"
+    if why := why_no_failover(topology.state):
+        return why, ""
     if voters < 2:
         return "a single node cannot tell a failed source from a failed network", "Run `kingbus source promote`"
     if not topology.is_protected():

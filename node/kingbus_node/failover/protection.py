@@ -14,6 +14,7 @@ from typing import Final, Literal
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
+from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.restarts import ignores_persisted_settings
 from kingbus_node.failover.server.status import START_FENCED_ADVICE, AccessMode, ServerStatus, Upstream
@@ -67,6 +68,15 @@ class Candidate:
     door: str | None = None
 
 
+def why_no_failover(state: LogState) -> str | None:
+    """Return why no server can replace another, or None. Without GTIDs, every comparison of servers would pass."""
+    if not state.metadata.by_position:
+        return None
+    if (mode := state.metadata.gtid_mode) != GTIDS_ON:
+        return f"failover needs GTIDs, and the source has gtid_mode = {mode}. {HOW_TO_TURN_GTIDS_ON}"
+    return "failover needs GTIDs, and the source's last transaction has none. Write one on the source"
+
+
 def candidate_problems(
     endpoint: Address, poll: LastPoll, state: LogState, earlier: ExecutedSet | None, server_id: int
 ) -> Iterator[str]:
@@ -79,6 +89,9 @@ def candidate_problems(
         return
     if state.flavor not in (None, status.flavor):  # their GTIDs cannot be compared
         yield "is not of the source's flavor: MySQL and MariaDB cannot replace each other"
+        return
+    if state.metadata.by_position:
+        yield "cannot be compared with the source without GTIDs"
         return
     yield from filter(None, (*status.blockers, *status.other_readers, status.backup))
     if unfenced := why_starts_unfenced(endpoint, status, state):
@@ -212,6 +225,9 @@ def source_problems(source: Address, poll: LastPoll, state: LogState) -> Iterato
 def unprotected_reasons(
     source: Address, polls: Mapping[Address, LastPoll], candidates: Sequence[Candidate], state: LogState
 ) -> Iterator[str]:
+    if why := why_no_failover(state):
+        yield why
+        return
     yield from source_problems(source, polls.get(source, LastPoll()), state)
     if not candidates:
         yield "no candidate can be promoted: add one to source.failover.candidates"

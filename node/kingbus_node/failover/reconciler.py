@@ -239,6 +239,7 @@ class TopologyReconciler:
         down = f"{source} has been unreachable for {poll.age:.0f} s"
         if self._topology.state.flavor is not Flavor.MYSQL:
             raise CommandRejected(f"{down}. Automatic failover needs MySQL: run `kingbus source promote`")
+        self._topology.require_gtids()
         if not self._topology.is_protected():
             text = f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
             raise CommandRejected(text)

@@ -20,6 +20,7 @@ from kingbus_node.failover.protection import (
     candidate_problems,
     is_repointing,
     is_this_cluster,
+    why_no_failover,
 )
 from kingbus_node.failover.restarts import boot_changes
 from kingbus_node.failover.server.base import ManagedServer
@@ -127,6 +128,11 @@ class Topology:
 
     def _is_stale(self, endpoint: Address, poll: LastPoll) -> bool:
         return poll.at < self._changed_at.get(endpoint, 0.0)
+
+    def require_gtids(self) -> None:
+        """Raise CommandRejected if servers cannot be compared with the log."""
+        if why := why_no_failover(self.state):
+            raise CommandRejected(why)
 
     def resolve(self, name: str) -> Address:
         """Return the address of the managed server with this name. Raises CommandRejected if there is none."""

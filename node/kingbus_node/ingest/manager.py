@@ -32,6 +32,7 @@ from kingbus_node.cluster.driver import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.cluster.metadata import MetadataWriter
+from kingbus_node.cluster.options import POSITIONS
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
 from kingbus_node.ingest.source_poll import SourcePoll
@@ -61,8 +62,6 @@ from kingbus_node.util.backoff import Backoff
 
 logger = logging.getLogger(__name__)
 
-POSITIONS: Final = "positions"
-"""The key of a node's `ClusterOptions.info` which says that it supports a source without GTIDs."""
 _FIRST_RETRY: Final = 0.1
 _MAX_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05

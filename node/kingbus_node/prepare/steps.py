@@ -30,7 +30,7 @@ from kingbus_node.prepare.files import (
     read_certificates,
     replicas_account,
 )
-from kingbus_node.prepare.gtids import enable_gtids, plan_gtids
+from kingbus_node.prepare.gtids import WITHOUT_GTIDS, enable_gtids, plan_gtids
 from kingbus_node.prepare.server import Server
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
@@ -61,6 +61,7 @@ class Request:
     user: str | None = None
     admin_user: str | None = None
     kubernetes: str | None = None  # the name of a BinlogCluster
+    gtids: bool = False  # turn them on even if no failover needs them
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,10 @@ class _Preparation:
         self._refuse_unsuitable(failover=admin is not None)
         empty = [server for server in self._candidates if not server.channels and server.session.is_empty()]
         self._plan_settings(admin, empty)
-        without_gtids = plan_gtids(source, self._candidates)
+        needs_gtids = request.gtids or admin is not None
+        without_gtids = plan_gtids(source, self._candidates) if needs_gtids else []
+        if not needs_gtids and source.variables.get("gtid_mode", "ON") != "ON":
+            self._observer.note(WITHOUT_GTIDS)
         account_steps = [self._plan_account_steps(server, reader, admin) for server in self._servers]
         self._plan_keys()
         if request.kubernetes or kubernetes.has_manifests(files.directory):
@@ -145,8 +149,8 @@ class _Preparation:
             reading, serving = check.cluster_server_ids(self._taken)
             source: Document = {"endpoints": [str(request.source)], "user": request.user or USER}
             source |= {"password_file": SOURCE_PASSWORD, "server_id": reading}
-            if self._source.variables.get("gtid_mode", "ON") != "ON":
-                source["start"] = "current"  # its older binlogs have no GTIDs
+            if (request.gtids or request.candidates) and self._source.variables.get("gtid_mode", "ON") != "ON":
+                source["start"] = "current"  # so that the whole log has GTIDs
             serve = {"listen": _TRIAL_LISTEN, "server_id": serving}
             files.create({"node": {"name": "node-1", "data_dir": TRIAL_DATA}, "serve": serve, "source": source})
         settings = files.config.source
@@ -312,7 +316,8 @@ class _Preparation:
         route = server.session.login.route
         settings = self._files.config.source
         # The checks would only repeat what is left to do.
-        is_pending = bool(server.option_lines) or server.session.variables().get("gtid_mode", "ON") != "ON"
+        lacks_gtids = admin is not None and server.session.variables().get("gtid_mode", "ON") != "ON"
+        is_pending = bool(server.option_lines) or lacks_gtids
         with check.log_in(route(server.address), settings) as connection:
             # A running cluster has passed these checks, and would take a second registration for another reader.
             if server is self._source and not is_pending and reader.user not in server.readers():

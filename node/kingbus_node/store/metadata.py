@@ -276,6 +276,11 @@ class Metadata(Mapping[str, Json]):
         """Whether GTIDs cannot say how far the log has come, so that it is bound to one server and one history."""
         return self.gtid_mode != GTIDS_ON or self.gtids_after_anonymous == ""
 
+    @property
+    def needs_positions(self) -> bool:
+        """Whether a node that assumes GTIDs would lead or serve this log wrongly."""
+        return self.gtid_mode != GTIDS_ON or self.gtids_after_anonymous is not None
+
     def __or__(self, changes: Mapping[str, Json]) -> Metadata:
         return Metadata({**self._stored, **changes})
 

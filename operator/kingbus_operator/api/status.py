@@ -44,6 +44,9 @@ class GtidStatus(Model):
         default=None, description="Transactions that the cluster has received, including purged ones."
     )
     purged: str | None = Field(default=None, description="Transactions that the cluster has purged.")
+    position: str | None = Field(
+        default=None, description="The end of the log as FILE:POSITION, while the source has no GTIDs."
+    )
 
 
 class BackupStatus(Model):

@@ -177,6 +177,7 @@ class StartFrom(StrEnum):
     EARLIEST = "Earliest"
     CURRENT = "Current"
     GTID_SET = "GtidSet"
+    POSITION = "Position"
 
 
 class Start(Model):
@@ -194,19 +195,30 @@ class Start(Model):
             "such as 0-1-5",
             "gtidSet",
         ),
+        Rule(
+            "(self.from == 'Position') == has(self.position)",
+            "from Position needs position, and position needs from Position: set both",
+            "position",
+        ),
     )
 
     from_: StartFrom = Field(
         default=StartFrom.EARLIEST,
         alias="from",
         description="Earliest: the source's oldest binlog. Current: its current position. GtidSet: every transaction "
-        "that is not in gtidSet.",
+        "that is not in gtidSet. Position: the binlog file that position names.",
     )
     gtid_set: str | None = Field(
         default=None,
         min_length=1,
         max_length=65536,
         description="A MySQL GTID set (uuid:1-5,...) or a MariaDB GTID position (0-1-5,...). Requires from: GtidSet.",
+    )
+    position: str | None = Field(
+        default=None,
+        pattern=r"^[^\s/:]+\.[0-9]{1,18}:[0-9]{1,19}$",
+        max_length=512,
+        description="FILE:POSITION, such as binlog.000042:157. Requires from: Position.",
     )
 
 

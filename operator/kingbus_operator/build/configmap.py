@@ -7,7 +7,7 @@ from decimal import Decimal
 import yaml
 
 from kingbus_operator.api.quantity import quantity
-from kingbus_operator.api.types import Endpoint, Flavor, Json, StartFrom, TlsMode, User
+from kingbus_operator.api.types import Endpoint, Flavor, Json, TlsMode, User
 from kingbus_operator.build.common import (
     ADMIN_PORT,
     CONFIG_DIR,
@@ -200,7 +200,7 @@ def _source(inputs: Inputs) -> Json:
         "semi_sync": source.semi_sync,
         "compression": [str(item) for item in source.compression],
         "tls": tls,
-        "start": start.gtid_set if start.from_ is StartFrom.GTID_SET else start.from_.value.lower(),
+        "start": start.gtid_set or start.position or start.from_.value.lower(),
         **({"failover": failover} if failover else {}),
     }
 

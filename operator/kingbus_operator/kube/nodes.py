@@ -214,6 +214,7 @@ def node_view(status: Mapping[str, object], settings: Mapping[str, object], host
         source=source,
         executed=_text(dig(status, "gtid", "executed")) or "",
         purged=_text(dig(status, "gtid", "purged")) or "",
+        position=_text(dig(status, "gtid", "position")),
         replicas=len(replicas) if isinstance(replicas, list) else 0,
         protected=_parse_protection(status.get("protected")),
         archive=_archive(status.get("archive")),

@@ -64,6 +64,7 @@ class NodeView:
     source: SourceView = SourceView()
     executed: str = ""
     purged: str = ""
+    position: str | None = None  # FILE:POSITION, while the source has no GTIDs
     replicas: int = 0
     protected: tuple[str, str] | None = None
     """The source's protection state (off, protected or unprotected) and the reason; None if not reported."""

@@ -611,7 +611,7 @@ def _wait_for_pods(
 
 def _nothing_replicated(observed: Observed, view: Quorum) -> bool:
     """Return whether nothing has been replicated yet, so that no pod can be ready or useful."""
-    return not view.node.executed and not any(pod.ready for pod in observed.pods)
+    return not (view.node.executed or view.node.position) and not any(pod.ready for pod in observed.pods)
 
 
 def _wait_for_members(desired: Desired, view: Quorum) -> Iterator[Step]:

@@ -83,7 +83,8 @@ def status(desired: Desired, observed: Observed, plan: Plan, current: Json, now:
                 "lagSeconds": None if source.lag_seconds is None else round(source.lag_seconds, 1),
             }
         )
-        result["gtid"] = {"executed": _truncate(view.node.executed), "purged": _truncate(view.node.purged)}
+        sets = {"executed": _truncate(view.node.executed), "purged": _truncate(view.node.purged)}
+        result["gtid"] = sets | _drop_nones({"position": view.node.position})
     if cluster.spec.archive is not None:
         known = None if view is None or view.node.archive is None else view.node.archive.recoverable
         # Keep the last value while no leader reports one: archived data stays recoverable.

@@ -30,7 +30,14 @@ class Peer:
         self.links: list[NewLink] = []
         self._lock = threading.Lock()
         self.transport = Transport(
-            listener, address, self._hello, self._on_link, tls=None, timeout=5, is_member=lambda _: True
+            listener,
+            address,
+            self._hello,
+            self._on_link,
+            tls=None,
+            timeout=5,
+            is_member=lambda _: True,
+            check_peer=lambda _: None,
         )
 
     def _hello(self, purpose: Purpose, link: int, receiver: str) -> Hello:

@@ -34,15 +34,6 @@ def wait_connected(node: NodeProcess) -> None:
     wait_until(lambda: source_of(node)[0] == "connected", 30, "the connection", found=lambda: str(source_of(node)))
 
 
-def test_a_source_without_gtids_is_refused_until_it_has_them(pool: Pool, reads: Reads) -> None:
-    source = pool.server("mysql-8.4", {"gtid-mode": "OFF_PERMISSIVE"})
-    node = pool.node(source, ready=False)
-    wait_refused(node, "gtid_mode = OFF_PERMISSIVE: expected ON")
-    source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = ON")
-    wait_connected(node)
-    reads(source, "gtid_mode not ON: refused until it is")
-
-
 @pytest.mark.long(but="mariadb")
 def test_a_wrong_password_is_refused_until_it_is_right(pool: Pool, flavor: Flavor, reads: Reads) -> None:
     source = pool.server(SOURCE[flavor])

@@ -127,34 +127,6 @@ def test_errant_transactions_of_former_source_are_reported(pool: Pool) -> None:
     wait_until(lambda: seen() == [lost], 60, "its own to be told", found=lambda: str(seen()))
 
 
-def test_switch_over_anonymous_transactions_needs_force(pool: Pool) -> None:
-    """For example, the source restarted with gtid_mode = OFF because the mode was only set with SET GLOBAL."""
-    chain = Chain.start(pool, Flavor.MYSQL)
-    chain.workload.small(3)
-    chain.wait_node()
-    chain.node.command("POST", "/v1/source/stop")  # a running dump would receive them
-    for mode in ("ON_PERMISSIVE", "OFF_PERMISSIVE"):
-        chain.source.sql(f"SET GLOBAL gtid_mode = {mode}")
-    chain.workload.small(2)
-    for mode in ("ON_PERMISSIVE", "ON"):
-        chain.source.sql(f"SET GLOBAL gtid_mode = {mode}")
-    chain.workload.small(1)
-    chain.node.command("POST", "/v1/source/start")
-
-    def health() -> str:
-        return str(chain.node.status()["verdict"])
-
-    wait_until(lambda: "transactions without a GTID" in health(), 60, "the source to be refused", found=health)
-    assert "source switch" not in health()
-    to = f"127.0.0.1:{chain.source.port}"
-    refused = kingbus(chain.node, "source", "switch", to, check=False)
-    assert refused.returncode == 1
-    assert "has transactions without a GTID, starting at binlog." in refused.stderr
-    forced = kingbus(chain.node, "source", "switch", to, "--force", check=False)
-    assert forced.returncode == 0, forced.stderr
-    chain.wait_node()
-
-
 @pytest.mark.long(but="mysql")
 def test_switch_skips_unresponsive_endpoints(chain: Chain) -> None:
     chain.workload.small(3)

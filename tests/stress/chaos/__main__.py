@@ -40,6 +40,7 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=10.0)
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
     parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--no-gtids", action="store_true", help="a MySQL source with gtid_mode = OFF")
     parser.add_argument("--nodes", type=int, choices=(3, 5), default=3)
     parser.add_argument("--only", default="", help="only faults whose names contain this text, and no pairs")
     parser.add_argument("--rounds", type=int, help="inject each fault this many times, instead of for --minutes")
@@ -51,12 +52,15 @@ def main() -> int:
     if args.write:
         write_into(args.write, [Run.read(path) for path in args.reports], list(FAULTS))
         return 0
+    if args.no_gtids and args.flavor is not Flavor.MYSQL:
+        parser.error("MariaDB always has GTIDs")
     root = os.geteuid() == 0
     names = select(args.only, kills=args.kills, root=root)
     if not names:
         parser.error(f"no fault has {args.only!r} in its name; the faults are: {'; '.join(FAULTS)}")
     arguments = f"--minutes {args.minutes:g}" if args.rounds is None else f"--rounds {args.rounds}"
     arguments += f" --seed {args.seed} --flavor {args.flavor} --nodes {args.nodes}"
+    arguments += " --no-gtids" if args.no_gtids else ""
     arguments += " --kills" if args.kills else ""
     arguments += f' --only "{args.only}"' if args.only else ""
     started_at = datetime.now(UTC).strftime("%Y-%m-%d %H:%M")
@@ -93,7 +97,8 @@ def _rounds(
     with ExitStack() as stack:
         pool = stack.enter_context(temporary_pool("chaos"))
         sites = stack.enter_context(Sites("abcdefg"[: args.nodes])) if os.geteuid() == 0 else None
-        testbed = ChaosTestbed(pool, args.flavor, args.nodes, seed=rng.randrange(1 << 30), log=log, sites=sites)
+        seed, gtids = rng.randrange(1 << 30), not args.no_gtids
+        testbed = ChaosTestbed(pool, args.flavor, args.nodes, seed=seed, log=log, sites=sites, gtids=gtids)
         stack.callback(testbed.close)
         for number, names in enumerate(itertools.islice(plan, _ROUNDS_PER_CLUSTER), 1):
             log(" + ".join(names))

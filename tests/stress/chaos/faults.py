@@ -317,9 +317,10 @@ def _disk_rolled_back(context: RoundContext) -> Iterator[None]:
 
 
 def node_executed(node: NodeProcess) -> str:
-    """Return the node's executed GTID set, or '' if it does not respond."""
+    """Return the node's executed GTID set or position, or '' if it does not respond."""
     try:
-        return node.executed_gtids()
+        gtid = node.status(local=True)["gtid"]
+        return gtid["position"] or gtid["executed"]
     except OSError:
         return ""
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from support.clusters.certificates import Authority
-from support.servers.chain import SOURCE
+from support.servers.chain import NO_GTIDS, SOURCE
 from support.servers.cluster_chain import ClusterChain
 from support.servers.fixtures import Pool
 from support.servers.long_runs import Report
@@ -28,7 +28,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.nodes.forwarder import Forwarder
 from kingbus_node.demo.nodes.node_process import Settings
 from kingbus_node.demo.servers.instance import Options
-from kingbus_node.demo.servers.replication import Upstream, replicate, status, wait_caught_up
+from kingbus_node.demo.servers.replication import FilePosition, Upstream, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from stress.chaos.clients import TABLE, Arrivals, Clients
 
@@ -59,13 +59,15 @@ class ChaosTestbed:
         log: Report = print,
         sites: Sites | None = None,
         raft: Mapping[str, object] | None = None,
+        gtids: bool = True,
     ) -> None:
         """`sites` has one site for each node. `raft` adds to the nodes' `raft` settings."""
         self.log = log
         self._refusals = 0
         self.sites = sites
         listen: Options = {"bind-address": f"127.0.0.1,{sites.source_address}"} if sites else {}
-        source = pool.server(SOURCE[flavor], {**OPTIONS[flavor], **listen})
+        mode = {} if gtids else NO_GTIDS
+        source = pool.server(SOURCE[flavor], {**OPTIONS[flavor], **listen, **mode})
         workload = Workload(source).create()
         source.sql("CREATE DATABASE chaos", TABLE)
         self.proxy = pool.proxy(source.port, sites.source_address if sites else "127.0.0.1")
@@ -87,8 +89,8 @@ class ChaosTestbed:
         self._rng = random.Random(seed)
         self.service = Forwarder(self._pick_ready_node)
         word = "replica" if flavor is Flavor.MYSQL else "slave"
-        self.replica = pool.server(SOURCE[flavor], {f"{word}-net-timeout": _NET_TIMEOUT})
-        replicate(self.replica, Upstream(self.service.port))
+        self.replica = pool.server(SOURCE[flavor], {f"{word}-net-timeout": _NET_TIMEOUT, **mode})
+        replicate(self.replica, Upstream(self.service.port), None if gtids else FilePosition())
         self.clients = Clients(source, seed)
         self.arrivals = Arrivals(self.replica)
         self.wait_healthy()

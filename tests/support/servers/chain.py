@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from support.servers.fixtures import Pool
 
 SOURCE = {Flavor.MYSQL: "mysql-8.4", Flavor.MARIADB: "mariadb-10.11"}
+NO_GTIDS: Options = {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"}
+"""MySQL's own defaults."""
 _ENCRYPTION_HEADER = 512
 """The header size of an encrypted MySQL binlog, which positions do not count."""
 REPLICAS = {Flavor.MYSQL: ("mysql-8.4", "mysql-9.7"), Flavor.MARIADB: ("mariadb-10.11", "mariadb-11.8")}

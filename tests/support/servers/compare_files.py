@@ -9,6 +9,7 @@ from pathlib import Path
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.servers.replication import has_gtids
 from kingbus_node.demo.waiting import wait_until
 from support.servers.chain import Chain
 from support.servers.raw import NotServedError, fetch_files
@@ -17,9 +18,9 @@ from support.servers.raw import NotServedError, fetch_files
 def assert_files_equal(chain: Chain, since: str = "") -> None:
     """Download the files from `since` on from node and source with the flavour's own tool, and assert equality.
 
-    On MySQL this is done twice: by file position and by GTID.
+    On MySQL with GTIDs this is done twice: by file position and by GTID.
     """
-    for gtid in (False, True) if chain.source.flavor is Flavor.MYSQL else (False,):
+    for gtid in (False, True) if chain.source.flavor is Flavor.MYSQL and has_gtids(chain.source) else (False,):
         with tempfile.TemporaryDirectory(dir=chain.node.directory) as work:
             from_node, from_source = _fetch_both(chain, Path(work), since, gtid)
             fetched = sorted(path.name for path in from_source.iterdir())

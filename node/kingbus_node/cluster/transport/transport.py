@@ -142,6 +142,7 @@ class Transport:
     :param on_link: receives each new link, in any thread, and then owns it
     :param timeout: seconds without a response after which the kernel drops a connection
     :param is_member: returns whether the node at an address may use the stream handlers
+    :param check_peer: raises ProtocolError for a compatible greeting from a node that must still be kept out
     """
 
     def __init__(
@@ -154,6 +155,7 @@ class Transport:
         tls: PeerTls | None,
         timeout: float,
         is_member: Callable[[str], bool],
+        check_peer: Callable[[Hello], None],
     ) -> None:
         self._listener = listener
         self._address = address
@@ -162,6 +164,7 @@ class Transport:
         self._tls = tls
         self._timeout = timeout
         self._is_member = is_member
+        self._check_peer = check_peer
         self._changed = threading.Condition()
         self._peers: dict[str, _Peer] = {}
         self._half_open: dict[int, _HalfOpenLink] = {}
@@ -390,6 +393,7 @@ class Transport:
         if remote.sender != address:
             raise ProtocolError(f"the node at that address advertises itself as {remote.sender}")
         handshake.check(local, remote)
+        self._check_peer(remote)
         return connection, local, remote
 
     def _check_link(self, peer: _Peer) -> None:
@@ -449,6 +453,7 @@ class Transport:
                         self._tls.check(connection, remote.sender)
                     local = self._greeting(remote.purpose, remote.link, remote.sender)
                     handshake.check(local, remote)
+                    self._check_peer(remote)
                     proceed = self._admit(connection, local, remote, attempt)
                 except RaftError as error:
                     handshake.refuse(connection, str(error), deadline)

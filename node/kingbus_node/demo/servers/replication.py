@@ -140,9 +140,15 @@ def _sequence_numbers(position: str) -> dict[str, int]:
     return {domain: int(number) for domain, _, number in parts}
 
 
+def has_gtids(server: Server) -> bool:
+    """Return whether each new transaction on the server gets a GTID."""
+    return server.flavor is Flavor.MARIADB or server.value("SELECT @@GLOBAL.gtid_mode") == "ON"
+
+
 def wait_caught_up(source: Server, replica: Server, timeout: float = 120.0) -> None:
     """Wait until the replica has all that the source has written so far. Raises ReplicationBroken or Timeout."""
     target = executed_gtids(source)
+    end = None if has_gtids(source) else source.sql("SHOW BINARY LOGS")[-1]
 
     def reached() -> bool:
         current = status(replica)
@@ -150,6 +156,10 @@ def wait_caught_up(source: Server, replica: Server, timeout: float = 120.0) -> N
             raise ReplicationBroken(f"{replica!r} is not a replica")
         if current.broken:
             raise ReplicationBroken(f"{replica!r}: {current.broken}")
+        if end is not None:
+            return (current.executed_file, current.executed_position) >= (text(end[0]), int(text(end[1])))
         return caught_up(replica, target)
 
-    wait_until(reached, timeout, f"{replica!r} to execute {target}", interval=0.1, found=lambda: repr(status(replica)))
+    wait_until(
+        reached, timeout, f"{replica!r} to execute {end or target}", interval=0.1, found=lambda: repr(status(replica))
+    )
