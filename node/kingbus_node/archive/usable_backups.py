@@ -125,6 +125,14 @@ def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
     return MariadbState(gtid for gtid in gtids if not (isinstance(known, MariadbState) and known.has(gtid)))
 
 
+def may_lack_anonymous(gtids: ExecutedSet, state: LogState) -> bool:
+    """Return whether a server's GTIDs leave open if it has the log's transactions without one, up to `state`."""
+    later = state.metadata.gtids_after_anonymous
+    if state.metadata.by_position or later is None:
+        return state.metadata.by_position
+    return not (isinstance(gtids, GtidSet) and gtids.overlaps(GtidSet.parse(later)))
+
+
 def has_diverged(gtids: ExecutedSet, state: LogState) -> bool:
     """Return whether a server with `gtids` and the log at `state` each have a transaction that the other lacks."""
     beyond, known = gtids_beyond(state, gtids), state.executed

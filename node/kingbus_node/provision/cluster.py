@@ -7,7 +7,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.archive.usable_backups import gtids_beyond
+from kingbus_node.archive.usable_backups import gtids_beyond, may_lack_anonymous
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
@@ -79,6 +79,8 @@ class ClusterView:
 
     def can_continue(self, position: ExecutedSet) -> bool:
         """Return whether the nodes still have every transaction that a server at `position` lacks."""
+        if may_lack_anonymous(position, self.state):
+            return False
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
         if isinstance(self.executed, GtidSet):
             gone.append(unlogged_gtids(self.state) - self.executed)

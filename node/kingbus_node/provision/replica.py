@@ -47,6 +47,8 @@ class NewReplica:
     def add(self, account: ReplicationAccount) -> bool:
         """Fill an empty server, and let it catch up. Return False if it already was a replica."""
         session, cluster = self._session, self._cluster
+        if cluster.state.metadata.by_position:
+            raise ProvisionError("the source has no GTIDs, which this command needs", Reason.POSITION)
         session.lock()
         check_account(session, cluster, account)
         if journal.unfinished_command(session) is None and replicates_from(session, cluster):

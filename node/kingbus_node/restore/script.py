@@ -23,6 +23,7 @@ from kingbus_node.provision.settings import PERMISSIVE, exact_values, literal
 from kingbus_node.restore import script_checks
 from kingbus_node.restore.script_checks import Check, is_at, is_beyond, lacks_domain
 from kingbus_node.restore.server import ReplicationAccount, Restore, one_time_account, serve_options
+from kingbus_node.restore.target import RestoreError
 from kingbus_node.serve.users import replication_user
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.metadata import unlogged_gtids
@@ -190,6 +191,8 @@ def restore_script(restore: Restore, host: str, port: int, user: str, password: 
     """
     state, end = restore.state, restore.state.executed
     assert end is not None
+    if state.metadata.by_position:
+        raise RestoreError("the source had no GTIDs at the target, and a replay with SQL needs them. Use --into")
     flavor = end.flavor
     common = {
         "session": _SESSION.format(time_limit="max_execution_time" if flavor is Flavor.MYSQL else "max_statement_time"),

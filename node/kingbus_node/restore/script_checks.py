@@ -126,6 +126,11 @@ def _mysql_gtid_checks(restore: Restore) -> Iterator[Check]:
         "NOT GTID_SUBSET(@@GLOBAL.gtid_executed, @allowed)",
         f"CONCAT('{_NEWER}. ', GTID_SUBTRACT(@@GLOBAL.gtid_executed, @allowed))",
     )
+    if later := state.metadata.gtids_after_anonymous:
+        yield Check(
+            f"GTID_SUBSET('{later}', GTID_SUBTRACT('{later}', @@GLOBAL.gtid_executed))",
+            "'This server may lack transactions that have no GTID: use a newer backup, or kingbus restore --into'",
+        )
     too_old = "This server needs binlogs that were purged: use a newer backup"
     if restore.cold is not None:
         too_old = (

@@ -11,6 +11,7 @@ from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
 from kingbus_node.archive.verify import format_time, replay
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import ArchiveSettings
 from kingbus_node.restore.target import RestoreError
 from kingbus_node.store.metadata import Part
@@ -30,7 +31,10 @@ class _Archive(NamedTuple):
             return False
         if other.newest.last < self.parts[self.parts.index(other.parts[-1]) + 1].first:
             return True
-        ours, theirs = self.end.executed, other.end.executed
+        ours, theirs = self.end.executed, other.end.position
+        if isinstance(theirs, FilePosition):
+            file, is_same_history = self.end.file, self.end.metadata.reset_file == other.end.metadata.reset_file
+            return is_same_history and file is not None and FilePosition(file.name, file.end_pos).reaches(theirs)
         if isinstance(ours, MariadbState) and isinstance(theirs, MariadbState):
             return all(map(ours.has, theirs))
         return isinstance(ours, GtidSet) and isinstance(theirs, GtidSet) and ours >= theirs

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from kingbus_node.archive.usable_backups import gtids_beyond
+from kingbus_node.archive.usable_backups import gtids_beyond, may_lack_anonymous
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import MariadbGtidEvent
@@ -46,6 +46,11 @@ def find_replay_start(restore: Restore, gtids: ExecutedSet, name: str, skipped: 
     """Return the start for a copy with `gtids`, which messages call `name`. Raises ProvisionError and StoreError."""
     if beyond := gtids_beyond(restore.state, gtids):
         raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
+    if may_lack_anonymous(gtids, restore.state):
+        raise _refusal(
+            f"the source wrote transactions without GTIDs before the target, and nothing tells which of them {name} "
+            "has. Restore into an empty server, from a backup that `kingbus backup create` took"
+        )
     with restore.open_reader() as reader:
         try:
             if isinstance(gtids, GtidSet):

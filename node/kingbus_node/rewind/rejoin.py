@@ -20,6 +20,7 @@ from typing import Any, Final, Literal
 
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON
 from kingbus_node.failover.protection import source_identities
 from kingbus_node.failover.server.base import old_variable
 from kingbus_node.failover.server.mariadb import MariadbServer
@@ -86,6 +87,12 @@ class Rejoin:
         account: ReplicationAccount | None,
         directory: Path,
     ) -> None:
+        if cluster.state.metadata.by_position:
+            raise ProvisionError(
+                f"the source has no GTIDs, so nothing tells what {session.address} has in common with it. Empty the "
+                f"server, and run `kingbus replicas add`. {HOW_TO_TURN_GTIDS_ON}",
+                Reason.POSITION,
+            )
         self._leader, self._cluster, self._account, self._directory = leader, cluster, account, directory
         self._server = Server(session, leader, cluster)
         self._session, self._observer, self._address = session, session.observer, session.address
