@@ -110,7 +110,9 @@ class SourceChanges(_Body):
         default=None, description="The allowed algorithms in order of preference: zstd, zlib, uncompressed."
     )
     tls: SourceTls | None = Field(default=None, description="TLS settings for the connection.")
-    start: str | None = Field(default=None, description="Where an empty log starts: earliest, current or a GTID set.")
+    start: str | None = Field(
+        default=None, description="Where an empty log starts: earliest, current, a GTID set or FILE:POSITION."
+    )
     retry: SourceRetry | None = Field(default=None, description="The delays between connection attempts.")
 
     def changes(self) -> dict[str, Json]:

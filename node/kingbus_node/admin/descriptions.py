@@ -297,7 +297,7 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "semi_sync": "Kingbus offers semi-sync acknowledgements.",
         "compression": "The allowed algorithms, in order of preference.",
         "tls": "The TLS settings: `mode`.",
-        "start": "Where an empty log starts: earliest, current or a GTID set.",
+        "start": "Where an empty log starts: earliest, current, a GTID set or FILE:POSITION.",
         "retry": "The `initial` and `max` delay between connection attempts, in seconds.",
         "stopped": "An administrator has stopped replication.",
         "accept_missing": "The GTIDs that a forced switch allows the source to lack.",

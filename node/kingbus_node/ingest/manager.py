@@ -403,8 +403,8 @@ class IngestManager:
         """Refuse to do without GTIDs while a member would then lead or serve wrongly."""
         if names := self._cluster.members_without(POSITIONS):
             raise Refused(
-                "the source has transactions without GTIDs, or a gtid_mode other than ON, and these nodes run an "
-                f"older release or cannot be reached: {', '.join(names)}. Upgrade or start them"
+                "the source's gtid_mode is not ON, and these nodes run a release that needs GTIDs, or cannot be "
+                f"reached: {', '.join(names)}. Upgrade or start them"
             )
 
     def _stop_reader(self, reader: SourceReader, leader_term: LeaderTerm) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.binlog.position import GTIDS_ON
+from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.cluster.cluster import Cluster
 from kingbus_node.cluster.forwarding import outcome_unknown
 from kingbus_node.cluster.leader_term import LeaderTerm
@@ -33,7 +33,7 @@ from kingbus_node.serve.connections import ReplicaReport
 from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.source import settings
 from kingbus_node.source.checks import OWN_REPLICA, ReplicaIdentity
-from kingbus_node.source.errors import DeadlineMissedError, Disconnected, SourceError
+from kingbus_node.source.errors import DeadlineMissedError, Disconnected, OwnReplica, SourceError
 from kingbus_node.source.errors import Refused as SourceRefused
 from kingbus_node.source.gtid_gaps import deleted_domains
 from kingbus_node.source.metadata import unlogged_gtids
@@ -191,7 +191,12 @@ class SourceSwitcher:
         before = ""
         while True:
             log_gtids = None if reset_log else state.executed
-            result = run_preflight(wanted, replica, state.flavor, log_gtids, deleted, unlogged)
+            try:
+                result = run_preflight(wanted, replica, state.flavor, log_gtids, deleted, unlogged)
+            except OwnReplica:
+                if state.metadata.by_position and not reset_log:  # the usual advice would cost it its position
+                    raise CommandRejected(f"a change of server needs GTIDs. {HOW_TO_TURN_GTIDS_ON}") from None
+                raise
             wanted = wanted.model_copy(update={"endpoints": (result.endpoint,)})  # do not retry unreachable endpoints
             if filtered := find_filtered(self._log.state.metadata, result.info.identity):
                 raise CommandRejected(f"{result.endpoint} {filtered.describe('Switch to another server')}")

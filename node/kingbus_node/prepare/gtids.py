@@ -15,7 +15,8 @@ from kingbus_node.provision.settings import GTID_MODES
 
 WITHOUT_GTIDS: Final = (
     "The source has no GTIDs, so the cluster will follow it by file and position. GTIDs would add failover, a switch "
-    "to another server, and replicas with auto-position. To turn them on, now or later, run this again with --gtids."
+    "to another server, and replicas with auto-position. To turn them on, run this again with --gtids. Once "
+    "the cluster runs, follow docs/without-gtids.md instead."
 )
 _TIMEOUT: Final = 60.0
 _ATOMIC_CREATE_SELECT: Final = (8, 0, 21)

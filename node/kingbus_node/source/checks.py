@@ -27,7 +27,7 @@ from kingbus_node.source.connection import (
     Row,
     SourceConnection,
 )
-from kingbus_node.source.errors import Disconnected, Refused
+from kingbus_node.source.errors import Disconnected, OwnReplica, Refused
 from kingbus_node.source.gtid_owned import parse_gtid_owned
 from kingbus_node.source.link import DumpSocket
 from kingbus_node.source.requests import register_slave
@@ -194,7 +194,7 @@ def _refuse_replica(connection: SourceConnection, flavor: Flavor, replica: Repli
     """
     sources = _running_channels(connection, flavor)
     if flavor is Flavor.MYSQL and replica.uuid and any(replica.uuid in status for status in sources):
-        raise Refused(f"the source at {connection.endpoint} {OWN_REPLICA}")
+        raise OwnReplica(f"the source at {connection.endpoint} {OWN_REPLICA}")
     if sources and "0" in (_variable(connection, "log_replica_updates"), _variable(connection, "log_slave_updates")):
         raise Refused(
             f"the source at {connection.endpoint} is a replica that does not log what it replicates, so Kingbus "

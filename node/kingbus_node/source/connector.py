@@ -32,6 +32,7 @@ from kingbus_node.source.gtid_reuse import refuse_reused_gtid
 from kingbus_node.source.history import binlog_end
 from kingbus_node.source.metadata import source_identity, source_metadata
 from kingbus_node.source.metadata_changes import metadata_changes
+from kingbus_node.source.refusals import ANONYMOUS_WHILE_ON
 from kingbus_node.source.resume import Plan, make_plan, plan_by_position
 from kingbus_node.source.settings import Switch
 from kingbus_node.source.variables import list_globals, read_variables
@@ -62,7 +63,6 @@ class Connector:
         self.by_position = False
         """Whether the last dump was planned without GTIDs."""
         self._check_members = check_members
-        self._met_anonymous = False  # a dump by GTID has ended at a transaction without one
         self._context = context
         self._log = context.log
         self._settings = settings
@@ -89,7 +89,6 @@ class Connector:
             if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
                 refuse_reused_gtid(log, plan.last_file.format, info, extra)  # a dump by GTID alone would not notice
             variables = self._new_variables(connection, info, same=same)
-            self._met_anonymous &= not log.state.metadata.by_position  # from then on, the log knows
             changes = metadata_changes(log.state, info, plan, switch)
             if variables is not None and (
                 Metadata.source.name in changes or variables != stored_variables(log.state.metadata)
@@ -103,34 +102,28 @@ class Connector:
         log, state, start = self._log, self._log.state, self._settings.start
         file_is_gone = self._purged_file == (info.identity, state.file_id)
         reset_log = switch is not None and switch.reset_log
-        self.by_position = info.gtid_mode != GTIDS_ON or (
-            not reset_log and (state.metadata.by_position or self._met_anonymous)
-        )
+        self.by_position = info.gtid_mode != GTIDS_ON or (state.metadata.by_position and not reset_log)
         if not self.by_position:
             position = partial(gtid_position, connection)
             plan = make_plan(
                 log, info, server_id, start, file_is_gone=file_is_gone, gtid_position=position, switch=switch
             )
-            self.by_position = (
+            if (
                 info.flavor is Flavor.MYSQL
                 and plan.last_file is not None
                 and plan.position is None
                 and source_identity(state) == info.identity
                 and not (switch is not None and switch.forced)
                 and has_anonymous_after(connection, plan.last_file.file.source_end)
-            )
-            if not self.by_position:
-                return plan
+            ):
+                raise Refused(ANONYMOUS_WHILE_ON)
+            return plan
         if not state.metadata.by_position:
             self._check_members()
         end = partial(_binlog_end, connection)
         return plan_by_position(
             log, info, server_id, start, file_is_gone=file_is_gone, binlog_end=end, reset_log=reset_log
         )
-
-    def record_anonymous(self) -> None:
-        """Record that the source has a transaction without a GTID after the log's end."""
-        self._met_anonymous = True
 
     def record_purged_file(self) -> None:
         """Record that the source has purged the log's last file, so that the next dump does not ask for it."""

@@ -54,8 +54,8 @@ class PositionGone(SourceError):
     """A source that no longer has the file in which the log ends. Resume by GTID instead of by position."""
 
 
-class AnonymousTransaction(SourceError):
-    """A transaction without a GTID, which ended a dump by GTID. Resume by file and position alone."""
+class OwnReplica(Refused):
+    """The server replicates from this cluster."""
 
 
 class UnexpectedFile(SourceError):

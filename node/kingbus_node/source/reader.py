@@ -23,7 +23,6 @@ from kingbus_node.source.checks import (
 from kingbus_node.source.connector import Connector
 from kingbus_node.source.dump import Dump, DumpContext
 from kingbus_node.source.errors import (
-    AnonymousTransaction,
     Cause,
     Diverged,
     LoginRefused,
@@ -178,12 +177,6 @@ class SourceReader:
             logger.info("%s; resuming by GTID if the transactions have them", error)
             self._connector.record_purged_file()
             return True
-        except AnonymousTransaction as error:
-            logger.info("%s; resuming by file and position", error)
-            self._connector.record_anonymous()
-            if not self._connector.by_position:
-                return True
-            self._fail(SourceState.REFUSED, error)
         except UnexpectedFile as error:
             logger.info("%s; reconnecting to compare it with the log", error)
             self._rechecked = error.file

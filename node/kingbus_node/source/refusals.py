@@ -10,7 +10,6 @@ import re
 from typing import Final
 
 from kingbus_node.source.errors import (
-    AnonymousTransaction,
     Cause,
     Disconnected,
     Diverged,
@@ -21,6 +20,10 @@ from kingbus_node.source.errors import (
 )
 
 FATAL_READING_BINLOG: Final = 1236
+ANONYMOUS_WHILE_ON: Final = (
+    "the source has transactions without a GTID, which it does not send while gtid_mode is ON. Set it to "
+    "ON_PERMISSIVE until the cluster has them, or see docs/operations.md, KingbusSourceRefused"
+)
 
 _TRANSIENT_ERRORS: Final = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1317, 1927, 2006, 2013, 4031})
 """Transient errors: shutdown, killed connection, network errors, too many connections and timeouts."""
@@ -36,7 +39,7 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Source
     if error.code in _TRANSIENT_ERRORS:
         return Disconnected(f"the source ended the dump: {error}")
     if "anonymous transaction" in text:
-        return AnonymousTransaction(f"the source has transactions without a GTID: {error}")
+        return Refused(f"{ANONYMOUS_WHILE_ON}. Source error: {error}", code=error.code)
     if error.code != FATAL_READING_BINLOG:
         return Refused(f"the source refuses to send its binlog: {error}", code=error.code)
     if by_position:

@@ -143,7 +143,7 @@ def test_gtids_are_turned_on_under_load_with_the_replica_and_across_interruption
     )
     source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a SERIAL)", "CREATE TABLE shop.old (a INT) ENGINE MyISAM")
     wait_until(lambda: replica.sql("SHOW DATABASES LIKE 'shop'"), 60, "the replica to connect")
-    assert "has replicas that are not among the candidates" in prepare(source, code=WORK_LEFT).stdout
+    assert "has replicas that are not among the candidates" in prepare(source, options="--gtids", code=WORK_LEFT).stdout
     assert "shop.old" in prepare(source, replica, options="--dry-run", code=WORK_LEFT).stdout
     assert source.sql("SELECT @@gtid_mode, @@enforce_gtid_consistency") == [("OFF", "OFF")]
     source.sql("DROP TABLE shop.old")
@@ -171,6 +171,20 @@ def test_gtids_are_turned_on_under_load_with_the_replica_and_across_interruption
     assert [server.value("SELECT @@gtid_mode") for server in (source, replica)] == ["ON", "ON"]
     assert replica.sql("SELECT * FROM shop.t") == source.sql("SELECT * FROM shop.t")
     assert executed_gtids(replica) == executed_gtids(source)
+
+
+def test_gtids_stay_off_until_they_are_asked_for(pool):
+    (source,) = stock(pool, MYSQL, 1)
+    assert "GTIDs would add failover" in prepare(source).output
+    assert (source.value("SELECT @@gtid_mode"), load(Path("cluster/kingbus.yaml"), {}).source.start) == (
+        "OFF",
+        "earliest",
+    )
+    prepare(source, options="--gtids")
+    assert (source.value("SELECT @@gtid_mode"), load(Path("cluster/kingbus.yaml"), {}).source.start) == (
+        "ON",
+        "current",
+    )
 
 
 @pytest.mark.parametrize("releases", [("mysql-8.0", MYSQL), (MYSQL, "mysql-9.7")], ids="-".join)

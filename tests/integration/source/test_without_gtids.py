@@ -11,7 +11,6 @@ from support.servers.switching import purge, restore, snapshot
 from support.servers.workload import Workload
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.replication import FilePosition, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
 
@@ -24,9 +23,12 @@ def source_of(node):
     return node.status()["source"]
 
 
-def wait_state(node, state):
-    wait_until(lambda: source_of(node)["state"] == state, TIMEOUT, state, found=lambda: str(source_of(node)))
-    return source_of(node)["error"]
+def wait_refused(node, reason):
+    def is_refused():
+        source = source_of(node)
+        return source["state"] == "refused" and reason in source["error"]
+
+    wait_until(is_refused, TIMEOUT, f"a refusal with {reason!r}", found=lambda: str(source_of(node)))
 
 
 def end_of(source):
@@ -128,11 +130,10 @@ def test_another_history_is_refused_until_the_log_is_reset(pool, change, is_away
         node.stop()
     change(chain, copy)
     node.start()
-    assert reason in wait_state(node, "refused")
+    wait_refused(node, reason)
     assert node.status()["gtid"]["position"] == end
 
     kingbus(node, "source", "switch", f"127.0.0.1:{source.port}", "--reset-log")
-    wait_state(node, "connected")
     wait_until(chain.at_end, TIMEOUT, "the new history")
 
 
@@ -179,23 +180,33 @@ def test_online_change_to_gtids_with_a_killed_leader_at_each_step(pool):
     assert "the replica has no GTID that follows" in receiver_error(empty)
 
 
-def test_transactions_from_a_time_without_gtids_are_not_skipped(pool):
+def leave_gtids_for_a_while(pool):
     """For example, the source restarted with gtid_mode = OFF because the mode was only set with SET GLOBAL."""
     chain = Chain.start(pool, Flavor.MYSQL)
-    source, node = chain.source, chain.node
-    by_gtid = chain.replica()
-    chain.converge(by_gtid)
-    by_gtid.sql("STOP REPLICA")
-    node.stop()
-    source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = OFF_PERMISSIVE")
-    chain.workload.small(2)
-    source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = ON")
-    chain.workload.small(1)
-    node.start()
     chain.wait_node()
-    by_gtid.sql("START REPLICA")
-    assert "Cannot replicate anonymous transaction" in receiver_error(by_gtid)
+    chain.node.command("POST", "/v1/source/stop")
+    chain.source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = OFF_PERMISSIVE")
+    chain.workload.small(2)
+    chain.source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE", "SET GLOBAL gtid_mode = ON")
+    chain.workload.small(1)
+    chain.node.command("POST", "/v1/source/start")
+    wait_refused(chain.node, "Set it to ON_PERMISSIVE")
+    return chain
 
-    by_position = chain.replica(FilePosition(), options={"gtid-mode": "ON_PERMISSIVE"})
-    chain.converge(by_position)
-    assert differences(source, by_gtid) != []
+
+def test_transactions_from_a_time_without_gtids_are_read_and_never_skipped(pool):
+    chain = leave_gtids_for_a_while(pool)
+    chain.source.sql("SET GLOBAL gtid_mode = ON_PERMISSIVE")
+    chain.converge(chain.replica(FilePosition(), options={"gtid-mode": "ON_PERMISSIVE"}))
+    chain.source.sql("SET GLOBAL gtid_mode = ON")
+    wait_until(lambda: not chain.node.status()["gtid"]["position"], TIMEOUT, "the status to show GTIDs")
+    assert "Cannot replicate anonymous transaction" in receiver_error(chain.replica())
+
+
+def test_switch_over_anonymous_transactions_needs_force(pool):
+    chain = leave_gtids_for_a_while(pool)
+    to = f"127.0.0.1:{chain.source.port}"
+    refused = kingbus(chain.node, "source", "switch", to, check=False)
+    assert (refused.returncode, "has transactions without a GTID" in refused.stderr) == (1, True), refused.stderr
+    kingbus(chain.node, "source", "switch", to, "--force")
+    chain.wait_node()
