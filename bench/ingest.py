@@ -24,6 +24,7 @@ from pathlib import Path
 
 from bench.figures import figure, settle
 from bench.ingest_baseline import baseline_seconds
+from support.servers.chain import NO_GTIDS
 from support.single_node import start_single_member
 
 from kingbus_node.binlog.constants import Flavor
@@ -197,10 +198,11 @@ def ingest_seconds(server: Server, directory: Path) -> tuple[float, float, int]:
         log.close()
 
 
-def measure(workload: str, release: str, megabytes: int, directory: Path) -> Result:
+def measure(workload: str, release: str, megabytes: int, directory: Path, *, gtids: bool = True) -> Result:
     """Fill a server, and read its binlog in each way."""
     with tempfile.TemporaryDirectory(dir=directory) as work:
         options = _OPTIONS if release.startswith("mysql") else _MARIADB_OPTIONS
+        options = options if gtids else {**options, **NO_GTIDS}
         with Server(ensure(release), Path(work) / "server", server_id=1, options=options) as server:
             WORKLOADS[workload](server, megabytes)
             size = sum(int(str(row["File_size"])) for row in server.table("SHOW BINARY LOGS"))
@@ -231,6 +233,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--folder", type=Path, default=None, help="where to put everything (default: the temporary one)"
     )
+    parser.add_argument("--no-gtids", action="store_true", help="also compare with a source that has gtid_mode = OFF")
     options = parser.parse_args(arguments)
     for workload in WORKLOADS:
         megabytes: int = getattr(options, workload)
@@ -239,6 +242,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
             print(result, flush=True)
             name = f"ingest of {workload}, one node, beside mysqlbinlog --raw"
             figure(name, f"{result.speed:.0f} MB/s", result.ratio, TARGET, "x", at_least=True)
+            if options.no_gtids:
+                plain = measure(workload, options.release, megabytes, options.folder, gtids=False)
+                name = f"ingest of {workload} without GTIDs, beside the same with them"
+                figure(name, f"{plain.speed:.0f} MB/s", plain.speed / result.speed, 0.9, "x", at_least=True)
     print(f"peak memory of this process: {resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024:.0f} MB")
     return 0
 

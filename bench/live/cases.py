@@ -40,6 +40,8 @@ class Setup:
     """Give all servers the release and options that Group Replication needs."""
     filters: int = 0
     """Spread the readers over this many users with different table filters, which all allow the benchmark's table."""
+    gtids: bool = True
+    """Run a MySQL source with gtid_mode = ON, and not OFF."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +86,7 @@ CASES: Final = (
         Setup(group_replication=True, like_group_member=True),
         _CLIENTS,
     ),
+    Case(Table.COMMITS, "no-gtids", Setup(nodes=3, gtids=False), Setup(nodes=3), _CLIENTS),
     Case(Table.LAG, ONE_NODE, Setup(nodes=1), Setup(), _READERS, LAG_RATE),
     Case(Table.LAG, MANY_READERS, Setup(nodes=1), Setup(), (1000,), 100),
     Case(Table.LAG, "tls", Setup(nodes=1, tls=True), Setup(tls=True), _READERS, LAG_RATE),

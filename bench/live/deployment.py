@@ -21,6 +21,7 @@ from bench.live.errors import BenchmarkError
 from bench.live.sysbench import DATABASE, TABLE, Sysbench
 from bench.live.usage import process_group, pss_megabytes
 from support.clusters.certificates import Authority
+from support.servers.chain import NO_GTIDS
 from support.servers.nodes import ClusterProcess
 
 from kingbus_node.binlog.constants import Flavor
@@ -183,6 +184,8 @@ def _start_durable_server(
 ) -> Server:
     """Start the source, or a server that could take its place."""
     options = {**_SOURCE_OPTIONS, **_SOURCE_OPTIONS_BY_FLAVOR[setup.flavor]}
+    if not setup.gtids:
+        options |= NO_GTIDS
     if setup.like_group_member:
         options |= _GROUP_MEMBER_OPTIONS
     if setup.group_replication:

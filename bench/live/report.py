@@ -57,7 +57,7 @@ _LAYOUTS: Final[Mapping[Table, _Layout]] = {
         "In floor, it is the least that three Python processes must do (bench/live/floor.py). In group-replication,\n"
         "it is a group of three MySQL 8.4 servers, and Kingbus has one applying replica behind it.\n"
         "CPU is that of all Kingbus processes, or of the replica, the floor or the group's two secondaries.\n"
-        "tls, mariadb, floor and group-replication have 3 nodes.",
+        "tls, mariadb, floor, group-replication and no-gtids have 3 nodes. The baseline of no-gtids is 3-nodes.",
         "clients",
         _COMMIT_COLUMNS,
     ),
