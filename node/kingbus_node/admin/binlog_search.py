@@ -36,6 +36,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.sql.logevents import file_checksum
 from kingbus_node.source.imports import Import, imports_in
+from kingbus_node.source.names import split
 from kingbus_node.store.catalogue import FileInfo
 from kingbus_node.store.entry import Flag, Kind
 from kingbus_node.store.errors import PurgedError, StoreError
@@ -215,7 +216,11 @@ def _find_time(reader: LogReader, when: float) -> BinlogPosition:
     if not files:
         raise _not_found("there is no binlog file yet")
     state, second, begin = reader.state(), int(when), files[0].start_index
-    if state.purged and ((first := _first_since(reader, begin, 0)) is None or second < first.position.time):
+    # Transactions without GTIDs leave no trace in the purged set.
+    follows_anonymous = state.metadata.gtids_after_anonymous is not None and split(files[0].source_name)[1] != 1
+    if (state.purged or follows_anonymous) and (
+        (first := _first_since(reader, begin, 0)) is None or second < first.position.time
+    ):
         oldest = LocalFiles(reader).start_of(files[0]).starts
         if oldest is not None and second < oldest:
             detail = f"{files[0].name} is the oldest file, from {_utc(oldest)}"

@@ -70,6 +70,11 @@ class Match(NamedTuple):
     changes: Sequence[Change]
     prepared: bool  # it is the XA PREPARE of its changes, and another GTID commits them or rolls them back
 
+    @property
+    def name(self) -> str:
+        """Its GTID or, if it has none, the FILE:POSITION at which it starts."""
+        return self.gtid or f"{self.file}:{self.position}"
+
 
 class Note(NamedTuple):
     """Something that the user should know about the matches."""

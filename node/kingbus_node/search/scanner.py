@@ -79,7 +79,7 @@ class Scanner:
         self._roles[[_PAYLOAD, _XA_PREPARE, _INCIDENT]] = _OTHER
         self._table = functools.lru_cache(_CACHED_TABLES)(self._wanted_table)
         self._wants = functools.lru_cache(16 * _CACHED_TABLES)(criteria.wants_table)
-        self._prepared: dict[tuple[str, str, int], str | None] = {}  # open XA transactions; the GTID if it matched
+        self._prepared: dict[tuple[str, str, int], str | None] = {}  # open XA transactions; the name of a match
         self._file = ""
         self._flavor = Flavor.MYSQL
         self._trailer: int | None = None  # the bytes of checksum in this run's events; None before its first GTID
@@ -255,8 +255,8 @@ class Scanner:
         xid = (ended[2].decode().lower(), ended[3].decode().lower(), int(ended[4]))
         if xid in self._prepared:
             if (matched := self._prepared.pop(xid)) and ended[1] == b"ROLLBACK":
-                gtid = gtid_text(txn.event, bool(self._trailer))
-                self._results.append(Note(f"{matched} was prepared, and then rolled back by {gtid}"))
+                name = gtid_text(txn.event, bool(self._trailer)) or f"{self._file}:{txn.position}"
+                self._results.append(Note(f"{matched} was prepared, and then rolled back by {name}"))
         elif ended[1] == b"COMMIT" and (kinds := self._criteria.kinds - {ChangeKind.DDL}):
             change = self._change(txn, ANY_TABLE, max(kinds))
             change.rows, change.statement = None, statement.text
@@ -269,14 +269,17 @@ class Scanner:
         """End the current transaction."""
         txn, self._txn, least = self._txn, None, self._criteria.min_rows
         if txn is not None:
-            gtid = None
+            name = None
             changes = [change for change in txn.changes.values() if change.rows is None or change.rows >= least]
             checksum = bool(self._trailer)
             if changes and self._criteria.wants_time(commit := application_commit_time(txn.event, checksum)):
-                gtid = gtid_text(txn.event, checksum)
-                yield Match(commit, gtid, self._file, txn.position, changes, txn.xid is not None)
-            if txn.xid is not None and (gtid or not changes):
-                self._prepared[txn.xid] = gtid
+                match = Match(
+                    commit, gtid_text(txn.event, checksum), self._file, txn.position, changes, txn.xid is not None
+                )
+                name = match.name
+                yield match
+            if txn.xid is not None and (name or not changes):
+                self._prepared[txn.xid] = name
         yield from self._take_results()
 
     def _take_results(self) -> list[Gap | Note]:

@@ -44,7 +44,8 @@ def find(client: AdminClient, form: Format, when: str | None, until: str | None,
     response = client.get(f"/v1/binlogs/find?{query}", COMMAND_TIMEOUT)
     first = _commit_time(response)
     if end is not None and first is not None and first >= end:
-        next_one = f"the next one is {text(field(response, 'gtid'))}, at {exact_utc(first)}"
+        name = field(response, "gtid") or f"{text(field(response, 'file'))}:{text(field(response, 'position'))}"
+        next_one = f"the next one is {text(name)}, at {exact_utc(first)}"
         raise click.ClickException(
             f"there is no transaction from {exact_utc(since)} until {exact_utc(end)}: {next_one}"
         )

@@ -24,7 +24,7 @@ class TablePrinter:
         self._widths: list[int] = []
 
     def print(self, match: Match) -> None:
-        start = (_time(match.commit), match.gtid or "-", printable(match.file), str(match.position))
+        start = (_time(match.commit), printable(match.name), printable(match.file), str(match.position))
         for change in match.changes:
             rows = "?" if change.rows is None else str(change.rows)
             cells = (*start, printable(str(change.table)), change.kind.value, rows, _details(match, change))

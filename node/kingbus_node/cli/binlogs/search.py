@@ -70,6 +70,8 @@ def search(
 ) -> None:
     """List the transactions that changed a table, oldest first, with the GTID for kingbus restore --before-gtid.
 
+    A transaction without a GTID has its FILE:POSITION there, for kingbus restore --until-position.
+
     A time without a zone is in this machine's time zone. The output shows all times in UTC. ROWS is ? if the binlog has
     the statement instead of its rows. The command exits with 1 if part of the range could not be searched.
     """
