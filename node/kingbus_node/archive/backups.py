@@ -19,7 +19,7 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from dataclasses import asdict, dataclass, fields
+from dataclasses import MISSING, asdict, dataclass, fields
 from datetime import UTC, datetime
 from enum import StrEnum
 from functools import partial
@@ -27,8 +27,10 @@ from typing import Final, NamedTuple, TypeVar
 
 from kingbus_node.archive.bucket import Bucket, BucketError, ColdObjectError, NoObjectError
 from kingbus_node.archive.format import Keys, ObjectError, pack_sections, parse_layout, read_about, read_body
+from kingbus_node.archive.positions import Anchor
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
+from kingbus_node.binlog.position import FilePosition
 
 PART_BYTES: Final = 4 << 20  # of the tool's output in a part, at most
 _MAX_OBJECT: Final = 16 << 20  # the most that is read of an object, and that it may expand to
@@ -37,6 +39,8 @@ _RETRY_DELAYS: Final = (1.0, 2.0, 4.0, 8.0)  # seconds; a server gives up on a d
 _MANIFESTS: Final = "backups"
 _PARTS: Final = "backup-parts"
 _ID: Final = re.compile(r"\d{8}T\d{6}\.\d{3}Z-[0-9a-f]{6}", re.ASCII)
+_BY_POSITION: Final = "dump_by_position"
+"""The stored kind of a dump with a `Backup.position`. Older releases, which would go by its GTIDs, refuse it."""
 _T = TypeVar("_T")
 
 
@@ -63,6 +67,13 @@ class Backup:
     parts: int
     bytes: int  # of the tool's output
     stored_bytes: int
+    position: str = ""  # FILE:POSITION of a dump whose GTIDs do not say what it has
+    file_created: int = 0  # see `Anchor.created`
+
+    @property
+    def anchor(self) -> Anchor | None:
+        position = FilePosition.match(self.position)
+        return None if position is None else Anchor(position, self.file_created)
 
     @property
     def at_least(self) -> ExecutedSet:
@@ -119,8 +130,10 @@ class BackupStore:
         except NoObjectError:
             raise missing from None
         try:
-            known = {item.name: about[item.name] for item in fields(Backup)}
-            known |= {"kind": BackupKind(str(about["kind"])), "flavor": Flavor(str(about["flavor"]))}
+            names = (item.name for item in fields(Backup) if item.name in about or item.default is MISSING)
+            known = {name: about[name] for name in names}
+            kind = BackupKind.DUMP if about["kind"] == _BY_POSITION else BackupKind(str(about["kind"]))
+            known |= {"kind": kind, "flavor": Flavor(str(about["flavor"]))}
             return Backup(**known)  # type: ignore[arg-type]
         except (KeyError, ValueError) as error:
             raise ObjectError(f"{name} has invalid metadata: {error!r}") from error
@@ -156,7 +169,8 @@ class BackupStore:
         found = self.stored_parts(backup.id).get(backup.id, StoredParts(0, 0.0)).number
         if found != backup.parts:
             raise BucketError(f"{self._bucket.url} has {found} of the {backup.parts} parts that were uploaded")
-        self._upload(f"{_MANIFESTS}/{backup.id}", asdict(backup), b"")
+        kind = _BY_POSITION if backup.position else backup.kind
+        self._upload(f"{_MANIFESTS}/{backup.id}", {**asdict(backup), "kind": kind}, b"")
 
     def stored_parts(self, prefix: str = "") -> dict[str, StoredParts]:
         """List the parts by backup id, with those of unfinished backups."""

@@ -5,18 +5,23 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Final
 
 from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
 from kingbus_node.archive.bucket import ColdObjectError, NoObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError
+from kingbus_node.archive.positions import file_position, has_anchor, has_position
 from kingbus_node.archive.ranges import restorable_ranges
 from kingbus_node.archive.verify import Range
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.state import LogState
+
+_NO_BINLOGS: Final = "the binlogs that follow it are missing, or in cold storage"
 
 
 class BackupState(StrEnum):
@@ -38,12 +43,12 @@ class ListedBackup:
     backup: Backup | None  # None if the manifest cannot be read
     state: BackupState
     problem: str = ""  # why it is not usable
-    range: Range | None = None  # the binlogs that roll it forward, if it is usable
+    range: Range | None = None  # the binlogs that roll it forward, if it is usable for at least a part of them
 
     @property
     def restorable(self) -> tuple[float, float] | None:
         """The first and the last time that it can restore, in Unix seconds; None if it is not usable."""
-        if self.backup is None or self.range is None:
+        if self.backup is None or self.range is None or self.state is not BackupState.USABLE:
             return None
         since = self.backup.started if self.backup.kind is BackupKind.DUMP else self.backup.finished
         return since, max(since, self.range.until.at / 1000)  # the source may have been idle since before the backup
@@ -65,7 +70,7 @@ def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None)
         except (ObjectError, ColdObjectError) as error:
             found.append(ListedBackup(backup_id, None, BackupState.DAMAGED, str(error)))
             continue
-        listed = roll_forward(backup, ranges, archives)
+        listed = _with_proof(catalog, roll_forward(backup, ranges, archives))
         stored = parts[backup_id].number if backup_id in parts else 0
         if stored < backup.parts and listed.state is not BackupState.OTHER_ARCHIVE:
             problem = f"the bucket has only {stored} of its {backup.parts} parts"
@@ -74,13 +79,33 @@ def list_backups(catalog: ArchiveCatalog, ranges: Sequence[Range] | None = None)
     return found
 
 
+def _with_proof(catalog: ArchiveCatalog, listed: ListedBackup) -> ListedBackup:
+    """Return `listed`, unless it has a position that means something else in the archive."""
+    backup, binlogs = listed.backup, listed.range
+    if backup is None or backup.anchor is None or binlogs is None:
+        return listed
+    try:
+        if has_anchor(catalog, backup.anchor, binlogs.since.state, binlogs.until.state):
+            return listed
+    except (ObjectError, ColdObjectError) as error:
+        return ListedBackup(listed.id, backup, BackupState.NO_BINLOGS, str(error))
+    problem = f"the archive's {backup.position} is of another history: the source was reset or restored"
+    return ListedBackup(listed.id, backup, BackupState.DIVERGED, problem)
+
+
 def covers(listed: ListedBackup, target: LogState) -> bool:
     """Return whether a backup is usable, is not past the log's state `target`, and has unbroken binlogs up to it."""
     if listed.backup is None or listed.range is None:
         return False
     since, until = listed.range
+    if (anchor := listed.backup.anchor) is None:
+        leads_there = not may_lack_anonymous(listed.backup.at_least, target)
+    else:
+        end = file_position(target)
+        leads_there = end is not None and end.reaches(anchor.position) and has_position(until.state, end)
     return (
-        target.metadata.reset_file == since.state.metadata.reset_file
+        leads_there
+        and target.metadata.reset_file == since.state.metadata.reset_file
         and _includes(until.state, target.executed)
         and _includes(target, listed.backup.at_most)
         and _has_imports(listed.backup.at_least, target)
@@ -99,22 +124,43 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
     if is_own := backup.archive in archives:
         candidates = [item for item in ranges if item.since.state.metadata.reset_file == backup.history]
     else:  # MySQL's GTIDs are unique in the world, MariaDB's are not
-        candidates = list(ranges) if isinstance(least, GtidSet) and least else []
+        candidates = list(ranges) if isinstance(least, GtidSet) and least and not backup.position else []
+    if is_own and backup.anchor is not None:
+        return _roll_from(backup.anchor.position, backup, candidates, ranges)
     for item in reversed(candidates):
         start = item.since.state
         if _has_reached(least, start) and _has_imports(least, start) and _includes(item.until.state, most):
+            if may_lack_anonymous(least, item.until.state):
+                problem = "it has only GTIDs, so it restores no later than to when the source turned them off"
+                return ListedBackup(backup.id, backup, BackupState.NO_BINLOGS, problem, item)
             return ListedBackup(backup.id, backup, BackupState.USABLE, range=item)
     if not is_own:
         return unusable(BackupState.OTHER_ARCHIVE, f"it belongs to the archive {backup.archive}")
     end = candidates[-1].until.state if candidates else None
     if end is None or _includes(end, most):
-        return unusable(BackupState.NO_BINLOGS, "the binlogs that follow it are missing, or in cold storage")
+        return unusable(BackupState.NO_BINLOGS, _NO_BINLOGS)
     beyond = gtids_beyond(end, most)
     if has_diverged(most, end):
         return unusable(BackupState.DIVERGED, f"it has {beyond}, which the archive went on without")
     if candidates[-1] is not ranges[-1]:
         return unusable(BackupState.NO_BINLOGS, f"the log was reset before it had {beyond}")
     return unusable(BackupState.AHEAD, f"the archive does not have {beyond} yet")
+
+
+def _roll_from(
+    position: FilePosition, backup: Backup, candidates: Sequence[Range], ranges: Sequence[Range]
+) -> ListedBackup:
+    """Like `roll_forward`, for a backup at `position`. `candidates` are the `ranges` of its history."""
+    for item in reversed(candidates):
+        start = file_position(item.since.state)
+        is_inside = (start is None or position.reaches(start)) and has_position(item.until.state, position)
+        if is_inside and _has_imports(backup.at_least, item.since.state):
+            return ListedBackup(backup.id, backup, BackupState.USABLE, range=item)
+    if not candidates or has_position(candidates[-1].until.state, position):
+        return ListedBackup(backup.id, backup, BackupState.NO_BINLOGS, _NO_BINLOGS)
+    if candidates[-1] is not ranges[-1]:
+        return ListedBackup(backup.id, backup, BackupState.NO_BINLOGS, f"the log was reset before it had {position}")
+    return ListedBackup(backup.id, backup, BackupState.AHEAD, f"the archive does not have {position} yet")
 
 
 def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:

@@ -14,8 +14,10 @@ from typing import NamedTuple
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
+from kingbus_node.archive.positions import file_position
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.position import Position
 from kingbus_node.source.imports import import_recorded_by
 from kingbus_node.source.metadata import unlogged_gtids
 from kingbus_node.store.entry import HEADER_SIZE, Flag, Kind, Meta, parse_header
@@ -130,8 +132,12 @@ class Point(NamedTuple):
         executed = self.state.executed
         return executed | unlogged_gtids(self.state) if isinstance(executed, GtidSet) else executed
 
+    @property
+    def position(self) -> Position | None:
+        return file_position(self.state) if self.state.metadata.by_position else self.executed
+
     def __str__(self) -> str:
-        return f"{str(self.executed or '') or 'no transaction'} ({format_time(self.at)})"
+        return f"{str(self.position or '') or 'no transaction'} ({format_time(self.at)})"
 
 
 class Range(NamedTuple):
@@ -142,6 +148,8 @@ class Range(NamedTuple):
 
     def __str__(self) -> str:
         backup = f"a backup with {self.since} or more" if str(self.since.executed or "") else "any backup"
+        if self.since.state.metadata.by_position:
+            backup = f"a backup from {format_time(self.since.at)} or later"
         return f"{backup}, up to {self.until}"
 
 
@@ -260,8 +268,10 @@ def _point_before(obj: ObjectMetadata, entries: bytes, index: int) -> Point:
 
 
 def _describe_missing(begin: Point, end: Point) -> str:
-    if isinstance(begin.executed, GtidSet) and isinstance(end.executed, GtidSet):
-        what = str(end.executed - begin.executed) or "no transaction"
+    first, last = begin.position, end.position
+    is_one_era = begin.state.metadata.gtids_after_anonymous == end.state.metadata.gtids_after_anonymous
+    if isinstance(first, GtidSet) and isinstance(last, GtidSet) and is_one_era:
+        what = str(last - first) or "no transaction"
         return f"Missing: {what}, between {format_time(begin.at)} and {format_time(end.at)}"
     return f"Missing: everything after {begin}, up to {end}"
 

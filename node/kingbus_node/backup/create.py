@@ -11,8 +11,10 @@ from typing import NamedTuple
 
 from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupStore, new_backup_id
 from kingbus_node.archive.catalog import ArchiveCatalog
+from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.ranges import end_state
 from kingbus_node.archive.usable_backups import gtids_beyond, has_diverged, may_lack_anonymous
+from kingbus_node.backup.history import check_binlog
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
@@ -20,6 +22,7 @@ from kingbus_node.provision.dump import Dump
 from kingbus_node.provision.dump_source import DumpSource, inexact_column_warnings, inspect_dump_source, read_gtids
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.login import Login
+from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.provision.tool_output import ToolOutput
 from kingbus_node.serve.filtered_replicas import find_filtered
 from kingbus_node.store.errors import StoreError
@@ -33,6 +36,7 @@ class _Running(NamedTuple):
     chunks: Iterator[bytes]
     before: ExecutedSet
     after: Callable[[], ExecutedSet]
+    anchor: Anchor | None = None  # if those do not say what it has
 
 
 def create_backup(
@@ -47,18 +51,29 @@ def create_backup(
     far. Raises ProvisionError, SourceError, StoreError or OSError, and then leaves no backup.
     """
     end = end_state(catalog)  # before the server's GTIDs, so that its source is never behind it
+    by_position = end.metadata.by_position
+    if by_position and command is not None:
+        raise ProvisionError(
+            "the source has no GTIDs, so nothing would tell where the output of --command is in the binlogs. Leave "
+            "out --command, to take a dump"
+        )
     with contextlib.closing(login.connect(address)) as connection:
-        server = inspect_dump_source(connection)
+        server = inspect_dump_source(connection, by_position=by_position)
         if command is None:
             for warning in inexact_column_warnings(connection):
                 warn(warning)
         gtids = read_gtids(connection, server.flavor)
         # MariaDB's position hides an errant transaction as soon as the next one of that domain is applied.
         written = gtids if isinstance(gtids, GtidSet) else connection.query("SELECT @@gtid_binlog_state")[0][0]
-    check_history(address, server, gtids, MariadbState.parse(written) if isinstance(written, str) else gtids, end)
+    if by_position:
+        refuse_unless_source(address, server, end)
+        check_binlog(catalog, end, login, address)
+    else:
+        check_history(address, server, gtids, MariadbState.parse(written) if isinstance(written, str) else gtids, end)
+    running = _dump(catalog, end, login, address) if command is None else _command(command, login, address, server)
     store, backup_id = BackupStore(catalog.bucket, catalog.keys), new_backup_id(time.time())
     try:
-        with _dump(login, address) if command is None else _command(command, login, address, server) as tool:
+        with running as tool:
             started = time.time()
             parts = store.write_parts(backup_id, _counted(tool.chunks, progress))
             after = tool.after()
@@ -76,6 +91,8 @@ def create_backup(
             finished=time.time(),
             archive=catalog.parts[-1].name,
             history=end.metadata.reset_file,
+            position="" if tool.anchor is None else str(tool.anchor.position),
+            file_created=0 if tool.anchor is None else tool.anchor.created,
             **parts._asdict(),
         )
         store.commit(backup)
@@ -128,9 +145,12 @@ def _written_by(gtids: ExecutedSet, identity: str) -> ExecutedSet:
 
 
 @contextlib.contextmanager
-def _dump(login: Login, address: Address) -> Iterator[_Running]:
-    with Dump(login, address) as dump:
-        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: dump.gtids)
+def _dump(catalog: ArchiveCatalog, end: LogState, login: Login, address: Address) -> Iterator[_Running]:
+    with Dump(login, address, by_position=end.metadata.by_position) as dump:
+        anchor = None if dump.position is None else read_anchor(login, address, dump.position, end)
+        if anchor is not None:
+            check_binlog(catalog, end, login, address)  # again: the server may have been reset since
+        yield _Running(dump.chunks(PART_BYTES), dump.gtids, lambda: dump.gtids, anchor)
 
 
 @contextlib.contextmanager

@@ -72,7 +72,11 @@ def _open_archive(path: Path, archive: str | None) -> ArchiveCatalog:
 
 @backup.command()
 @click.option(
-    "--from", "address", required=True, type=ServerAddress(), help="The source, or better one of its replicas."
+    "--from",
+    "address",
+    required=True,
+    type=ServerAddress(),
+    help="The source or, with GTIDs, better one of its replicas.",
 )
 @click.option(
     "--command",
@@ -89,7 +93,7 @@ def create(
     """Dump a server into the archive, with mysqldump or mariadb-dump from PATH.
 
     Commits wait for a moment while the dump starts. The backup counts only if the tool exits with 0, and if the dump
-    matches its GTIDs: DDL or a write to a table outside InnoDB during the dump makes the command fail.
+    matches its position: DDL or a write to a table outside InnoDB during the dump makes the command fail.
     """
     with _reporting_errors():
         from kingbus_node.backup.create import create_backup
@@ -105,7 +109,7 @@ def create(
         click.echo(f"Warning: {printable(warning)}", err=True)
     message = (
         f"Created backup {made.id} of {address} in {seconds(made.finished - made.started)}: {size(made.bytes)}, "
-        f"{size(made.stored_bytes)} in the archive, at {made.gtids_after or 'no transaction'}"
+        f"{size(made.stored_bytes)} in the archive, at {made.position or made.gtids_after or 'no transaction'}"
     )
     print_result(_manifest(made), form, printable(message))
 
@@ -131,14 +135,18 @@ def _manifest(made: Backup) -> dict[str, object]:
 
 
 def _describe(listed: ListedBackup) -> dict[str, object]:
+    from kingbus_node.archive.positions import file_position
+
     since, until = listed.restorable or (None, None)
+    end = None if listed.range is None or since is None else listed.range.until
     return {
         **({"id": listed.id} if listed.backup is None else _manifest(listed.backup)),
         "state": listed.state.value,
         "problem": listed.problem or None,
         "restorable_from": since,
         "restorable_until": until,
-        "restorable_gtids": None if listed.range is None else str(listed.range.until.executed),
+        "restorable_gtids": None if end is None else str(end.executed),
+        "restorable_position": None if end is None else str(file_position(end.state)),
     }
 
 

@@ -11,7 +11,10 @@ from pathlib import Path
 import click
 
 from kingbus_node.archive.catalog import ArchiveCatalog
-from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient
+from kingbus_node.binlog.constants import BINLOG_MAGIC, HEADER_LENGTH
+from kingbus_node.binlog.event import EventHeader
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, NoResponseError, binlog_path
 from kingbus_node.cli.fill_options import FillOptions
 from kingbus_node.cli.output import field, items
 from kingbus_node.cli.provision import log_in, provisioning
@@ -90,7 +93,19 @@ def read_cluster(client: AdminClient, nodes: Sequence[Address] = ()) -> ClusterV
         read_state=read_state,
         filtered_users=[str(user) for user in items(field(serving, "filtered_users"))],
         forget_filtered=forget_filtered,
+        read_created=partial(_read_created, client),
     )
+
+
+def _read_created(client: AdminClient, position: FilePosition) -> int | None:
+    try:
+        with client.stream(binlog_path(*position), COMMAND_TIMEOUT) as read:
+            header = read(len(BINLOG_MAGIC) + HEADER_LENGTH).removeprefix(BINLOG_MAGIC)
+    except NoResponseError:
+        raise
+    except click.ClickException:
+        return None
+    return EventHeader.parse(header).timestamp if len(header) == HEADER_LENGTH else None
 
 
 def read_origin(client: AdminClient, session: Session, cluster: ClusterView, options: FillOptions) -> Origin:

@@ -37,6 +37,11 @@ _PORT: Final = 3307
 )
 @click.option("--until-gtid", metavar="GTID", help="Stop after this transaction.")
 @click.option("--before-gtid", metavar="GTID", help="Stop before this transaction, such as a mistaken DROP TABLE.")
+@click.option(
+    "--until-position",
+    metavar="FILE:POSITION",
+    help="Stop at this binlog position: before the transaction that starts there. It needs no GTIDs.",
+)
 @click.option("--skip-gtid", metavar="GTID", multiple=True, help="Leave this transaction out. Can be repeated.")
 @click.option(
     "--backup",
@@ -70,6 +75,7 @@ def restore(
     until: str | None,
     until_gtid: str | None,
     before_gtid: str | None,
+    until_position: str | None,
     skip_gtid: tuple[str, ...],
     backup: str | None,
     dry_run: bool,
@@ -81,7 +87,7 @@ def restore(
     old_dir: Path | None,
     sql: Path | None,
 ) -> None:
-    """Restore a server to a time or a GTID, from the archive.
+    """Restore a server to a time, a GTID or a binlog position, from the archive.
 
     With --into, load the newest backup from before the target into an empty server, and replay the binlogs. A server
     that has a backup already is replayed from its own GTIDs. After an interruption, the same command continues.
@@ -112,7 +118,7 @@ def restore(
         from kingbus_node.util import logging_setup
         from kingbus_node.util.addresses import MYSQL_PORT, Address
         from kingbus_node.util.signals import catch_shutdown_signals
-    target = _target(until, until_gtid, before_gtid)
+    target = _target(until, until_gtid, before_gtid, until_position)
     try:
         config = load_archive_config(path)
         address = None if listen is None else Address.parse(listen, _PORT)
@@ -153,11 +159,17 @@ def restore(
         raise click.ClickException(str(error)) from error
 
 
-def _target(until: str | None, until_gtid: str | None, before_gtid: str | None) -> RestoreTarget:
+def _target(
+    until: str | None, until_gtid: str | None, before_gtid: str | None, until_position: str | None
+) -> RestoreTarget:
+    from kingbus_node.binlog.position import FilePosition
     from kingbus_node.restore.target import RestoreTarget
 
-    if sum(value is not None for value in (until, until_gtid, before_gtid)) > 1:
-        raise click.UsageError("give only one of --until, --until-gtid and --before-gtid")
+    if sum(value is not None for value in (until, until_gtid, before_gtid, until_position)) > 1:
+        raise click.UsageError("give only one of --until, --until-gtid, --before-gtid and --until-position")
+    position = None if until_position is None else FilePosition.match(until_position)
+    if until_position is not None and position is None:
+        raise click.BadParameter("expected FILE:POSITION, such as binlog.000042:4711", param_hint="--until-position")
     if "" in (until_gtid, before_gtid):
         raise click.UsageError("expected a GTID")
     until_time = None if until is None else parse_time(until, "--until")
@@ -169,6 +181,7 @@ def _target(until: str | None, until_gtid: str | None, before_gtid: str | None) 
         timestamp=None if until_time is None else round(until_time * 1_000_000),
         gtid=until_gtid or before_gtid or "",
         before=before_gtid is not None,
+        position=position,
     )
 
 

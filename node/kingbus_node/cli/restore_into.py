@@ -89,7 +89,7 @@ def run(
         observer.clear()
     for note in notes:
         click.echo(output.printable(note))
-    click.echo(f"Restored {session.address} up to {str(plan.end) or 'before the first transaction'}.")
+    click.echo(f"Restored {session.address} up to {str(plan.target) or 'before the first transaction'}.")
 
 
 def _describe(plan: Plan, server: Address) -> Iterator[str]:
@@ -110,6 +110,6 @@ def _describe(plan: Plan, server: Address) -> Iterator[str]:
     if plan.dump is not None:
         taken = "" if plan.dump.taken is None else f"{output.utc(plan.dump.taken)}, "
         yield f"  Load backup {plan.dump.name} ({taken}{output.size(plan.dump.size)}). It replaces the accounts."
-    yield f"  Replay from {str(plan.start.position) or 'the first transaction'} to {plan.end}."
+    yield f"  Replay from {str(plan.start.at or plan.start.position) or 'the first transaction'} to {plan.target}."
     if plan.skipped:
         yield f"  Leave out {', '.join(plan.skipped)}."

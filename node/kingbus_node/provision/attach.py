@@ -11,6 +11,7 @@ from typing import Final
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.config.schema import SourceTls
 from kingbus_node.failover.server.base import global_privileges
 from kingbus_node.failover.server.channel import LOGIN_ERRORS, quote
@@ -84,10 +85,12 @@ def replicates_from(session: Session, cluster: ClusterView) -> bool:
     return status.source == own
 
 
-def attach(session: Session, cluster: ClusterView, account: ReplicationAccount) -> None:
-    """Point the server's default channel at the cluster, by GTID, and start it. Leave the server read-only."""
+def attach(session: Session, cluster: ClusterView, account: ReplicationAccount, at: FilePosition | None = None) -> None:
+    """Point the server's default channel at the cluster, by GTID or else `at` a position, and start it. Leave the
+    server read-only.
+    """
     channel, variables = Channel(session, default=True), session.variables()
-    has_list = not session.is_mariadb and session.version >= (8, 0, 23)
+    has_list = not session.is_mariadb and session.version >= (8, 0, 23) and at is None  # a list needs GTIDs
     nodes = cluster.nodes if has_list else cluster.nodes[:1]
     session.observer.step(f"Point {session.address} at {', '.join(map(str, nodes))}, and make it read-only")
     channel.stop()
@@ -106,9 +109,13 @@ def attach(session: Session, cluster: ClusterView, account: ReplicationAccount) 
         listed = [add.format(quote(node.host), node.port) for node in nodes]
         session.run(f"DELETE FROM {_NODE_LIST} WHERE Channel_name = ''", *listed * (len(nodes) > 1))
     first = nodes[zlib.crc32(str(session.address).encode()) % len(nodes)]  # spreads the replicas over the nodes
-    channel.point_at(first, account.user, account.password, options)
+    channel.point_at(first, account.user, account.password, options, at=at)
     channel.start()
     make_read_only(session)
+    if at is not None and variables.get("relay_log_recovery") == "OFF":
+        session.observer.note(
+            f"{session.address} replicates by position. To survive a crash, it needs relay_log_recovery = ON in my.cnf."
+        )
     if not has_list and len(cluster.nodes) > 1:
         session.observer.note(
             f"{session.address} cannot keep a list of nodes. Unless it is a failover candidate, which Kingbus moves, "
@@ -140,7 +147,7 @@ def catch_up(session: Session, cluster: ClusterView) -> None:
     if session.dry_run:
         return
     cluster.refresh()
-    _CatchUp(session, cluster.required(cluster.executed, session.position())).run()
+    _CatchUp(session, cluster.goal(session.position())).run()
     if errant := cluster.errant_gtids(session, session.position()):
         raise ProvisionError(
             f"{session.address} has the errant transactions {errant}: a client has written to it. Keep all clients "
@@ -150,10 +157,10 @@ def catch_up(session: Session, cluster: ClusterView) -> None:
 
 
 class _CatchUp(Follower):
-    def __init__(self, session: Session, goal: ExecutedSet) -> None:
+    def __init__(self, session: Session, goal: Position) -> None:
         super().__init__(session, Channel(session, default=True))
         self._goal = goal
-        self._total = _distance(session.position(), goal)
+        self._total = 0 if isinstance(goal, FilePosition) else _distance(session.position(), goal)
 
     def run(self) -> None:
         self.wait(self._goal, connected=True)
@@ -168,8 +175,11 @@ class _CatchUp(Follower):
                 Reason.REPLICATION,
             )
 
-    def _report(self, status: ChannelStatus, position: ExecutedSet) -> None:  # noqa: ARG002
-        if self._total:
+    def _report(self, status: ChannelStatus, position: Position) -> None:
+        if isinstance(position, FilePosition) or isinstance(self._goal, FilePosition):
+            file, offset = status.applied
+            self._session.observer.progress(f"Catching up, in {file}", offset, 0)
+        elif self._total:
             done = self._total - _distance(position, self._goal)
             self._session.observer.progress("Catching up", done, self._total, "transactions")
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.failover.server.channel import Row, assignments, channel_rows, quote, quote_name
 from kingbus_node.failover.server.status import Options
 from kingbus_node.provision.errors import ProvisionError, Reason
@@ -76,11 +77,34 @@ class Channel:
             source=_source(row),
         )
 
-    def point_at(self, source: Address, user: str, password: str, options: Options, *, by_gtid: bool = True) -> None:
-        """Create the channel or change its source. It must be stopped, and keeps its temporary tables."""
+    def worker_positions(self) -> list[FilePosition]:
+        """Return where the last transaction of each parallel worker ends. Only MySQL 8 and newer tell."""
+        if self._session.is_mariadb or self._session.version < (8,):
+            return []
+        rows = self._session.connection.query(
+            "SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info "
+            f"WHERE Channel_name = '{'' if self._is_default else NAME}'"
+        )
+        return [FilePosition(str(file), int(offset or 0)) for file, offset in rows if file]
+
+    def point_at(
+        self,
+        source: Address,
+        user: str,
+        password: str,
+        options: Options,
+        *,
+        by_gtid: bool = True,
+        at: FilePosition | None = None,
+    ) -> None:
+        """Create the channel or change its source. It must be stopped, and keeps its temporary tables. With `at`, a
+        MySQL server starts there instead of after its GTIDs.
+        """
         account: Options = {"USER": user, "PASSWORD": password and self._session.secret(password)}
         options = {"HOST": source.host, "PORT": source.port, **account, **options}
         position = "MASTER_USE_GTID = slave_pos" if self._session.is_mariadb else f"{self._source}_AUTO_POSITION = 1"
+        if at is not None:
+            position = assignments(self._source, {"AUTO_POSITION": 0, "LOG_FILE": at.file, "LOG_POS": at.offset})
         change = "CHANGE REPLICATION SOURCE" if self._source == "SOURCE" else "CHANGE MASTER"
         settings = assignments(self._source, options) + f", {position}" * by_gtid
         self._session.run(f"{change}{self._name} TO {settings}{self._for}")

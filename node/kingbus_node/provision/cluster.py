@@ -7,16 +7,20 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from kingbus_node.archive.positions import Anchor, has_position
 from kingbus_node.archive.usable_backups import gtids_beyond, may_lack_anonymous
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import GTIDS_ON, FilePosition, Position
 from kingbus_node.provision.channel import channel_users
-from kingbus_node.provision.follow import has_reached
+from kingbus_node.provision.follow import has_reached, position_goal
 from kingbus_node.provision.session import Session
+from kingbus_node.provision.settings import Settings
 from kingbus_node.serve.filtered_replicas import Filtered, find_filtered
 from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.store.state import LogState, accepted_purged
 from kingbus_node.util.addresses import Address
 
@@ -38,6 +42,7 @@ class ClusterView:
     read_state: Callable[[], LogState]
     filtered_users: Collection[str]
     forget_filtered: Callable[[str], None]  # tells the cluster that a filtered replica's data has been replaced
+    read_created: Callable[[FilePosition], int | None]  # `Anchor.created`; None if no dump can start at the position
 
     @property
     def executed(self) -> ExecutedSet:
@@ -47,6 +52,10 @@ class ClusterView:
     @property
     def flavor(self) -> Flavor:
         return self.executed.flavor
+
+    @property
+    def by_position(self) -> bool:
+        return self.state.metadata.by_position
 
     def source_fact(self, name: str) -> str:
         """Return the source's ``server_id`` or ``server_uuid``."""
@@ -77,9 +86,36 @@ class ClusterView:
         written = session.binlog_state()
         return self.lacks(position, session.tick) or (self.lacks(written, session.tick) if written else written)
 
-    def can_continue(self, position: ExecutedSet) -> bool:
-        """Return whether the nodes still have every transaction that a server at `position` lacks."""
-        if may_lack_anonymous(position, self.state):
+    def has_anchor(self, anchor: Anchor, wait: Callable[[float], None]) -> bool:
+        """Return whether the nodes serve an anchor's position, and in its history, after giving it time to arrive."""
+        deadline = time.monotonic() + _ARRIVAL_WAIT
+        self.refresh()
+        while not has_position(self.state, anchor.position) and time.monotonic() < deadline:
+            wait(_POLL_INTERVAL)
+            self.refresh()
+        return self.read_created(anchor.position) == anchor.created
+
+    def goal(self, position: ExecutedSet) -> Position:
+        """Return the position at which a server that has the GTIDs `position` has caught up."""
+        return position_goal(self.state) if self.by_position else self.required(self.executed, position)
+
+    def gtid_settings(self, position: ExecutedSet, at: FilePosition | None) -> Settings:
+        """Return the settings with which a copy can follow the source. It has the GTIDs `position`, and starts `at`."""
+        if at is None:
+            return {"enforce_gtid_consistency": "ON", "gtid_mode": GTIDS_ON}
+        mode, source = self.state.metadata.gtid_mode, stored_variables(self.state.metadata)
+        if mode == GTIDS_ON:  # its next transactions may still be from before the change
+            mode = "ON_PERMISSIVE"
+        elif mode == "OFF" and not has_reached(position, self.executed):
+            mode = "OFF_PERMISSIVE"
+        enforces = source is not None and source.global_values.get("enforce_gtid_consistency") in ("ON", True)
+        return {"enforce_gtid_consistency": "ON" if enforces else "OFF", "gtid_mode": mode}
+
+    def can_continue(self, position: ExecutedSet, at: FilePosition | None = None) -> bool:
+        """Return whether the nodes still have every transaction that a server with the GTIDs `position` lacks. It
+        starts `at` a file and position, or else after those.
+        """
+        if may_lack_anonymous(position, self.state) if at is None else self.read_created(at) is None:
             return False
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
         if isinstance(self.executed, GtidSet):

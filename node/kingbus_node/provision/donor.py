@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from kingbus_node.archive.positions import Anchor
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.provision.attach import replicates_from
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.dump import Dump
@@ -14,18 +16,22 @@ from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
 from kingbus_node.provision.journal import unfinished_command
 from kingbus_node.provision.session import Session
+from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
+from kingbus_node.source.history import binlog_end
 
 _CHUNK: Final = 1 << 20
 
 
-def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> ExecutedSet:
-    """Return the donor's GTIDs. Raises ProvisionError unless it has exactly a part of the cluster's history."""
-    name = donor.address
+def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> tuple[ExecutedSet, FilePosition | None]:
+    """Return the donor's GTIDs, and its position if those will not do. Raises ProvisionError unless it has exactly a
+    part of the cluster's history.
+    """
+    name, earlier = donor.address, cluster.state
     if donor.flavor is not cluster.flavor:
         raise ProvisionError(f"{name} runs {donor.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
     if donor.version[:2] > recipient.version[:2]:
         raise ProvisionError(f"{name} is of a newer release series than {recipient.address}", Reason.SETTINGS)
-    server = inspect_dump_source(donor.connection)
+    server = inspect_dump_source(donor.connection, by_position=earlier.metadata.by_position)
     identity = "server_id" if donor.is_mariadb else "server_uuid"
     if server.identity == recipient.value(f"SELECT @@{identity}"):
         raise ProvisionError(f"{name} and {recipient.address} are one server, or have one identity", Reason.IN_USE)
@@ -34,6 +40,11 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> Exe
     if filtered := cluster.find_filtered(donor):
         raise ProvisionError(f"{name} {filtered.describe('Use another server')}", Reason.FILTERED)
     gtids = read_gtids(donor.connection, donor.flavor)
+    if earlier.metadata.by_position:
+        refuse_unless_source(name, server, earlier)
+        return gtids, _await_anchor(
+            donor, cluster, read_anchor(donor.login, name, binlog_end(donor.connection), earlier)
+        )
     if beyond := cluster.errant_gtids(donor, gtids):
         raise ProvisionError(
             f"{name} has {beyond}, which the cluster lacks: these are errant transactions, or it belongs to another "
@@ -55,15 +66,29 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> Exe
             f"{name} is so far behind that the cluster has purged the binlogs that it lacks. Use another server",
             Reason.POSITION,
         )
-    return gtids
+    return gtids, None
+
+
+def _await_anchor(donor: Session, cluster: ClusterView, anchor: Anchor) -> FilePosition:
+    """Return the anchor's position once the cluster has it. Raises ProvisionError."""
+    if not cluster.has_anchor(anchor, donor.observer.check_interrupt):
+        raise ProvisionError(
+            f"the cluster does not have {anchor.position} as {donor.address} wrote it: it is behind, or that server "
+            "was reset or restored. See `kingbus status`, and try again",
+            Reason.POSITION,
+        )
+    return anchor.position
 
 
 class StreamedDump:
     """A dump of the donor, which starts when its first chunk is read."""
 
-    def __init__(self, donor: Session) -> None:
+    def __init__(self, donor: Session, cluster: ClusterView, *, by_position: bool = False) -> None:
         """Check the server, the account and the tool. Raises ProvisionError and SourceError."""
-        self._dump = Dump(donor.login, donor.address)
+        self._donor, self._cluster = donor, cluster
+        self._dump = Dump(donor.login, donor.address, by_position=by_position)
+        self.at = FilePosition("<file of the dump>", 0) if by_position else None
+        """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
         self._gtids: ExecutedSet | str = "<GTIDs of the dump>"
         self.sql = SqlDump(str(donor.address), 0, float(donor.value("SELECT UNIX_TIMESTAMP()")), self._chunks)
 
@@ -72,6 +97,10 @@ class StreamedDump:
         return self._gtids
 
     def _chunks(self) -> Iterator[bytes]:
+        donor, earlier = self._donor, self._cluster.state
         with self._dump as dump:
+            anchor = None if dump.position is None else read_anchor(donor.login, donor.address, dump.position, earlier)
             yield from dump.chunks(_CHUNK)
+        if anchor is not None:
+            self.at = _await_anchor(donor, self._cluster, anchor)
         self._gtids = dump.gtids

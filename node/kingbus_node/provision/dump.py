@@ -1,9 +1,9 @@
-"""Runs ``mysqldump`` or ``mariadb-dump`` so that the dump is exactly the server's data at known GTIDs, or fails.
+"""Runs ``mysqldump`` or ``mariadb-dump`` so that the dump is exactly the server's data at a known position, or fails.
 
 The tools do not ensure that by themselves. Some read the GTIDs apart from their snapshot, none gives a running MariaDB
 replica's position, and all ignore prepared XA transactions, DDL and tables outside InnoDB. So:
 
-1. Our own connection blocks commits, reads the GTIDs, and checks that no XA transaction is prepared.
+1. Our own connection blocks commits, reads the position, and checks that no XA transaction is prepared.
 2. The tool starts. Once it has its snapshot, which its output shows, commits go on.
 3. If it has rounded FLOAT values, their corrections follow, and only then the triggers, which these must not fire.
 4. When it has ended, nothing outside the snapshot may have changed. Locking all that for hours would stall the server.
@@ -24,6 +24,7 @@ from pymysql.constants import ER
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.provision.dump_source import (
     DumpSource,
     check_privileges,
@@ -39,6 +40,7 @@ from kingbus_node.provision.floats import corrections, read_float_tables
 from kingbus_node.provision.login import ClientProgram, Login
 from kingbus_node.provision.tool_output import ToolOutput
 from kingbus_node.source.connection import QueryError, SourceConnection
+from kingbus_node.source.history import binlog_end
 from kingbus_node.util.addresses import Address
 
 _OPTIONS: Final = (
@@ -66,12 +68,15 @@ _GTID_PURGED: Final = re.compile(rb"^SET @@GLOBAL.GTID_PURGED=(?:/\*!80000 '\+'\
 class Dump:
     """A dump of a whole server, which starts on entering the context. Raises ProvisionError, SourceError, OSError."""
 
-    def __init__(self, login: Login, address: Address) -> None:
-        """Check the server, the account and the tool. This locks nothing."""
+    def __init__(self, login: Login, address: Address, *, by_position: bool = False) -> None:
+        """Check the server, the account and the tool. This locks nothing. `by_position`: GTIDs will not do."""
+        self._by_position = by_position
+        self.position: FilePosition | None = None
+        """With `by_position`, the snapshot's position in the server's own binlog."""
         self._login = login
         self._address = address
         with contextlib.closing(login.connect(address)) as connection:
-            self.server = inspect_dump_source(connection)
+            self.server = inspect_dump_source(connection, by_position=by_position)
             check_privileges(connection)
         self._program = _find_program(self.server)
         self._name = Path(self._program.path).name
@@ -98,14 +103,24 @@ class Dump:
         if self._floats:
             yield from _in_chunks(self._ending(size), size)
         with contextlib.closing(self._connect()) as connection:
-            if read_gtids(connection, self.server.flavor) == self.gtids:
+            if not self._has_moved(connection):
                 return
             changes = unversioned_changes(self._unversioned, read_unversioned(connection))
         if changes:
             raise ProvisionError(
-                f"the dump of {self._address} may not match its GTIDs, because meanwhile {changes[0]}. Try again, or "
-                "use a replica whose replication is stopped"
+                f"the dump of {self._address} may not match its {'position' if self._by_position else 'GTIDs'}, "
+                f"because meanwhile {changes[0]}. Try again"
+                + ", or use a replica whose replication is stopped"
+                * (not self._by_position)
             )
+
+    def _read_position(self, connection: SourceConnection) -> FilePosition | None:
+        return binlog_end(connection) if self._by_position else None
+
+    def _has_moved(self, connection: SourceConnection) -> bool:
+        """Return whether the server has committed anything since the snapshot."""
+        gtids = read_gtids(connection, self.server.flavor)
+        return gtids != self.gtids or self._read_position(connection) != self.position
 
     def _whole(self, output: ToolOutput, size: int) -> Iterator[bytes]:
         tail = b""
@@ -142,6 +157,7 @@ class Dump:
         """Start the tool while commits are blocked. Return '', or a problem that may pass."""
         _block_commits(connection)
         self.gtids: ExecutedSet = read_gtids(connection, self.server.flavor)
+        self.position = self._read_position(connection)
         if has_prepared_xa(connection):
             connection.query("UNLOCK TABLES")
             return (
@@ -156,7 +172,7 @@ class Dump:
                 _begin_snapshot(self._snapshot, self.server.flavor)
             head = self._output.peek(_FIRST_DATABASE, _START_WAIT)
             # The lock does not stop XA PREPARE on every release, and MariaDB updates its position after the commit.
-            moved = read_gtids(connection, self.server.flavor) != self.gtids
+            moved = self._has_moved(connection)
             connection.query("UNLOCK TABLES")
             if moved:
                 return "kept committing in spite of FLUSH TABLES WITH READ LOCK. Stop its replication, and try again"
@@ -170,6 +186,9 @@ class Dump:
         if server.flavor is Flavor.MYSQL:
             # Without --source-data, some releases log their FLUSH TABLES: an errant transaction on a replica.
             same_syntax = (tool < _NEW_SYNTAX) == (server.series < _NEW_SYNTAX)
+            if self._by_position:  # the position becomes a comment, for a person who loads the dump
+                comment = ["--source-data=2" if tool >= (8, 0, 26) else "--master-data=2"] * same_syntax
+                return [*_OPTIONS, "--set-gtid-purged=OFF", *comment, *self._statistics_options()]
             unlogged = ["--source-data=2"] * (has_binlog and same_syntax and tool >= (8, 0, 32))
             return [*_OPTIONS, "--set-gtid-purged=ON", *unlogged, *self._statistics_options()]
         # The position becomes a comment, for a person who loads the dump. The tool knows only that of the binlog.
@@ -183,7 +202,7 @@ class Dump:
 
     def _check_head(self, head: bytes) -> None:
         """Check the GTIDs that the dump will set on a MySQL server."""
-        if self.server.flavor is Flavor.MYSQL:
+        if self.server.flavor is Flavor.MYSQL and not self._by_position:
             found = _GTID_PURGED.search(head.partition(_FIRST_DATABASE)[0])
             if GtidSet.parse(found[1].decode(errors="replace") if found else "") != self.gtids:
                 raise ProvisionError(

@@ -46,8 +46,10 @@ class DumpSource:
     is_replica: bool
 
 
-def inspect_dump_source(connection: SourceConnection) -> DumpSource:
-    """Raise ProvisionError if the server's GTIDs do not say what data it has. Raises SourceError."""
+def inspect_dump_source(connection: SourceConnection, *, by_position: bool = False) -> DumpSource:
+    """Raise ProvisionError if the server's GTIDs, or its binlog position, do not say what data it has. Raises
+    SourceError.
+    """
     where = connection.endpoint
     flavor, version = flavor_of(str(connection.query("SELECT VERSION()")[0][0]))
     series = version_number(version)
@@ -57,7 +59,7 @@ def inspect_dump_source(connection: SourceConnection) -> DumpSource:
     else:
         identity, mode = connection.query("SELECT @@server_uuid, @@GLOBAL.gtid_mode")[0]
         channels = connection.table("SHOW REPLICA STATUS" if series >= (8, 0, 22) else "SHOW SLAVE STATUS")
-    if mode != "ON":
+    if mode != "ON" and not by_position:
         raise ProvisionError(f"{where} has gtid_mode={mode}, so a copy of it has no position. Use another server")
     if filters := sorted({name for row in channels for name in row if row[name] and _FILTER.fullmatch(name)}):
         raise ProvisionError(

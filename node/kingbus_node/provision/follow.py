@@ -6,14 +6,17 @@ import time
 from abc import ABC, abstractmethod
 from typing import Final
 
-from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.provision.channel import Channel, ChannelStatus
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.session import Session
+from kingbus_node.store.state import LogState
 
 _POLL_INTERVAL: Final = 0.2
 _STALL_TIMEOUT: Final = 120.0
+_ROTATE_SIZE: Final = HEADER_LENGTH + 8 + CHECKSUM_LENGTH  # without the name of the next file
 _ADVICE: Final = {
     1032: (  # ER_KEY_NOT_FOUND
         "If that table has no primary key, the dump may have changed a FLOAT or JSON value of the row. Use a backup "
@@ -24,8 +27,19 @@ _ADVICE: Final = {
 }
 
 
-def has_reached(position: ExecutedSet, goal: ExecutedSet) -> bool:
+def position_goal(state: LogState) -> FilePosition:
+    """Return the position that a server reaches exactly when it has applied a whole log, which has a file."""
+    file = state.file
+    assert file is not None
+    # A replica may never count the ROTATE or STOP that closes a file. Any transaction is longer than those.
+    closing = _ROTATE_SIZE + len(file.source_name) + 1 if file.closed else 0
+    return FilePosition(file.name, file.end_pos - closing)
+
+
+def has_reached(position: Position, goal: Position) -> bool:
     """Return whether a server at `position` has all that the log has at `goal`."""
+    if isinstance(position, FilePosition) or isinstance(goal, FilePosition):
+        return isinstance(position, FilePosition) and isinstance(goal, FilePosition) and position.reaches(goal)
     if isinstance(position, GtidSet) or isinstance(goal, GtidSet):
         return isinstance(position, GtidSet) and isinstance(goal, GtidSet) and position >= goal
     return all(
@@ -40,13 +54,13 @@ class Follower(ABC):
     def __init__(self, session: Session, channel: Channel) -> None:
         self._session, self._channel = session, channel
 
-    def wait(self, goal: ExecutedSet, *, receiver_ends: bool = False, connected: bool = False) -> None:
+    def wait(self, goal: Position, *, receiver_ends: bool = False, connected: bool = False) -> None:
         """Wait until the server has applied `goal`. With `receiver_ends`, the receiver stops by itself once it has
         that. With `connected`, also wait until the channel is working. Raises ProvisionError and SourceError.
         """
         changed, seen = time.monotonic(), None
         while True:
-            status, position = self._channel.status(), self._session.position()  # in this order: it may stop at `goal`
+            status, position = self._observe(goal)
             if has_reached(position, goal) and (not connected or (status is not None and status.is_working)):
                 return
             if status is None or not status.applying:
@@ -67,12 +81,19 @@ class Follower(ABC):
             self._report(status, position)
             self._session.tick(_POLL_INTERVAL)
 
+    def _observe(self, goal: Position) -> tuple[ChannelStatus | None, Position]:
+        """Return the channel's status, and the server's position in the form of `goal`."""
+        status = self._channel.status()  # before the GTIDs: it may stop at `goal`
+        if isinstance(goal, FilePosition):
+            return status, FilePosition("", 0) if status is None else FilePosition(*status.applied)
+        return status, self._session.position()
+
     @abstractmethod
     def _check_connecting(self, status: ChannelStatus, idle: float) -> None:
         """Raise ProvisionError to give up on a server that has had no connection, and no work, for `idle` seconds."""
 
     @abstractmethod
-    def _report(self, status: ChannelStatus, position: ExecutedSet) -> None:
+    def _report(self, status: ChannelStatus, position: Position) -> None:
         """Show the progress."""
 
     def _sender_error(self) -> str:
@@ -81,7 +102,7 @@ class Follower(ABC):
     def _advice(self, code: int) -> str | None:
         return _ADVICE.get(code)
 
-    def _failure(self, status: ChannelStatus | None, position: ExecutedSet) -> ProvisionError:
+    def _failure(self, status: ChannelStatus | None, position: Position) -> ProvisionError:
         code, error = (0, "") if status is None else max(status.applier_error, status.receiver_error, key=_is_error)
         if status is not None and code == status.applier_error[0] and not self._session.is_mariadb:
             error = self._worker_error() or error

@@ -7,7 +7,7 @@ The table is InnoDB, so `Journal.statement` can be part of the transaction whose
 from __future__ import annotations
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final, Self
 
@@ -15,6 +15,7 @@ from kingbus_node.failover.server.channel import quote
 from kingbus_node.failover.server.status import JOURNAL_SCHEMA
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.session import Session
+from kingbus_node.util.typed_json import encode
 
 _TABLE: Final = f"{JOURNAL_SCHEMA}.journal"
 
@@ -61,7 +62,7 @@ class Journal:
 
     def statement(self) -> str:
         """Return the statement that saves this record, in place of any other."""
-        return f"REPLACE INTO {_TABLE} VALUES (1, {quote(json.dumps(asdict(self)))})"
+        return f"REPLACE INTO {_TABLE} VALUES (1, {quote(json.dumps(encode(self)))})"
 
 
 def unfinished_command(session: Session) -> Command | None:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.failover.server.events import list_events, set_status
 from kingbus_node.provision import journal
 from kingbus_node.provision.attach import (
@@ -18,7 +19,7 @@ from kingbus_node.provision.attach import (
     replicates_from,
     stop_writes,
 )
-from kingbus_node.provision.channel import remove_channels
+from kingbus_node.provision.channel import Channel, remove_channels
 from kingbus_node.provision.clone import CloneFailedError, clone
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.donor import StreamedDump
@@ -30,6 +31,7 @@ from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import end_earlier_load, find_client
 from kingbus_node.provision.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.provision.replica_plan import Method, Origin, ReplicaPlan, plan_replica
+from kingbus_node.provision.resume import resume_position, set_position
 from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
 from kingbus_node.provision.settings import change, exact_settings, loading_settings, run_while_read_only
 from kingbus_node.source.errors import SourceError
@@ -47,8 +49,6 @@ class NewReplica:
     def add(self, account: ReplicationAccount) -> bool:
         """Fill an empty server, and let it catch up. Return False if it already was a replica."""
         session, cluster = self._session, self._cluster
-        if cluster.state.metadata.by_position:
-            raise ProvisionError("the source has no GTIDs, which this command needs", Reason.POSITION)
         session.lock()
         check_account(session, cluster, account)
         if journal.unfinished_command(session) is None and replicates_from(session, cluster):
@@ -57,9 +57,9 @@ class NewReplica:
                 raise ProvisionError(f"{session.address} {filtered.describe(remedy)}", Reason.FILTERED)
             catch_up(session, cluster)
             return False
-        self._fill(Command.ADD, lambda: None)
+        plan = self._fill(Command.ADD, lambda: None)
         with self._final_accounts():
-            attach(session, cluster, account)
+            attach(session, cluster, account, self._start_position(plan))
             catch_up(session, cluster)
             self._observer.step("Delete the journal")
             run_while_read_only(session, journal.DROP)
@@ -84,7 +84,7 @@ class NewReplica:
             make_read_only(session)
         return None if session.dry_run else session.position()
 
-    def _fill(self, command: Command, before_changes: Callable[[], None]) -> None:
+    def _fill(self, command: Command, before_changes: Callable[[], None]) -> ReplicaPlan:
         session = self._session
         if not session.dry_run:
             end_earlier_load(session, session.tick)
@@ -92,13 +92,30 @@ class NewReplica:
             plan = plan_replica(session, self._cluster, self._origin, command, stack)
             before_changes()
             if plan.record.phase is Phase.LOADING:
-                self._prepare(plan.record)
+                self._prepare(plan)
             else:
                 self._observer.step(f"Continue with the copy that {session.address} already has")
             if plan.clones:
                 plan = self._clone(plan)
             if plan.record.phase is not Phase.REPLAYING:
                 self._load(plan)
+        return plan
+
+    def _start_position(self, plan: ReplicaPlan) -> FilePosition | None:
+        """Return the position from which the filled server is to replicate, or None if it goes by GTID."""
+        session = self._session
+        if not plan.record.position:
+            return None
+        if plan.dump is None:
+            channel = Channel(session, default=True)
+            channel.stop()
+            at, problem = resume_position(session, channel, plan.record), "has not stopped at one position"
+        else:
+            is_written = not session.dry_run and session.anonymous_binlog()
+            at, problem = None if is_written else _copy_position(plan), "was written to by a client"
+        if at is None:
+            raise ProvisionError(f"{session.address} {problem}. Run this again, to fill it anew", Reason.POSITION)
+        return at
 
     @contextlib.contextmanager
     def _final_accounts(self) -> Iterator[None]:
@@ -111,15 +128,15 @@ class NewReplica:
             raise
         self._session.run(FLUSH_PRIVILEGES)
 
-    def _prepare(self, record: FillJournal) -> None:
+    def _prepare(self, plan: ReplicaPlan) -> None:
         """Stop all that writes to the server, and give it the settings that it keeps."""
-        session, variables = self._session, self._session.variables()
+        session, variables, record = self._session, self._session.variables(), plan.record
         self._observer.step(f"Prepare {session.address}")
         if variables["read_only"] == "OFF" and not session.can_persist:
             self._observer.note(f"To stay read-only after a restart, {session.address} needs read_only = 1 in my.cnf.")
         remove_channels(session)
         stop_writes(session)
-        change(session, {"enforce_gtid_consistency": "ON", "gtid_mode": "ON"}, persist=True)
+        change(session, self._cluster.gtid_settings(plan.position, plan.at), persist=True)
         if record.command is Command.ADD:
             change(session, {"server_id": record.server_id}, persist=True)
         else:  # `before_changes` may have changed it
@@ -137,7 +154,7 @@ class NewReplica:
             if self._origin.method is Method.CLONE:
                 raise
             donor.reconnect(donor.login)  # it may have been idle for too long
-            return replace(plan, dump=StreamedDump(donor), why_not_clone=str(error))
+            return replace(plan, dump=StreamedDump(donor, self._cluster), why_not_clone=str(error))
         if not session.dry_run and not has_reached(session.position(), plan.position):
             raise ProvisionError(
                 f"{session.address} has restarted without the data of {donor.address}. See its error log, and check "
@@ -164,6 +181,7 @@ class NewReplica:
                     self._observer.note(f"A clone is not possible: {plan.why_not_clone.rstrip('.')}.")
                 self._observer.step(f"Stream a dump of {dump.sql.name}. It replaces the accounts")
                 replace_data(session, find_client(session), dump.sql, dump.gtids, record)
+            set_position(session, record, _copy_position(plan))
             self._settle(plan)
             self._forget_filtered()
             record.phase = Phase.REPLAYING
@@ -206,3 +224,7 @@ class NewReplica:
             return
         for event in list_events(session.statements, "STATUS = 'ENABLED'"):
             set_status(session.statements, event, status)
+
+
+def _copy_position(plan: ReplicaPlan) -> FilePosition | None:
+    return plan.dump.at if isinstance(plan.dump, StreamedDump) else plan.at

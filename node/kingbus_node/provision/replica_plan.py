@@ -12,8 +12,9 @@ from kingbus_node.archive.backups import Backup
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.usable_backups import BackupState, ListedBackup, gtids_beyond
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.provision.backups import choose_backup, unusable
-from kingbus_node.provision.channel import configured_filters
+from kingbus_node.provision.channel import Channel, configured_filters
 from kingbus_node.provision.clone import clone_obstacle
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.donor import StreamedDump, check_donor
@@ -22,6 +23,7 @@ from kingbus_node.provision.fill import FillJournal, Phase, SqlDump
 from kingbus_node.provision.journal import Command, restart_mark, unfinished_command
 from kingbus_node.provision.load import find_client
 from kingbus_node.provision.login import Login
+from kingbus_node.provision.resume import resume_position
 from kingbus_node.provision.roles import Use, refuse_if_in_use
 from kingbus_node.provision.server_ids import choose_server_id, refuse_source, refuse_taken_uuid
 from kingbus_node.provision.session import Session, first_login
@@ -62,6 +64,7 @@ class ReplicaPlan:
     donor: Session | None = None
     clones: bool = False
     why_not_clone: str = ""
+    at: FilePosition | None = None  # the least position of a new copy, if GTIDs will not do
 
 
 def plan_replica(
@@ -81,21 +84,24 @@ def plan_replica(
         return FillJournal(Phase.LOADING, name, server_id, settings, command=command)
 
     if origin.donor is None:
-        dump, position = _choose_backup(session, cluster, origin)
+        dump, backup = _choose_backup(session, cluster, origin)
         find_client(session)
-        return ReplicaPlan(next_record(dump.name), position, dump)
+        return ReplicaPlan(next_record(dump.name), backup.at_most, dump, at=FilePosition.match(backup.position))
     with first_login():
         donor = stack.enter_context(contextlib.closing(Session(origin.login, origin.donor, session.observer)))
-    position = check_donor(donor, session, cluster)
+    position, at = check_donor(donor, session, cluster)
     record = next_record(str(origin.donor))
-    obstacle = "" if origin.method is Method.DUMP else clone_obstacle(donor, session)
+    obstacle = ""
+    if origin.method is not Method.DUMP:
+        obstacle = clone_obstacle(donor, session) if at is None else "the source has no GTIDs"
     if origin.method is not Method.DUMP and not obstacle:
         return ReplicaPlan(record, position, donor=donor, clones=True)
     if origin.method is Method.CLONE:
         raise ProvisionError(f"cannot clone {origin.donor}: {obstacle}. Use --method dump", Reason.SETTINGS)
     find_client(session)
     why_not_clone = "" if session.is_mariadb else obstacle  # nobody expects a clone of MariaDB
-    return ReplicaPlan(record, position, StreamedDump(donor), donor, why_not_clone=why_not_clone)
+    streamed = StreamedDump(donor, cluster, by_position=at is not None)
+    return ReplicaPlan(record, position, streamed, donor, why_not_clone=why_not_clone, at=at)
 
 
 def _read_record(session: Session, command: Command) -> FillJournal | None:
@@ -144,32 +150,38 @@ def _check_server(
 def _can_continue(session: Session, cluster: ClusterView, origin: Origin, record: FillJournal) -> bool:
     """Return whether the copy that an earlier run has made is whole, is the wanted one, and can still catch up."""
     wanted = origin.backup or (origin.donor and str(origin.donor))
+    at = resume_position(session, Channel(session, default=True), record)
     return (
         record.phase is not Phase.LOADING
+        and (not record.position or (at is not None and cluster.by_position))
         and (not wanted or record.backup in ("", wanted))
         and not (record.phase is Phase.REPLAYING and cluster.find_filtered(session))
-        and cluster.can_continue(session.position())
+        and cluster.can_continue(session.position(), at)
         and not cluster.errant_gtids(session, session.position())
     )
 
 
-def _choose_backup(session: Session, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, ExecutedSet]:
+def _choose_backup(session: Session, cluster: ClusterView, origin: Origin) -> tuple[SqlDump, Backup]:
     state = cluster.state
     archives = [part.name for part in state.metadata.archive.parts] if state.metadata.archive else []
 
-    def find_start(item: ListedBackup, backup: Backup) -> ExecutedSet:
+    def find_start(item: ListedBackup, backup: Backup) -> Backup:
         if item.state not in _FROM_THIS_LOG:
             raise unusable(item)
-        problem = ""
+        problem, anchor = "", backup.anchor
         if backup.archive not in archives or backup.history != state.metadata.reset_file:
             problem = "is from another cluster, or from before this one's log was reset"
         elif beyond := gtids_beyond(state, backup.at_most):
             problem = f"has {beyond}, which the cluster lacks"
-        elif not cluster.can_continue(backup.at_most):
+        elif (anchor is not None) != cluster.by_position:
+            problem = f"is from before the source turned GTIDs {'off' if anchor is None else 'on'}"
+        elif anchor is not None and not cluster.has_anchor(anchor, session.tick):
+            problem = f"is at {anchor.position}, which the cluster has purged, or does not have as it was then"
+        elif not cluster.can_continue(backup.at_most, None if anchor is None else anchor.position):
             problem = "is older than the cluster's oldest binlog"
         if problem:
             raise ProvisionError(f"backup {item.id} {problem}", Reason.BACKUP)
-        return backup.at_most
+        return backup
 
     if_none = (
         "the archive has no backup from which the cluster can still serve a replica. Take one with `kingbus backup "

@@ -66,6 +66,8 @@ PERMISSIVE: Final = {
     "strict_password_validation": "OFF",
 }
 """Settings with which a server would refuse, or wait for ever for, something that the source has done."""
+_ANY_TRANSACTION: Final = {"gtid_mode": "ON_PERMISSIVE", "enforce_gtid_consistency": "OFF"}
+"""A server then applies transactions with and without GTIDs, while those of its own clients get GTIDs, and so show."""
 
 
 def exact_settings(variables: Settings, source: SourceVariables | None) -> Settings:
@@ -85,17 +87,18 @@ def exact_values(source: SourceVariables | None) -> Settings:
 
 
 def loading_settings(variables: Settings, source: SourceVariables | None) -> Settings:
-    """Return the changes with which the server loads any dump of the source, exactly."""
-    return _changes(variables, PERMISSIVE | exact_values(source))
+    """Return the changes with which the server loads any dump of the source, exactly. Its gtid_mode stays."""
+    wanted = PERMISSIVE | exact_values(source)
+    return _changes(variables, {name: value for name, value in wanted.items() if name not in _ANY_TRANSACTION})
 
 
-def working_settings(session: Session, variables: Settings, *, parallel: bool) -> Settings:
+def working_settings(session: Session, variables: Settings, *, parallel: bool, by_position: bool = False) -> Settings:
     """Return the changes with which the server accepts all that the source has done, and applies it quickly."""
-    wanted = dict(PERMISSIVE)
+    wanted = PERMISSIVE | (_ANY_TRANSACTION if by_position else {})
     if variables.get("binlog_format") == "STATEMENT":
         wanted["binlog_format"] = "MIXED"
     workers = variable_name(variables, "replica_parallel_workers")
-    if not parallel:
+    if not parallel or (by_position and session.version < (8, 0, 27)):  # a position cannot describe gaps
         wanted[workers] = "0"
     elif session.is_mariadb or session.version >= (8, 0, 27):  # earlier versions may not keep the order of commits
         wanted[workers] = str(max(_WORKERS, int(variables[workers])))

@@ -8,6 +8,7 @@ from pathlib import Path
 from kingbus_node.archive.backups import Backup, is_backup_id
 from kingbus_node.archive.usable_backups import ListedBackup, covers
 from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.dump_file import DumpFile
 from kingbus_node.provision.errors import ProvisionError, Reason
@@ -24,27 +25,38 @@ def choose_dump(
     the start of its replay. Raises ProvisionError and StoreError.
     """
     if wanted is not None and not is_backup_id(wanted):
+        if restore.state.metadata.by_position:
+            raise ProvisionError(
+                f"the source had no GTIDs at the target, so nothing proves that {wanted} is of the archive's history. "
+                "Use a backup that `kingbus backup create` took",
+                Reason.BACKUP,
+            )
         file = DumpFile.inspect(Path(wanted), session.flavor, session.tick)
         return SqlDump(file.path.name, file.size, None, file.chunks), _start(restore, file.gtids, wanted, skipped)
 
     def find_start(item: ListedBackup, backup: Backup) -> Start:
         if item.range is None:
             raise unusable(item)
+        if backup.anchor is None and restore.state.metadata.by_position:
+            raise ProvisionError(
+                f"backup {item.id} has only GTIDs, and the source had none at the target", Reason.BACKUP
+            )
         if not covers(item, restore.state):
             raise ProvisionError(
                 f"backup {item.id} is newer than the target, or the binlogs between them have a break", Reason.BACKUP
             )
-        return _start(restore, backup.at_most, f"backup {item.id}", skipped)
+        return _start(restore, backup.at_most, f"backup {item.id}", skipped, FilePosition.match(backup.position))
 
-    if_none = (
-        f"{session.address} is empty, and the archive has no backup from which the target can be reached. Name a dump "
-        "with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
-    )
+    if_none = f"{session.address} is empty, and the archive has no backup from which the target can be reached"
+    if not restore.state.metadata.by_position:
+        if_none += ". Name a dump with --backup FILE, or if the binlogs go back to an empty source, use --backup none"
     return choose_backup(restore.catalog, session, wanted, find_start, if_none)
 
 
-def _start(restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str]) -> Start:
-    start = find_replay_start(restore, gtids, name, skipped)
+def _start(
+    restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str], at: FilePosition | None = None
+) -> Start:
+    start = find_replay_start(restore, gtids, name, skipped, at)
     for gtid in skipped:
         if has_passed(restore, start.position, gtid):
             raise ProvisionError(

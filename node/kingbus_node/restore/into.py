@@ -22,6 +22,7 @@ from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import Phase, change_back, change_settings, replace_data
 from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.load import end_earlier_load
+from kingbus_node.provision.resume import resume_position, set_position
 from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
 from kingbus_node.restore.plan import Plan, Planner, Request
 from kingbus_node.restore.record import FORGET_SKIPPED, RestoreJournal, record_skipped, skipped_earlier
@@ -55,6 +56,8 @@ class RestoreInto:
             return [*self._notes(plan)]
         listener, password = self._listen(serve, listen, directory)
         record = _next_journal(plan)
+        if plan.dump is not None:
+            set_position(self._session, record, plan.start.at)
         try:
             change_settings(self._session, record, plan.settings)
             if plan.dump is not None:
@@ -69,7 +72,9 @@ class RestoreInto:
         except BaseException:
             with contextlib.suppress(SourceError):  # the next run will do it
                 self._channel.stop()
-                if not self._channel.has_temporary_tables():
+                # Without GTIDs, the channel alone knows how far the server has come.
+                knows_position = resume_position(self._session, self._channel, record) is not None
+                if not (knows_position or self._channel.has_temporary_tables()):
                     self._change_back(record, finished=False)
             raise
         return notes
@@ -108,7 +113,7 @@ class RestoreInto:
         # Kingbus requires TLS 1.2, which MySQL 5.7 lacks if it was built with yaSSL.
         tls = session.version >= (8,) or "TLSv1.2" in session.value("SELECT @@GLOBAL.tls_version")
         options = {"SSL": int(tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
-        self._channel.point_at(listener, channel.NAME, password, options)
+        self._channel.point_at(listener, channel.NAME, password, options, at=plan.start.at)
         if filters := self._channel.filters():
             record.fragile = True
             record.filters = {} if self._channel.has_own_filters else filters | record.filters

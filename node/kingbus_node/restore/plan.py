@@ -12,13 +12,16 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import Position
 from kingbus_node.failover.server.events import list_events
+from kingbus_node.provision.channel import Channel
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import Phase, SqlDump
 from kingbus_node.provision.follow import has_reached
 from kingbus_node.provision.journal import Command
 from kingbus_node.provision.load import find_client
 from kingbus_node.provision.login import ClientProgram
+from kingbus_node.provision.resume import resume_position
 from kingbus_node.provision.roles import refuse_if_in_use
 from kingbus_node.provision.session import Session
 from kingbus_node.provision.settings import Settings, check_fixed_settings, exact_settings, working_settings
@@ -50,6 +53,7 @@ class Plan:
 
     start: Start
     end: ExecutedSet
+    target: Position  # `end`, or if the source had no GTIDs there, a file and position
     skipped: list[str]  # in MariaDB's case, in the order of the log
     dump: SqlDump | None  # to load after emptying the server
     client: ClientProgram | None  # loads it
@@ -95,12 +99,14 @@ class Planner:
         return Plan(
             start=start,
             end=end,
+            target=state.position or end,
             skipped=skipped,
             dump=dump,
             client=None if dump is None else find_client(session),
             journal=self._journal,
             variables=variables,
-            settings=working_settings(session, variables, parallel=is_ordered) | exact,
+            settings=working_settings(session, variables, parallel=is_ordered, by_position=start.at is not None)
+            | exact,
             fragile=bool(exact),
             is_done=dump is None and self._journal is None and has_reached(start.position, end),
         )
@@ -156,10 +162,18 @@ class Planner:
                     f"{self._name} has only a part of backup {journal.backup}. Load a backup", Reason.BACKUP
                 )
             return None
+        if may_load and journal is not None and journal.position:
+            return self._resumed_by_position(journal, skipped)
         if may_load and self._session.is_empty():
             return None
-        self._refuse_own_writes()
         is_ours = may_load and journal is not None and bool(journal.backup)
+        if not is_ours and (self._restore.state.metadata.by_position or (journal is not None and journal.position)):
+            raise ProvisionError(
+                f"without GTIDs, nothing tells which transactions {self._name} has. Use an empty server, and a backup "
+                "that `kingbus backup create` took",
+                Reason.NOT_EMPTY,
+            )
+        self._refuse_own_writes()
         if journal is not None and is_ours and wanted is not None and wanted.rpartition("/")[2] != journal.backup:
             return None
         try:
@@ -176,6 +190,18 @@ class Planner:
                 Reason.NOT_EMPTY,
             )
         return start
+
+    def _resumed_by_position(self, journal: RestoreJournal, skipped: list[str]) -> Start | None:
+        """Return where an unfinished replay by position continues, or None if it has to start over."""
+        session = self._session
+        at = resume_position(session, Channel(session), journal)
+        if at is None or journal.skipped != skipped or self._request.backup not in (None, journal.backup):
+            return None
+        try:
+            choose_dump(self._restore, session, journal.backup, skipped)  # the target may be another one by now
+            return find_replay_start(self._restore, session.position(), self._name, skipped, at)
+        except ProvisionError:
+            return None
 
     def _refuse_own_writes(self) -> None:
         """Refuse a server with transactions that no source had."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.position import Position
 from kingbus_node.provision.channel import Channel, ChannelStatus
 from kingbus_node.provision.errors import ProvisionError, Reason
-from kingbus_node.provision.follow import Follower, has_reached
+from kingbus_node.provision.follow import Follower, has_reached, position_goal
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.plan import Plan
 from kingbus_node.restore.server import Restore
@@ -40,7 +40,7 @@ class Replay(Follower):
         for gtid in self._plan.skipped:
             if not has_passed(self._restore, position, gtid):
                 self._skip(gtid)
-        self._replicate(self._plan.end)
+        self._replicate(self._plan.end if self._plan.start.at is None else position_goal(self._restore.state))
 
     def _skip(self, gtid: str) -> None:
         session = self._session
@@ -57,8 +57,8 @@ class Replay(Follower):
         position.update(*MariadbGtid.parse(gtid))
         session.run(f"SET GLOBAL gtid_slave_pos = '{position}'")
 
-    def _replicate(self, goal: ExecutedSet, until: MariadbState | None = None) -> None:
-        if has_reached(self._session.position(), goal):
+    def _replicate(self, goal: Position, until: MariadbState | None = None) -> None:
+        if has_reached(self._observe(goal)[1], goal):
             return
         self._channel.start(until)
         self.wait(goal, receiver_ends=until is not None)
@@ -74,7 +74,7 @@ class Replay(Follower):
                 Reason.REPLICATION,
             )
 
-    def _report(self, status: ChannelStatus, position: ExecutedSet) -> None:  # noqa: ARG002
+    def _report(self, status: ChannelStatus, position: Position) -> None:  # noqa: ARG002
         file, offset = status.applied
         self._session.observer.progress("Replaying", min(self._total, self._offsets.get(file, 0) + offset), self._total)
 

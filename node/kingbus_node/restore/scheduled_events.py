@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from itertools import takewhile
 from typing import Final
 
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.failover.server.events import REPLICATED, Event, list_events, set_enabled
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.event_states import EventKey, event_states
@@ -71,10 +72,13 @@ def _states_at_target(
 ) -> dict[EventKey, bool | None]:
     assert restore.state.executed is not None
     position = type(restore.state.executed).parse(journal.start)
-    first = find_replay_start(restore, position, "the backup", journal.skipped).file
+    at = FilePosition.match(journal.position)
+    first = find_replay_start(restore, position, "the backup", journal.skipped, at).file
 
     def is_in_backup(change: SchemaChange) -> bool:
-        return has_gtid(position, change.gtid)
+        if at is not None:
+            return at.reaches(change.end)
+        return not change.gtid or has_gtid(position, change.gtid)  # a replay by GTID starts after all that have none
 
     with restore.open_reader() as reader:
         earlier: dict[EventKey, bool | None] = {}

@@ -12,6 +12,7 @@ import numpy as np
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventType
 from kingbus_node.binlog.event import Query, gtid_text
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import EVENT_AT, gather
 from kingbus_node.binlog.statements import QUERY_HEADER
 from kingbus_node.serve.dump.blockview import BlockView
@@ -39,6 +40,7 @@ class SchemaChange(NamedTuple):
     gtid: str
     schema: str
     text: str
+    end: FilePosition = FilePosition("", 0)
 
     def tokens(self) -> Iterator[str]:
         """Yield the words, quoted texts and punctuation. Versioned comments count as code, as in a dump."""
@@ -58,7 +60,8 @@ def schema_changes(reader: LogReader, first: int, tick: Callable[[], None] = lam
                 if next(change.tokens(), "").upper() in ("CREATE", "ALTER", "DROP"):
                     earlier = int(np.searchsorted(gtids, row))
                     event = view.event(int(gtids[earlier - 1])) if earlier else last_gtid
-                    yield change._replace(gtid=event_gtid(event))
+                    end = FilePosition(reader.file(block.file_id).name, view.end_position(row))
+                    yield change._replace(gtid=event_gtid(event), end=end)
             if len(gtids):
                 last_gtid = view.event(int(gtids[-1]))
 

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from kingbus_node.archive.bucket import Bucket, ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import Keys, ObjectError, ObjectMetadata
+from kingbus_node.archive.positions import has_position
 from kingbus_node.archive.verify import format_time, replay
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbState
@@ -33,8 +34,7 @@ class _Archive(NamedTuple):
             return True
         ours, theirs = self.end.executed, other.end.position
         if isinstance(theirs, FilePosition):
-            file, is_same_history = self.end.file, self.end.metadata.reset_file == other.end.metadata.reset_file
-            return is_same_history and file is not None and FilePosition(file.name, file.end_pos).reaches(theirs)
+            return self.end.metadata.reset_file == other.end.metadata.reset_file and has_position(self.end, theirs)
         if isinstance(ours, MariadbState) and isinstance(theirs, MariadbState):
             return all(map(ours.has, theirs))
         return isinstance(ours, GtidSet) and isinstance(theirs, GtidSet) and ours >= theirs

@@ -20,6 +20,7 @@ from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.cache import ArchiveCache, unpack
 from kingbus_node.archive.catalog import ArchiveCatalog, unlisted_files
 from kingbus_node.archive.format import ObjectError, ObjectMetadata, headers_in
+from kingbus_node.archive.positions import has_position
 from kingbus_node.archive.verify import arrival_time, format_time, replay
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
@@ -299,7 +300,9 @@ def serve_options(serve: ServeSettings, address: Address, directory: Path, accou
 
 
 def _is_after(target: RestoreTarget, end: LogState) -> bool:
-    """Return whether the target is a valid GTID that the archive lacks at its `end`."""
+    """Return whether the target is a position or a valid GTID that the archive lacks at its `end`."""
+    if target.position is not None:
+        return not has_position(end, target.position)
     if end.flavor is None or end.executed is None:
         return False
     try:

@@ -1,4 +1,4 @@
-"""Decides whether a replay can take a copy with given GTIDs to the restore target, and where that replay starts."""
+"""Decides whether a replay can take a copy at a given position to the restore target, and where that replay starts."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from kingbus_node.binlog.event import MariadbGtidEvent
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.restore.server import Restore
@@ -31,6 +32,7 @@ class Start:
 
     position: ExecutedSet
     file: FileInfo
+    at: FilePosition | None = None  # where the replay starts, if the GTIDs do not say what the copy has
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,10 +44,16 @@ class Located:
     starts_alter: bool
 
 
-def find_replay_start(restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str] = ()) -> Start:
-    """Return the start for a copy with `gtids`, which messages call `name`. Raises ProvisionError and StoreError."""
+def find_replay_start(
+    restore: Restore, gtids: ExecutedSet, name: str, skipped: Collection[str] = (), at: FilePosition | None = None
+) -> Start:
+    """Return the start for a copy with `gtids`, which messages call `name`. `at` is its position, if it has one that
+    is known to be in this history, in the same range as the target. Raises ProvisionError and StoreError.
+    """
     if beyond := gtids_beyond(restore.state, gtids):
         raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
+    if at is not None:
+        return Start(gtids, _file_at(restore, at, name), at)
     if may_lack_anonymous(gtids, restore.state):
         raise _refusal(
             f"the source wrote transactions without GTIDs before the target, and nothing tells which of them {name} "
@@ -100,6 +108,19 @@ def locate(restore: Restore, gtid: str) -> Located | None:
             return Located((index, row), state, found.starts_alter)
         state.update(*found.gtid)
     return None
+
+
+def _file_at(restore: Restore, at: FilePosition, name: str) -> FileInfo:
+    with restore.open_reader() as reader:
+        file = reader.file_by_name(at.file)
+    if file is None and restore.cold is not None:
+        raise _refusal(f"{name} needs older binlogs: {restore.cold}. Or use a newer backup")
+    if file is None or at.offset > file.end_pos:
+        raise _refusal(
+            f"{name} is at {at}, and the archive has no unbroken binlogs from there to the target. Use another backup: "
+            "`kingbus archive verify` lists what can be restored"
+        )
+    return file
 
 
 def _mysql_start(restore: Restore, reader: LogReader, gtids: GtidSet, name: str, skipped: Collection[str]) -> Start:

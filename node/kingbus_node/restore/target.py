@@ -1,4 +1,4 @@
-"""Resolves the target of a point-in-time recovery, a time or a GTID, to the position in the archive where replay stops.
+"""Resolves the target of a point-in-time recovery, a time, a GTID or a position, to the entry where replay stops.
 
 The search uses only the objects that are in the bucket. The newest object's file list is no guide, because much of it
 may have been purged or deleted. There may be millions of objects, so they are bisected by entry index and metadata, and
@@ -24,14 +24,17 @@ import numpy as np
 from kingbus_node.archive.bucket import ColdObjectError
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import ObjectError, ObjectMetadata
+from kingbus_node.archive.positions import boundary_row, entry_in, event_starts, starts_before
 from kingbus_node.archive.verify import abandoned_in, format_time, replay, walk
+from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.commit_time import SECOND, application_commit_time
-from kingbus_node.binlog.constants import GTID_EVENTS, ChecksumAlgorithm, Flavor
+from kingbus_node.binlog.constants import FIRST_POSITION, GTID_EVENTS, ChecksumAlgorithm, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import gtid_text
 from kingbus_node.binlog.executed import ExecutedSet, parse_single_gtid
 from kingbus_node.binlog.gtid import GtidSet, format_uuid
 from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events, event_of
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.source.imports import Import, imports_in
@@ -67,11 +70,12 @@ class _LaterError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RestoreTarget:
-    """The target of a point-in-time recovery. With neither a time nor a GTID, it is the end of the archive."""
+    """The target of a point-in-time recovery. By default, it is the end of the archive."""
 
     timestamp: int | None = None  # stop after everything committed by this time, in Unix microseconds
     gtid: str = ""  # stop after this transaction
     before: bool = False  # stop before it instead
+    position: FilePosition | None = None  # stop here, between two transactions
 
 
 class StopPosition(NamedTuple):
@@ -82,19 +86,38 @@ class StopPosition(NamedTuple):
 
 
 class _Transaction(NamedTuple):
-    """A transaction in the archive. Without a GTID, it marks a reset of the log or a forced source switch."""
+    """A transaction in the archive. Without a `start`, it marks a reset of the log or a forced source switch."""
 
     entry: Entry  # the entry in which it starts
     row: int  # the number of its first event in that entry
     following: int  # the `row` of the next transaction in the same entry; 0 if there is none
     last: int  # the index of the entry in which it ends
     checksum: bool
-    gtid: str
+    gtid: str  # '' if it has none
     time: int  # its commit time, in Unix microseconds; the latest possible one if the binlog has none
     uncertainty: str  # why that time is uncertain
     logged: int = 0  # the later of `time` and the source's own commit time
     relayed_since: int | None = None  # if the source got it from another server: its earliest possible commit time
     source: Source | None = None  # from which it came
+    start: FilePosition | None = None
+    end: FilePosition | None = None
+
+    @property
+    def name(self) -> str:
+        return self.gtid or f"the transaction at {self.start}"
+
+    @property
+    def until_option(self) -> str:
+        """The command-line option that stops after it."""
+        return f"--until-gtid {self.gtid}" if self.gtid else f"--until-position {self.end}"
+
+    @property
+    def before_option(self) -> str:
+        return f"--before-gtid {self.gtid}" if self.gtid else f"--until-position {self.start}"
+
+    @property
+    def search_advice(self) -> str:
+        return f"with `kingbus binlogs search` and use {'--before-gtid' if self.gtid else '--until-position'}"
 
     def may_be_relayed_commit_by(self, timestamp: int) -> bool:
         """Return whether another server may have committed it by `timestamp`, whenever it arrived."""
@@ -119,7 +142,7 @@ class TargetResolver:
 
     def find(self, target: RestoreTarget) -> StopPosition | None:
         """Return the stop position for a target; None for the end of the archive."""
-        if target.timestamp is None and not target.gtid:
+        if target.timestamp is None and not target.gtid and target.position is None:
             return None
         try:
             return self._search(target, 1, self._archive_end)
@@ -152,6 +175,8 @@ class TargetResolver:
         try:
             if target.timestamp is not None:
                 return self._find_time(target.timestamp)
+            if target.position is not None:
+                return self._find_position(target.position)
             return self._find_gtid(target.gtid, before=target.before)
         except ColdObjectError as error:
             if not first <= error.first <= last:
@@ -184,32 +209,32 @@ class TargetResolver:
                 gap = gap or txn
             elif txn.time <= timestamp:
                 last, reset, gap = txn, None, ""
-            elif not txn.gtid:
+            elif txn.start is None:
                 reset = reset or txn
             elif gap or reset is not None:
                 break
             elif txn.uncertainty:
                 raise RestoreError(
-                    f"cannot tell whether {txn.gtid} was committed by that time: {txn.uncertainty}. If the time and "
-                    "time zone are right, find the transaction with `kingbus binlogs search` and use --before-gtid"
+                    f"cannot tell whether {txn.name} was committed by that time: {txn.uncertainty}. If the time and "
+                    f"time zone are right, find the transaction {txn.search_advice}"
                 )
             elif near is None and last is None:
                 if self._first > 1:
                     raise _EarlierError
                 self._refuse_late_commits(txn, timestamp)
                 raise RestoreError(
-                    f"the archive begins after that time, with {txn.gtid} at {format_time(txn.time // 1000)}"
+                    f"the archive begins after that time, with {txn.name} at {format_time(txn.time // 1000)}"
                 )
             else:
                 self._refuse_late_commits(txn, timestamp)
-                return self._stop_before(txn, txn.row)
+                return self._stop_before(txn.entry, txn.row, txn.checksum)
         else:
             if self._last < self._archive_end:
                 raise _LaterError
         if gap:
-            hint = (
-                "" if last is None else f"--until-gtid {last.gtid} stops earlier, at {format_time(last.time // 1000)}. "
-            )
+            hint = ""
+            if last is not None and last.start is not None:
+                hint = f"{last.until_option} stops earlier, at {format_time(last.time // 1000)}. "
             raise RestoreError(
                 f"the archive has a gap around that time: {gap}. {hint}`kingbus archive verify` lists the gaps"
             )
@@ -223,15 +248,15 @@ class TargetResolver:
                     continue
                 if txn.time <= timestamp:
                     raise RestoreError(
-                        f"no position matches that time: {txn.gtid} was committed by then, but the source, a replica, "
-                        f"logged it after the later {stop.gtid}. Use --until-gtid {txn.gtid} to have both, or "
-                        f"--before-gtid {stop.gtid} to have neither"
+                        f"no position matches that time: {txn.name} was committed by then, but the source, a replica, "
+                        f"logged it after the later {stop.gtid or stop.start}. Use {txn.until_option} to have both, or "
+                        f"{stop.before_option} to have neither"
                     )
                 raise RestoreError(
-                    f"cannot tell whether {txn.gtid} was committed by that time: it began at "
+                    f"cannot tell whether {txn.name} was committed by that time: it began at "
                     f"{format_time((txn.relayed_since or 0) // 1000)}, arrived through a replica at "
-                    f"{format_time(txn.time // 1000)}, and its binlog has no commit times. Find the transaction with "
-                    "`kingbus binlogs search` and use --before-gtid"
+                    f"{format_time(txn.time // 1000)}, and its binlog has no commit times. Find the transaction "
+                    + txn.search_advice
                 )
 
     def _earliest_relayed(self, stop: _Transaction, timestamp: int) -> Iterator[_Transaction]:
@@ -241,7 +266,7 @@ class TargetResolver:
             return
         start = LogState.from_json(obj.snapshot)
         end = self._end_of_history(obj)
-        if not any(_next_gtids(start.executed, end, stop.source)):
+        if stop.gtid and not any(_next_gtids(start.executed, end, stop.source)):
             return
         while obj is not None:
             is_past = False
@@ -272,7 +297,7 @@ class TargetResolver:
     def _transactions_of(self, obj: ObjectMetadata) -> Iterator[_Transaction]:
         """Yield the transactions that end in an object."""
         for txn in self._transactions(max(self._first, _first_start(obj)), obj.last):
-            if not isinstance(txn, str) and txn.gtid and txn.last >= obj.first:
+            if not isinstance(txn, str) and txn.start and txn.last >= obj.first:
                 yield txn
 
     def _lower_bound(self, timestamp: int) -> ObjectMetadata | None:
@@ -284,7 +309,7 @@ class TargetResolver:
         changes = _NEVER  # the first entry of the object in which the source changes
 
         def begins_before(obj: ObjectMetadata) -> bool:
-            starts = (txn for txn in self._transactions(obj.first) if not isinstance(txn, str) and txn.gtid)
+            starts = (txn for txn in self._transactions(obj.first) if not isinstance(txn, str) and txn.start)
             return next((txn.logged <= timestamp and txn.last < changes for txn in starts), False)
 
         found = self._last_where(
@@ -341,8 +366,33 @@ class TargetResolver:
             raise RestoreError(f"{wanted} was used more than once, at {times}: use --until instead")
         (txn,) = found
         if before:
-            return self._stop_before(txn, txn.row)
-        return self._stop_before(txn, txn.following) if txn.following else StopPosition(txn.last + 1, None)
+            return self._stop_before(txn.entry, txn.row, txn.checksum)
+        if txn.following:
+            return self._stop_before(txn.entry, txn.following, txn.checksum)
+        return StopPosition(txn.last + 1, None)
+
+    def _find_position(self, position: FilePosition) -> StopPosition:
+        obj = self._last_where(partial(starts_before, position), self._first, self._last)
+        if obj is None and self._first > 1:
+            raise _EarlierError
+        found = None if obj is None else self._catalog.entries(obj.first)
+        entry = None if found is None else entry_in(*found, position)
+        if entry is None and obj is not None and obj.last >= self._last and self._last < self._archive_end:
+            raise _LaterError
+        if entry is not None and entry.end_pos == position.offset:
+            return StopPosition(entry.index + 1, None)
+        if entry is None or (row := boundary_row(entry, position.offset)) is None:
+            raise RestoreError(
+                f"no transaction in the archive starts or ends at {position}. Use a position that `kingbus binlogs "
+                "search` prints. If it is recent, retry after archive.interval"
+            )
+        if position.offset == FIRST_POSITION:  # keep the file's header: the log may have no earlier file
+            if entry.event_count == 1:
+                return StopPosition(entry.index + 1, None)
+            row = 1
+        packet = int(Events.gather(entry.payload, entry.packets).packet[row])
+        event = event_of(memoryview(entry.payload), int(entry.packets[packet]))
+        return self._stop_before(entry, row, has_valid_crc(bytes(event)))
 
     def _candidates(self, lacks: Callable[[ObjectMetadata], bool]) -> Iterator[ObjectMetadata | None]:
         """Yield the objects that may hold a GTID, which can recur after a log reset: each object with a reset, and
@@ -397,10 +447,12 @@ class TargetResolver:
                 yield found
                 continue
             obj, data = found
-            at, metadata = 0, _metadata_of(obj)
+            state = LogState.from_json(obj.snapshot)
+            at, metadata, file = 0, state.metadata, "" if state.file is None else state.file.name
             for _ in range(obj.first, obj.last + 1):
                 entry, header = decode(data, at)
                 at += header.size
+                file = file if entry.meta.file is None else entry.meta.file.name
                 if entry.kind is Kind.STATE:
                     metadata |= entry.meta.json or {}
                     changes = Metadata(entry.meta.json if entry.index >= index else None)
@@ -411,15 +463,16 @@ class TargetResolver:
                 elif entry.kind is Kind.DATA and entry.index >= index:
                     opened = entry if entry.flags & Flag.FIRST else opened
                     if entry.flags & Flag.LAST and opened is not None:
-                        yield from self._transactions_in(opened, obj, entry, metadata.source)
+                        yield from self._transactions_in(opened, obj, entry, metadata.source, file)
             if obj.last >= min(end, self._last):
                 return
 
     def _transactions_in(
-        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: Source
+        self, entry: Entry, obj: ObjectMetadata, last: Entry, source: Source, file: str
     ) -> Iterator[_Transaction]:
         """Yield the transactions that start in `entry` and end in `last`, which is in the object `obj`."""
         events = Events.gather(entry.payload, entry.packets)
+        starts = event_starts(entry, events).tolist()
         for row, following in pairwise([*np.flatnonzero(np.isin(events.type, GTID_EVENTS)).tolist(), 0]):
             event = event_of(memoryview(entry.payload), int(entry.packets[int(events.packet[row])]))
             checksum = crc32(event[:-4]) == int.from_bytes(event[-4:], "little")  # the file's header may be unavailable
@@ -429,6 +482,7 @@ class TargetResolver:
             yield _Transaction(
                 entry, row, following, last.index, checksum, gtid_text(event, checksum) or "", time, uncertainty,
                 max(time, commit.logged), commit.time if is_relayed else None, source,
+                FilePosition(file, starts[row]), FilePosition(file, starts[following] if following else last.end_pos),
             )  # fmt: skip
 
     def _commit_time(self, obj: ObjectMetadata, entry: Entry, logged: int) -> tuple[int, str]:
@@ -451,9 +505,8 @@ class TargetResolver:
             self._untimed = (entry.index, *(end or (self._last, _NEVER)))
         return self._untimed[2], "no time was recorded for it, as archiving was not set up yet or a node was restarting"
 
-    def _stop_before(self, txn: _Transaction, row: int) -> StopPosition:
-        """Return the stop position before event `row` of the entry in which a transaction starts."""
-        entry = txn.entry
+    def _stop_before(self, entry: Entry, row: int, has_checksum: bool) -> StopPosition:
+        """Return the stop position before event `row` of an entry in which a transaction starts."""
         if not row:
             return StopPosition(entry.index, None)
         events = Events.gather(entry.payload, entry.packets)
@@ -461,7 +514,7 @@ class TargetResolver:
         end = int(entry.packets[packet]) & OFFSET_MASK
         payload, packets = bytes(memoryview(entry.payload)[:end]), entry.packets[:packet]
         kept = Events.gather(payload, packets)
-        checksum = ChecksumAlgorithm.CRC32 if txn.checksum else ChecksumAlgorithm.NONE
+        checksum = ChecksumAlgorithm.CRC32 if has_checksum else ChecksumAlgorithm.NONE
         found = TransactionTracker(self._flavor, checksum).feed(payload, kept)
         rest = replace(
             entry,
@@ -491,7 +544,7 @@ def imports_at(target: RestoreTarget, state: LogState, end: LogState) -> dict[st
             return target.timestamp <= change.since.at * 1000
         if target.before:
             return parse_single_gtid(Flavor.MYSQL, target.gtid)[1](change.since.executed)
-        return bool(target.gtid) and change.since.executed >= executed
+        return bool(target.gtid or target.position) and change.since.executed >= executed
 
     unlogged, known, latest = unlogged_gtids(state), imports_in(state.metadata), GtidSet()
     for change in [*known, *(change for change in imports_in(end.metadata) if change not in known)]:

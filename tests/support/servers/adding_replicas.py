@@ -79,8 +79,8 @@ def supervised(server: Server) -> Iterator[None]:
 class Shop(ArchivedSource):
     """A source with tables, stored programs, an event and an account. Unless `logged`, they have no GTIDs."""
 
-    def __init__(self, pool: Pool, release: str, *, logged: bool = True) -> None:
-        super().__init__(pool, release)
+    def __init__(self, pool: Pool, release: str, *, logged: bool = True, options: Options | None = None) -> None:
+        super().__init__(pool, release, options)
         self.is_mysql = self.source.flavor is Flavor.MYSQL
         self.password_file = self.directory / "repl.password"
         self.password_file.write_text(f"{REPLICATION_PASSWORD}\n")

@@ -148,8 +148,37 @@ def test_manifest_keeps_its_stored_keys(make) -> None:
     archive = make()
     assert " ".join(asdict(archive.store.get(archive.add(1)))) == (
         "id kind flavor server server_version gtids_before gtids_after started finished archive history parts bytes "
-        "stored_bytes"
+        "stored_bytes position file_created"
     )
+
+
+def test_backup_by_position_is_usable_only_in_its_own_history(make) -> None:
+    archive = make(plan=["gtids off", *FILES])
+    at, created = archive.source.starts[3], archive.source.commits[2][1] // 1_000_000
+    for position, file_created in (
+        (at, created),
+        (at, created + 1),  # another file of that name
+        (at._replace(offset=at.offset + 1), created),
+        (at._replace(offset=9999), created),  # the source lost the end of that file
+        (at._replace(file="binlog.000004"), created),
+    ):
+        archive.add("", position=str(position), file_created=file_created)
+    archive.add("")
+    assert archive.states() == ["usable", "diverged", "diverged", "diverged", "ahead", "no_binlogs"]
+    listed, end = list_backups(archive.catalog), end_state(archive.catalog)
+    assert [item.id for item in listed if covers(item, end)] == [listed[0].id]
+    assert f"up to {end.position} (" in archive.run("archive", "verify").stdout
+    stored, _ = archive.store._download(f"backups/{listed[0].id}")
+    assert stored["kind"] not in list(BackupKind)  # which keeps older releases from using it
+
+
+def test_backup_by_gtid_does_not_lead_past_anonymous_transactions(make) -> None:
+    archive = make(plan=["one", "store", "gtids off", "one", "store", "gtids on", "one"])
+    end = end_state(archive.catalog)
+    archive.add(1)
+    after = archive.add(str(end.executed))
+    assert archive.states() == ["no_binlogs", "usable"]
+    assert [item.id for item in list_backups(archive.catalog) if covers(item, end)] == [after]
 
 
 @pytest.mark.parametrize("flavor", Flavor)

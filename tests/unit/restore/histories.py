@@ -22,6 +22,7 @@ from kingbus_node.archive.uploader import CommitTimes, Uploader
 from kingbus_node.binlog.build import make_event
 from kingbus_node.binlog.constants import EventType, Flavor
 from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.position import FilePosition
 from kingbus_node.binlog.scan import Events
 from kingbus_node.binlog.transactions import TransactionTracker
 from kingbus_node.config.schema import ArchiveSettings
@@ -51,6 +52,8 @@ class Source:
     server_id: int = 1
     lag: int = 0  # microseconds from a commit until a replica in between has logged it
     commits: list[tuple[str, int]] = field(default_factory=list)
+    is_anonymous: bool = False
+    starts: list[FilePosition] = field(default_factory=list)  # of the commits
     tracker: TransactionTracker = field(init=False)
 
     def __post_init__(self) -> None:
@@ -97,14 +100,18 @@ class Source:
     def transaction(self) -> list[bytes]:
         number, at = len(self.commits) + 1, self.now
         writer = SOURCE_UUID if self.server_id == 1 else REPLICA_UUID
+        self.starts[number - 1 :] = [FilePosition(f"binlog.{self.file_id:06}", self.position)]
         query = struct.pack("<IIBHH", 1, 0, 0, 0, 0) + b"\0"
         if self.flavor is Flavor.MARIADB:
             begin = self.event(EventType.MARIADB_GTID, struct.pack("<QIB", number, 0, 0) + bytes(6))
             events = [begin, self.event(EventType.QUERY, query + b"INSERT x")]
             self.commits.append((f"0-1-{number}", at))
         else:
-            gtid = struct.pack("<B16sqBqq", 1, writer.bytes, number, 2, 0, 1) + self._commit_times() + b"\x50"
-            events = [self.event(EventType.GTID, gtid), self.event(EventType.QUERY, query + b"BEGIN")]
+            kind, *name = (
+                (EventType.ANONYMOUS_GTID, b"", 0) if self.is_anonymous else (EventType.GTID, writer.bytes, number)
+            )
+            gtid = struct.pack("<B16sqBqq", 1, *name, 2, 0, 1) + self._commit_times() + b"\x50"
+            events = [self.event(kind, gtid), self.event(EventType.QUERY, query + b"BEGIN")]
             self.commits.append((f"{SOURCE_UUID}:{number}", at))
         return [*events, self.event(EventType.XID, struct.pack("<Q", number))]
 
@@ -209,6 +216,14 @@ def archived(flavor: Flavor, plan: list[str]) -> Iterator[tuple[ArchiveSettings,
                 number = 2 if step == "replica" else 3
                 new = {"since_file": source.file_id + 1, "server_id": number, "server_uuid": str(uuid.UUID(int=number))}
                 write(log, Entry(Kind.STATE, meta=Meta(json={"source": new, "untold": None})), source.file())
+            case "gtids off":
+                source.is_anonymous = True
+                write(log, Entry(Kind.STATE, meta=Meta(json={"gtid_mode": "OFF", "gtids_after_anonymous": ""})))
+            case "gtids on":  # and one transaction
+                source.is_anonymous = False
+                put(source.batch(1))
+                later = {"gtid_mode": None, "gtids_after_anonymous": source.commits[-1][0]}
+                write(log, Entry(Kind.STATE, meta=Meta(json=later)))
             case "lag":
                 source.lag = 10 * MINUTE
             case "own":  # server 2 writes, five minutes after the next commit on server 1

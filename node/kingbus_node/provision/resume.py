@@ -1,0 +1,35 @@
+"""Decides whether replication by position can continue after an interruption, with each transaction exactly once.
+
+GTIDs are committed with the data. A channel's position is not: it lags behind parallel workers, and a crash or an error
+can leave half of a DDL statement or of a write to MyISAM. So it counts only on a server that has had neither.
+"""
+
+from __future__ import annotations
+
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.provision.channel import Channel
+from kingbus_node.provision.fill import FillJournal, Phase
+from kingbus_node.provision.session import Session
+
+
+def set_position(session: Session, record: FillJournal, position: FilePosition | None) -> None:
+    """Put the position of a new copy into `record`; None if it goes by GTID. Raises SourceError."""
+    record.position, record.boot = ("", 0) if position is None else (str(position), _boot_time(session))
+
+
+def resume_position(session: Session, channel: Channel, record: FillJournal) -> FilePosition | None:
+    """Return the position of the server's data, or None if it must be filled again. That is final only once the channel
+    has been stopped. Raises SourceError.
+    """
+    if not record.position or record.phase is not Phase.REPLAYING or record.boot != _boot_time(session):
+        return None
+    status = channel.status()
+    if status is None or status.applier_error[0] or not status.applied[0]:
+        return None
+    applied = FilePosition(*status.applied)
+    return applied if status.applying or all(map(applied.reaches, channel.worker_positions())) else None
+
+
+def _boot_time(session: Session) -> int:
+    uptime = "performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'"
+    return int(session.value(f"SELECT UNIX_TIMESTAMP() - CAST(VARIABLE_VALUE AS SIGNED) FROM {uptime}"))

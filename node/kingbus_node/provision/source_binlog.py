@@ -1,0 +1,105 @@
+"""Ties a copy of a source without GTIDs to the log, by the bytes of that server's binlog."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from collections.abc import Iterator
+from itertools import islice
+from typing import Final
+
+from kingbus_node.archive.positions import Anchor
+from kingbus_node.binlog.constants import FIRST_POSITION, EventType
+from kingbus_node.binlog.event import EventHeader
+from kingbus_node.binlog.position import FilePosition
+from kingbus_node.provision.dump_source import DumpSource
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.login import Login
+from kingbus_node.source import requests
+from kingbus_node.source.errors import DumpError
+from kingbus_node.source.extra_dump import read_events
+from kingbus_node.source.history import is_same_format
+from kingbus_node.source.metadata import source_identity
+from kingbus_node.source.names import follows_closely, served_name
+from kingbus_node.source.refusals import FATAL_READING_BINLOG
+from kingbus_node.store.state import LogState
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.wakeup import Wakeup
+from kingbus_node.wire.commands import DumpFlag
+
+_NO_SERVER_ID: Final = 0  # a dump with this id ends no other dump
+
+
+def refuse_unless_source(address: Address, server: DumpSource, state: LogState) -> None:
+    """Raise ProvisionError unless the server is the one that wrote the log's last file."""
+    if f"uuid:{server.identity.lower()}" != source_identity(state):
+        raise ProvisionError(
+            f"{address} is not the source. Without GTIDs, only a copy of the source itself has a position in the "
+            "binlogs: give that with --from",
+            Reason.POSITION,
+        )
+
+
+def other_history(address: Address) -> ProvisionError:
+    return ProvisionError(
+        f"the binlog of {address} does not continue the cluster's: it was reset or restored, or has purged the file in "
+        "which that ends. See `kingbus status`",
+        Reason.POSITION,
+    )
+
+
+def served_position(at_source: FilePosition, earlier: LogState) -> FilePosition | None:
+    """Return a position of the source under the cluster's name for its file, which need not have arrived yet. Return
+    None if it cannot follow the `earlier` state of the log.
+    """
+    last = earlier.file
+    if last is None or not at_source.reaches(last.source_end):
+        return None
+    if at_source.file == last.source_name:
+        return at_source._replace(file=last.name)
+    if follows_closely(at_source.file, last.source_name):
+        return at_source._replace(file=served_name(at_source.file, last.name, last.source_name))
+    return None
+
+
+def read_anchor(login: Login, address: Address, at_source: FilePosition, earlier: LogState) -> Anchor:
+    """Return the anchor for a position that the source has had since the `earlier` state of the log was read. Raises
+    ProvisionError and SourceError.
+    """
+    position = served_position(at_source, earlier)
+    events = _first_events(login, address, at_source._replace(offset=FIRST_POSITION), 1)
+    if position is None or not events or events[0][4] != EventType.FORMAT_DESCRIPTION:
+        raise other_history(address)
+    return Anchor(position, EventHeader.parse(events[0]).timestamp)
+
+
+def has_event(login: Login, address: Address, at_source: FilePosition, event: bytes) -> bool:
+    """Return whether a server's binlog has `event` at a position. Raises ProvisionError and SourceError."""
+    if at_source.offset == FIRST_POSITION:
+        return any(is_same_format(found, event) for found in _first_events(login, address, at_source, 1))
+    return _first_events(login, address, at_source, 2)[1:] == [event]
+
+
+def _first_events(login: Login, address: Address, start: FilePosition, count: int) -> list[bytes]:
+    """Return a dump's first events, of which one is the file's FORMAT_DESCRIPTION; none if it lacks the position."""
+    try:
+        with _dump(login, address, start) as events:
+            return list(islice(events, 1, 1 + count))  # after the artificial ROTATE
+    except DumpError as error:
+        if error.code == FATAL_READING_BINLOG:
+            return []
+        raise ProvisionError(
+            f"cannot read the binlog of {address}: {error}. Without GTIDs, {login.user} needs REPLICATION SLAVE",
+            Reason.PRIVILEGES,
+        ) from error
+
+
+@contextlib.contextmanager
+def _dump(login: Login, address: Address, start: FilePosition) -> Iterator[Iterator[bytes]]:
+    command = requests.binlog_dump(start.file, start.offset, int(DumpFlag.NON_BLOCK), _NO_SERVER_ID)
+    with contextlib.closing(Wakeup()) as wakeup, contextlib.closing(login.connect(address)) as connection:
+        connection.query(
+            "SET @master_binlog_checksum = @@GLOBAL.binlog_checksum, @source_binlog_checksum = @@GLOBAL.binlog_checksum"
+        )
+        with contextlib.closing(connection.start_dump(command, wakeup)) as link:
+            yield (bytes(event) for event, _ in read_events(link, threading.Event()))
