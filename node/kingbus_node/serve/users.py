@@ -128,7 +128,11 @@ def _read_list(path: Path) -> Document:
     try:
         return parse_yaml(_read(path, decode_text))
     except YamlError as problem:
-        key = f" ({problem.duplicate}). Begin each user with a dash" if problem.duplicate in _KEYS else ""
+        key = (
+            f" ({problem.duplicate}). Begin each user with a dash, and give each key once"
+            if problem.duplicate in _KEYS
+            else ""
+        )
         raise UsersError(f"{path}: {problem}{key}") from None
 
 

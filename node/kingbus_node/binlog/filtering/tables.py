@@ -67,6 +67,11 @@ class TableFilter:
                 warnings.append(f"% in {pattern!r} matches only a percent sign; the wildcard is *")
             if found := _OTHER_WILDCARDS.search(unquoted):
                 warnings.append(f"{found[0]} in {pattern!r} matches only itself; the only wildcard is *")
+        included = [TablePattern.parse(pattern, ignore_case=True) for pattern in self.include]
+        for pattern in self.exclude:
+            database = split_pattern(pattern)[0] or ""
+            if not {"*", "`"} & {*database} and not any(one.may_match(TableName(database, None)) for one in included):
+                warnings.append(f"{pattern!r} excludes nothing, because no table of {database} is included")
         return warnings
 
 
