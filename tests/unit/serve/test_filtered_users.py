@@ -131,3 +131,10 @@ def test_each_warning_is_logged_once(tmp_path, caplog):
 def test_wildcard_of_another_syntax_gets_a_warning(pattern):
     (warning,) = TableFilter.parse({"exclude": [pattern, "hr.`what?`"]}).warnings()
     assert f"{pattern!r} matches only itself" in warning
+
+
+def test_exclude_outside_the_included_databases_gets_a_warning():
+    tables = {"include": ["shop.*", "log_*.*"], "exclude": ["shpo.card_*", "shop.x", "log_1.x", "*.x"]}
+    assert TableFilter.parse(tables).warnings() == [
+        "'shpo.card_*' excludes nothing, because no table of shpo is included"
+    ]
