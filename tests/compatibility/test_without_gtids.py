@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from support.servers.chain import NO_GTIDS, Chain
+from support.servers.chain import Chain
 from support.servers.workload import Workload
 
 from compatibility.observe import MYSQL, TIMEOUT, local_status
@@ -18,7 +18,7 @@ def test_source_is_refused_until_all_nodes_are_upgraded_and_none_can_go_back(poo
     cluster, old = cluster_of(pool, source, nodes).start(), nodes[-1]
 
     source.stop()
-    source.options = {**source.options, **NO_GTIDS}
+    source.options = {**source.options, "gtid-mode": "OFF_PERMISSIVE"}
     source.start()
     workload.small(3)
 

@@ -40,6 +40,12 @@ def classify(error: DumpError, *, by_position: bool, purged: str = "") -> Source
         return Disconnected(f"the source ended the dump: {error}")
     if "anonymous transaction" in text:
         return Refused(f"{ANONYMOUS_WHILE_ON}. Source error: {error}", code=error.code)
+    if "Cannot replicate GTID-transaction" in text:
+        return Refused(
+            "the source has transactions with a GTID, which it does not send while gtid_mode is OFF. Set it to "
+            f"OFF_PERMISSIVE until the cluster has caught up. Source error: {error}",
+            code=error.code,
+        )
     if error.code != FATAL_READING_BINLOG:
         return Refused(f"the source refuses to send its binlog: {error}", code=error.code)
     if by_position:

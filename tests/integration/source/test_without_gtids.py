@@ -203,6 +203,18 @@ def test_transactions_from_a_time_without_gtids_are_read_and_never_skipped(pool)
     assert "Cannot replicate anonymous transaction" in receiver_error(chain.replica())
 
 
+def test_source_that_restarts_without_gtids_is_followed_once_it_sends_its_older_transactions(pool):
+    chain = Chain.start(pool, Flavor.MYSQL)
+    chain.wait_node()
+    chain.source.kill()
+    chain.source.options = NO_GTIDS
+    chain.source.start()
+    chain.workload.small(2)
+    wait_refused(chain.node, "Set it to OFF_PERMISSIVE")
+    chain.source.sql("SET GLOBAL gtid_mode = OFF_PERMISSIVE")
+    chain.wait_node()
+
+
 def test_switch_over_anonymous_transactions_needs_force(pool):
     chain = leave_gtids_for_a_while(pool)
     to = f"127.0.0.1:{chain.source.port}"
