@@ -149,6 +149,8 @@ class _Preparation:
             reading, serving = check.cluster_server_ids(self._taken)
             source: Document = {"endpoints": [str(request.source)], "user": request.user or USER}
             source |= {"password_file": SOURCE_PASSWORD, "server_id": reading}
+            if self._source.variables.get("gtid_mode", "ON") != "ON":
+                source["start"] = "current"  # once GTIDs are turned on, it will not send its older binlogs
             serve = {"listen": _TRIAL_LISTEN, "server_id": serving}
             files.create({"node": {"name": "node-1", "data_dir": TRIAL_DATA}, "serve": serve, "source": source})
         settings = files.config.source
@@ -166,8 +168,6 @@ class _Preparation:
             if request.user and "user_file" not in source:
                 source["user"] = request.user
             source.setdefault("password_file", SOURCE_PASSWORD)
-            if (request.gtids or mode) and self._source.variables.get("gtid_mode", "ON") != "ON":
-                source.setdefault("start", "current")  # with GTIDs on, it will not send its older binlogs
             if mode or added:
                 failover = source["failover"] = source.get("failover") or {}
                 failover["mode"] = mode or settings.failover.mode

@@ -297,12 +297,6 @@ def test_refusal_names_missing_replication_privilege(source: Server, ingest: Ing
         assert "REPLICATION SLAVE" in (running.wait_for(SourceState.REFUSED).error or "").upper()
 
 
-def test_a_mysql_source_with_gtid_mode_off_is_refused(pool: Pool, tmp_path: Path) -> None:
-    source = pool.server("mysql-8.4", {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"})
-    with Ingest(tmp_path / "ingest", source).running() as running:
-        assert "gtid_mode = OFF" in (running.wait_for(SourceState.REFUSED).error or "")
-
-
 @pytest.mark.parametrize("release", RELEASES[1:])
 def test_encrypted_mariadb_binlog_keeps_its_file_sizes(pool: Pool, tmp_path: Path, release: str) -> None:
     keys = tmp_path / "keys.txt"

@@ -45,7 +45,7 @@ def test_status_has_the_documented_shape() -> None:
     assert set(members[0]) >= {"name", "address", "role", "match_index", "connected"}
     assert isinstance(source, dict)
     assert set(source) >= {"endpoint", "state", "error", "semi_sync", "lag_seconds", "file", "position"}
-    assert status["gtid"] == {"executed": "u:1-6", "purged": ""}
+    assert status["gtid"] == {"executed": "u:1-6", "purged": "", "position": None}
     assert isinstance(replicas, list)
     assert set(replicas[0]) >= {
         "id", "server_id", "uuid", "host", "user", "version", "file", "position", "gtid_sent", "lag_bytes",

@@ -183,7 +183,10 @@ def test_lists_filters_and_their_warnings(folder):
     (folder / "users.yaml").write_text(FILTERED_USERS)
     result = check(folder)
     assert result.exit_code == 0
-    assert result.stderr == "Warning: user 'cdc': % in 'hr.%' matches only a percent sign; the wildcard is *\n"
+    assert result.stderr.splitlines() == [
+        "Warning: user 'cdc': % in 'hr.%' matches only a percent sign; the wildcard is *",
+        "Warning: user 'cdc': 'hr.%' excludes nothing, because no table of hr is included",
+    ]
     assert [" ".join(line.split()) for line in result.stdout.splitlines()[-4:]] == [
         "USER INCLUDE EXCLUDE SKIP GTIDS UNCOMPRESS EVENTS",
         "repl - - - yes",

@@ -93,7 +93,7 @@ def test_file_and_environment_read_a_value_as_typed(file, name, text, value):
         ("source.endpoints", "db,3306", "'3306': expected an address"),
         ("source.endpoints", "10.0.0.1.3306", "expected an address"),
         ("source.endpoints", "db1;db2", "expected an address"),
-        ("source.start", f"{A}:1-5 7", "expected earliest, current, a GTID set"),
+        ("source.start", f"{A}:1-5 7", "expected earliest, current, FILE:POSITION, a GTID set"),
     ],
 )
 def test_file_and_environment_refuse_an_ambiguous_value(file, name, text, words):
