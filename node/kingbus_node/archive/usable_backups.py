@@ -99,7 +99,7 @@ def covers(listed: ListedBackup, target: LogState) -> bool:
         return False
     since, until = listed.range
     if (anchor := listed.backup.anchor) is None:
-        leads_there = not may_lack_anonymous(listed.backup.at_least, target)
+        leads_there = not target.metadata.may_lack_anonymous(listed.backup.at_least)
     else:
         end = file_position(target)
         leads_there = end is not None and end.reaches(anchor.position) and has_position(until.state, end)
@@ -130,7 +130,7 @@ def roll_forward(backup: Backup, ranges: Sequence[Range], archives: Sequence[str
     for item in reversed(candidates):
         start = item.since.state
         if _has_reached(least, start) and _has_imports(least, start) and _includes(item.until.state, most):
-            if may_lack_anonymous(least, item.until.state):
+            if item.until.state.metadata.may_lack_anonymous(least):
                 problem = "it has only GTIDs, so it restores no later than to when the source turned them off"
                 return ListedBackup(backup.id, backup, BackupState.NO_BINLOGS, problem, item)
             return ListedBackup(backup.id, backup, BackupState.USABLE, range=item)
@@ -169,14 +169,6 @@ def gtids_beyond(state: LogState, gtids: ExecutedSet) -> ExecutedSet:
     if isinstance(gtids, GtidSet):
         return gtids - known - unlogged_gtids(state) if isinstance(known, GtidSet) else gtids
     return MariadbState(gtid for gtid in gtids if not (isinstance(known, MariadbState) and known.has(gtid)))
-
-
-def may_lack_anonymous(gtids: ExecutedSet, state: LogState) -> bool:
-    """Return whether a server's GTIDs leave open if it has the log's transactions without one, up to `state`."""
-    later = state.metadata.gtids_after_anonymous
-    if state.metadata.by_position or later is None:
-        return state.metadata.by_position
-    return not (isinstance(gtids, GtidSet) and gtids.overlaps(GtidSet.parse(later)))
 
 
 def has_diverged(gtids: ExecutedSet, state: LogState) -> bool:

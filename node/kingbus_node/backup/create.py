@@ -13,7 +13,7 @@ from kingbus_node.archive.backups import PART_BYTES, Backup, BackupKind, BackupS
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.archive.ranges import end_state
-from kingbus_node.archive.usable_backups import gtids_beyond, has_diverged, may_lack_anonymous
+from kingbus_node.archive.usable_backups import gtids_beyond, has_diverged
 from kingbus_node.backup.history import check_binlog
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
@@ -131,7 +131,7 @@ def check_history(
         )
     if not gtids and end.executed:
         raise ProvisionError(f"{address} has no GTIDs, so it has none of this archive's transactions. Check --from")
-    if may_lack_anonymous(gtids, end):
+    if end.metadata.may_lack_anonymous(gtids):
         raise ProvisionError(
             f"{address} has no GTID that follows the source's transactions without one, so it may lack them. Use the "
             "source, or wait until this server has caught up"

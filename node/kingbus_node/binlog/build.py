@@ -19,10 +19,9 @@ from kingbus_node.binlog.constants import (
     EventFlag,
     EventType,
 )
-from kingbus_node.binlog.event import FormatDescription
+from kingbus_node.binlog.event import EVENT_HEADER, FormatDescription
 from kingbus_node.binlog.mariadb import MariadbState
 
-_HEADER = Struct("<IBIIIH")
 _U64 = Struct("<Q")
 _LOG_POS_AT = 13
 _FLAGS_AT = 17
@@ -44,7 +43,7 @@ def make_event(
     size = HEADER_LENGTH + len(body) + CHECKSUM_LENGTH * checksum
     if size > MAX_EVENT:
         raise ValueError(f"expected an event of at most {MAX_EVENT} bytes, found {size}")
-    event = _HEADER.pack(timestamp, event_type, server_id, size, log_pos & 0xFFFFFFFF, flags) + bytes(body)
+    event = EVENT_HEADER.pack(timestamp, event_type, server_id, size, log_pos & 0xFFFFFFFF, flags) + bytes(body)
     return with_checksum(event) if checksum else event
 
 

@@ -34,13 +34,13 @@ from kingbus_node.binlog.scan import format_checksum
 from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.tagged import decode_tagged
 
-_HEADER = Struct("<IBIIIH")
+EVENT_HEADER = Struct("<IBIIIH")
 _FORMAT = Struct("<H50sIB")
 _GTID = Struct("<B16sq")
 _LOGICAL = Struct("<BQQ")
 _MARIADB_GTID = Struct("<QIB")
 _START_ALTER: Final = 2  # in the extra flags of MariaDB's GTID event
-_QUERY = Struct("<IIBHH")
+QUERY_POST_HEADER = Struct("<IIBHH")  # thread, seconds, length of the schema, error, length of the variables
 _XID_DATA = Struct("<BIII")
 _U32 = Struct("<I")
 _U64 = Struct("<Q")
@@ -63,7 +63,7 @@ class EventHeader:
     def parse(cls, event: Buffer) -> EventHeader:
         if len(event) < HEADER_LENGTH:
             raise BinlogError(f"expected an event header of {HEADER_LENGTH} bytes, found {len(event)}", 0)
-        return cls(*_HEADER.unpack_from(event))
+        return cls(*EVENT_HEADER.unpack_from(event))
 
 
 def _split_event(event: Buffer, checksum: bool, *types: EventType) -> tuple[EventHeader, _Body]:
@@ -328,7 +328,7 @@ class Query:
     @classmethod
     def parse(cls, event: Buffer, checksum: bool) -> Query:
         header, body = _split_event(event, checksum, EventType.QUERY, EventType.QUERY_COMPRESSED)
-        _, _, schema, _, variables = body.unpack(_QUERY, "post-header")
+        _, _, schema, _, variables = body.unpack(QUERY_POST_HEADER, "post-header")
         status_variables = body.read(variables, "status variables")
         name = _text(body.read(schema, "schema"))
         body.skip(1, "NUL after the schema")

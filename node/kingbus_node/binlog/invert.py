@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from kingbus_node.binlog.build import lenenc_int, make_event
 from kingbus_node.binlog.constants import MAX_EVENT, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
-from kingbus_node.binlog.rows import Cell, read_image, read_rows
+from kingbus_node.binlog.rows import STATEMENT_END, Cell, read_image, read_rows
 from kingbus_node.binlog.stream import Reader
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, Column, TableMap
 from kingbus_node.binlog.table_names import ChangeKind
@@ -33,7 +33,6 @@ _TYPES: Final = {
 _TABLE_NUMBER: Final = (1).to_bytes(6, "little")  # each inverse maps its one table itself
 
 # The flags of a row event
-_STATEMENT_END: Final = 0x01
 _NO_FOREIGN_KEY_CHECKS: Final = 0x02
 _CASCADES_LOGGED: Final = 0x10  # MySQL since 9.6, unless it has innodb_native_foreign_keys
 # The flags of a table map
@@ -139,7 +138,7 @@ def _table_map(table: MappedTable, flavor: Flavor, checksum: bool) -> bytes:
 
 
 def _rows_event(table: MappedTable, kind: ChangeKind, images: bytes, flavor: Flavor, checksum: bool) -> bytes:
-    flags = _STATEMENT_END | _NO_FOREIGN_KEY_CHECKS
+    flags = STATEMENT_END | _NO_FOREIGN_KEY_CHECKS
     extra = b"\x02\0" if flavor is Flavor.MYSQL else b""  # none: the original's names the partitions of the original
     width = len(table.map.columns)
     bitmap = sum(1 << index for index, _ in table.columns).to_bytes((width + 7) // 8, "little")

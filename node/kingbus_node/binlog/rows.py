@@ -23,6 +23,7 @@ from kingbus_node.binlog.table_map import DEFINITION_AT, Column, ColumnType, Tab
 from kingbus_node.binlog.table_names import ChangeKind
 
 _E = EventType
+STATEMENT_END: Final = 0x01  # STMT_END_F, in the flags of a row event
 ROW_EVENTS: Final[Mapping[int, ChangeKind]] = {
     **dict.fromkeys(
         (_E.WRITE_ROWS_V1, _E.WRITE_ROWS, _E.WRITE_ROWS_COMPRESSED_V1, _E.WRITE_ROWS_COMPRESSED), ChangeKind.INSERT

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kingbus_node.archive.positions import Anchor, has_position
-from kingbus_node.archive.usable_backups import gtids_beyond, may_lack_anonymous
+from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
@@ -115,7 +115,7 @@ class ClusterView:
         """Return whether the nodes still have every transaction that a server with the GTIDs `position` lacks. It
         starts `at` a file and position, or else after those.
         """
-        if may_lack_anonymous(position, self.state) if at is None else self.read_created(at) is None:
+        if self.state.metadata.may_lack_anonymous(position) if at is None else self.read_created(at) is None:
             return False
         gone = [self.state.purged, *accepted_purged(self.flavor, self.state.metadata).values()]
         if isinstance(self.executed, GtidSet):

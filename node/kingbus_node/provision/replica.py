@@ -114,7 +114,9 @@ class NewReplica:
             is_written = not session.dry_run and session.anonymous_binlog()
             at, problem = None if is_written else _copy_position(plan), "was written to by a client"
         if at is None:
-            raise ProvisionError(f"{session.address} {problem}. Run this again, to fill it anew", Reason.POSITION)
+            raise ProvisionError(
+                f"{session.address} {problem}. Run this again, to copy the data once more", Reason.POSITION
+            )
         return at
 
     @contextlib.contextmanager

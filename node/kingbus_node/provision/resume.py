@@ -7,6 +7,7 @@ can leave half of a DDL statement or of a write to MyISAM. So it counts only on 
 from __future__ import annotations
 
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.failover.server.mysql import BOOT_TIME
 from kingbus_node.provision.channel import Channel
 from kingbus_node.provision.fill import FillJournal, Phase
 from kingbus_node.provision.session import Session
@@ -31,5 +32,4 @@ def resume_position(session: Session, channel: Channel, record: FillJournal) -> 
 
 
 def _boot_time(session: Session) -> int:
-    uptime = "performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'"
-    return int(session.value(f"SELECT UNIX_TIMESTAMP() - CAST(VARIABLE_VALUE AS SIGNED) FROM {uptime}"))
+    return int(session.value(BOOT_TIME))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from kingbus_node.archive.usable_backups import gtids_beyond, may_lack_anonymous
+from kingbus_node.archive.usable_backups import gtids_beyond
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.constants import EventType
 from kingbus_node.binlog.event import MariadbGtidEvent
@@ -54,7 +54,7 @@ def find_replay_start(
         raise _refusal(f"{name} has {beyond}, which the source did not have at the target. Use an older backup")
     if at is not None:
         return Start(gtids, _file_at(restore, at, name), at)
-    if may_lack_anonymous(gtids, restore.state):
+    if restore.state.metadata.may_lack_anonymous(gtids):
         raise _refusal(
             f"the source wrote transactions without GTIDs before the target, and nothing tells which of them {name} "
             "has. Restore into an empty server, from a backup that `kingbus backup create` took"

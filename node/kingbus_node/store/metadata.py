@@ -11,6 +11,8 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Any, Generic, Literal, NamedTuple, Self, TypeAlias, TypeVar, get_args, get_type_hints, overload
 
+from kingbus_node.binlog.executed import ExecutedSet
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import decode, encode
@@ -280,6 +282,13 @@ class Metadata(Mapping[str, Json]):
     def needs_positions(self) -> bool:
         """Whether a node that assumes GTIDs would lead or serve this log wrongly."""
         return self.gtid_mode != GTIDS_ON or self.gtids_after_anonymous is not None
+
+    def may_lack_anonymous(self, gtids: ExecutedSet) -> bool:
+        """Return whether a server's GTIDs leave open if it has the log's transactions without one."""
+        later = self.gtids_after_anonymous
+        if self.by_position or later is None:
+            return self.by_position
+        return not (isinstance(gtids, GtidSet) and gtids.overlaps(GtidSet.parse(later)))
 
     def __or__(self, changes: Mapping[str, Json]) -> Metadata:
         return Metadata({**self._stored, **changes})

@@ -1,4 +1,4 @@
-"""What a user with a table filter or `uncompress_events` receives in place of the source's events. No I/O.
+"""Rewrite the source's events for a user with a table filter or `uncompress_events`. No I/O.
 
 `tables`        a filter's patterns, and the tables that they allow
 `statements`    whether a statement is sent, hidden or shortened

@@ -21,6 +21,8 @@ from kingbus_node.binlog.constants import (
     MariadbGtidFlag,
 )
 from kingbus_node.binlog.errors import BinlogError
+from kingbus_node.binlog.event import EVENT_HEADER, QUERY_POST_HEADER
+from kingbus_node.binlog.rows import STATEMENT_END
 from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
 from kingbus_node.binlog.stream import (
     CHUNK,
@@ -39,7 +41,6 @@ Placed: TypeAlias = tuple[int, Event]
 """An event, after the position from which a dump must start in order to include it."""
 
 FLAGS_AT: Final = TABLE_ID.stop  # of a row event
-STATEMENT_END: Final = 0x01  # STMT_END_F
 MIN_FILLER: Final = HEADER_LENGTH + CHECKSUM_LENGTH
 
 _E = EventType
@@ -54,8 +55,6 @@ UNCOMPRESSED_TYPES: Final[dict[int, EventType]] = {
 }
 """MariaDB's compressed event types, with their ordinary counterparts."""
 
-_HEADER: Final = Struct("<IBIIIH")
-_POST_HEADER: Final = Struct("<IIBHH")  # of a QUERY: thread, seconds, length of the schema, error, length of variables
 _FLAGS2, _CHARSETS = 0, 4  # status variables
 _UTF8: Final = b"\x04\x21\0\x21\0\x21\0"  # the status variable for utf8_general_ci, in which names are stored
 _ANY_DATABASE: Final = b"\x0c\xfe"  # the status variable that makes a parallel MySQL replica run a statement alone
@@ -126,10 +125,10 @@ def with_text(event: Event, text: str, flavor: Flavor, checksum: bool) -> Event:
     """
     content = content_of(event, checksum)
     header = content.read(HEADER_LENGTH)
-    thread, seconds, schema_length, error, length = _POST_HEADER.unpack(content.read(QUERY_HEADER))
+    thread, seconds, schema_length, error, length = QUERY_POST_HEADER.unpack(content.read(QUERY_HEADER))
     flags = status_variables(content.read(length), until=_CHARSETS).get(_FLAGS2)
     variables = (b"\0" + flags if flags else b"") + _UTF8 + _ANY_DATABASE * (flavor is Flavor.MYSQL)
-    head = _with_type(header, _E.QUERY) + _POST_HEADER.pack(thread, seconds, schema_length, error, len(variables))
+    head = _with_type(header, _E.QUERY) + QUERY_POST_HEADER.pack(thread, seconds, schema_length, error, len(variables))
     head += variables + content.read(schema_length + 1)
     statement = text.encode().ljust(size_of(event) - len(head) - CHECKSUM_LENGTH * checksum)
     return _assemble(head, [statement], len(statement), checksum)
@@ -168,7 +167,7 @@ def empty_transaction(
 
 def _begin(like: Event, at: int, padding: int, checksum: bool) -> Event:
     """Return a BEGIN at position `at`. Its padding is the name of a default database, which BEGIN does not use."""
-    body = _POST_HEADER.pack(0, 0, padding, 0, 0) + b"_" * padding + b"\0BEGIN"
+    body = QUERY_POST_HEADER.pack(0, 0, padding, 0, 0) + b"_" * padding + b"\0BEGIN"
     end = at + HEADER_LENGTH + len(body) + CHECKSUM_LENGTH * checksum
     return _assemble(_header(like, _E.QUERY, end, EventFlag.SUPPRESS_USE), [body], len(body), checksum)
 
@@ -213,7 +212,7 @@ def uncompressed(event: Event, checksum: bool) -> Event:
     kind = UNCOMPRESSED_TYPES[head_of(event)[4]]
     if kind is _E.QUERY:
         head = content.read(HEADER_LENGTH + QUERY_HEADER)
-        _, _, schema_length, _, length = _POST_HEADER.unpack_from(head, HEADER_LENGTH)
+        _, _, schema_length, _, length = QUERY_POST_HEADER.unpack_from(head, HEADER_LENGTH)
         head += content.read(length + schema_length + 1)
     else:
         head = content.read(DEFINITION_AT)
@@ -231,8 +230,8 @@ def uncompressed(event: Event, checksum: bool) -> Event:
 
 
 def _header(like: Event, kind: EventType, end: int, flags: int = 0) -> bytes:
-    timestamp, _, server_id, *_ = _HEADER.unpack_from(head_of(like))
-    return _HEADER.pack(timestamp, kind, server_id, 0, end & 0xFFFFFFFF, flags)
+    timestamp, _, server_id, *_ = EVENT_HEADER.unpack_from(head_of(like))
+    return EVENT_HEADER.pack(timestamp, kind, server_id, 0, end & 0xFFFFFFFF, flags)
 
 
 def _with_type(head: bytes, kind: EventType) -> bytes:

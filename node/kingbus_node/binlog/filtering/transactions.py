@@ -33,7 +33,6 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import gtid_text
 from kingbus_node.binlog.filtering.events import (
     FLAGS_AT,
-    STATEMENT_END,
     UNCOMPRESSED_TYPES,
     Event,
     Placed,
@@ -51,7 +50,7 @@ from kingbus_node.binlog.filtering.events import (
 )
 from kingbus_node.binlog.filtering.statements import UnfilterableError, judge_statement
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
-from kingbus_node.binlog.rows import ROW_EVENTS
+from kingbus_node.binlog.rows import ROW_EVENTS, STATEMENT_END
 from kingbus_node.binlog.statements import QUERY_HEADER
 from kingbus_node.binlog.stream import MAX_BUFFERED
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, mapped_name
@@ -61,7 +60,7 @@ Source: TypeAlias = Callable[[], Iterable[Event]]
 
 
 class Role(IntEnum):
-    """What an event type is to a filter."""
+    """The part that an event type plays in filtering."""
 
     UNKNOWN = auto()
     GTID = auto()
@@ -107,7 +106,7 @@ _CACHED_NAMES: Final = 4096
 
 
 class Fill(Enum):
-    """What a client gets in place of a hidden event."""
+    """The replacement that a client gets for a hidden event."""
 
     NOTHING = auto()
     SAME_SIZE = auto()
@@ -139,7 +138,7 @@ class NoSuchPlaceError(Exception):
 
 @dataclass(slots=True)
 class Plan:
-    """What to do with each event of a transaction."""
+    """The decision for each event of a transaction."""
 
     source: Source
     start: int

@@ -50,6 +50,15 @@ _NUMBER_OPTIONS: Final = {
 _POLL_INTERVAL: Final = 0.05
 SEMI_SYNC_PLUGIN: Final = "rpl_semi_sync_source"
 SEMI_SYNC_LIBRARY: Final = "semisync_source.so"
+BOOT_TIME: Final = (
+    "SELECT UNIX_TIMESTAMP() - CAST(CAST(VARIABLE_VALUE AS UNSIGNED) AS SIGNED) "
+    "FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'"
+)
+"""The query for when a server started, in Unix seconds.
+
+Both values derive from the time at which the statement began, so no delay or clock step changes the result. Uptime
+wraps around if the clock is set to before the start, which the cast undoes.
+"""
 
 
 class MysqlServer(ManagedServer):
@@ -122,14 +131,7 @@ class MysqlServer(ManagedServer):
         )
         if from_files != "0":
             return None
-        # Both values derive from the time at which the statement began, so no delay or clock step changes the result.
-        # Uptime wraps around if the clock is set to before the start, which the cast undoes.
-        return int(
-            self._query_value(
-                "SELECT UNIX_TIMESTAMP() - CAST(CAST(VARIABLE_VALUE AS UNSIGNED) AS SIGNED) "
-                "FROM performance_schema.global_status WHERE VARIABLE_NAME = 'Uptime'"
-            )
-        )
+        return int(self._query_value(BOOT_TIME))
 
     def _identity(self, variables: Mapping[str, str]) -> str:
         return f"uuid:{variables.get('server_uuid', '').lower()}"

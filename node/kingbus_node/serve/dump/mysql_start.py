@@ -54,7 +54,6 @@ from kingbus_node.serve.dump.refusals import (
 )
 from kingbus_node.serve.dump.start import MaybeLateError, Start, check_position, find_file
 from kingbus_node.store.catalogue import FileInfo
-from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import LogState
 from kingbus_node.wire.commands import DumpKind, DumpRequest
@@ -73,7 +72,8 @@ def start_by_gtid_set(reader: LogReader, request: DumpRequest, artificial: Artif
     else:
         check_discarded(reader, replica_gtids)
         check_ahead(reader, replica_gtids)
-        check_anonymous(metadata, replica_gtids)
+        if metadata.may_lack_anonymous(replica_gtids):  # rule 9
+            raise may_lack_anonymous()
         file = find_start(reader, replica_gtids)
         first = first_gtid(reader, file)
         clears_created = bool(first) and replica_gtids >= first
@@ -98,13 +98,6 @@ def check_discarded(reader: LogReader, replica_gtids: GtidSet) -> None:
         overlap = replica_gtids & (GtidSet.parse(discarded) - state.executed)
         if overlap:
             raise discarded_transactions(overlap)
-
-
-def check_anonymous(metadata: Metadata, replica_gtids: GtidSet) -> None:
-    """Refuse a replica whose GTIDs do not show that it has the log's anonymous transactions (rule 9)."""
-    later = metadata.gtids_after_anonymous
-    if later is not None and not replica_gtids.overlaps(GtidSet.parse(later)):
-        raise may_lack_anonymous()
 
 
 def writer_uuids(state: LogState) -> set[str]:

@@ -12,12 +12,12 @@ import numpy as np
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, HEADER_LENGTH, EventType, MariadbGtidFlag
 from kingbus_node.binlog.filtering.events import (
     FLAGS_AT,
-    STATEMENT_END,
     UNCOMPRESSED_TYPES,
     head_of,
     with_statement_end,
 )
 from kingbus_node.binlog.filtering.transactions import ROLES, Fill, Rewriter, Role
+from kingbus_node.binlog.rows import STATEMENT_END
 from kingbus_node.binlog.scan import EVENT_AT, gather
 from kingbus_node.binlog.statements import is_begin_or_commit
 from kingbus_node.binlog.table_map import DEFINITION_AT
