@@ -64,7 +64,10 @@ def split_pattern(text: str) -> tuple[str | None, str]:
     """Return a pattern's database, if it has one, and its table, both with their backticks. Raises ValueError."""
     match = _PATTERN.fullmatch(text)
     if match is None:
-        raise ValueError(f"{text!r}: expected DATABASE.TABLE, with backticks around a name that has a dot")
+        raise ValueError(
+            f"{text!r}: expected DATABASE.TABLE, not a regular expression. The only wildcard is *, and a name that has"
+            " a dot needs backticks"
+        )
     return match[1], match[2]
 
 

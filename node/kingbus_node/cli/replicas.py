@@ -141,6 +141,7 @@ def _history_row(replica: object) -> Sequence[str]:
 def kill_replica(client: AdminClient, replica: str) -> None:
     """Disconnect a replica. REPLICA is its ID in `kingbus replicas list`. A running replica reconnects."""
     client.send("DELETE", f"/v1/replicas/{quote(replica, safe='')}")
+    click.echo(f"Disconnected {replica}.", err=True)
 
 
 @replicas.command("forget")
@@ -159,5 +160,7 @@ def forget_replica(client: AdminClient, replica: str, filtered: bool) -> None:
     path = f"/v1/replicas/{quote(replica, safe='')}"
     if filtered:
         client.send("DELETE", f"{path}/filtered", seconds=COMMAND_TIMEOUT)
+        click.echo(f"{replica} no longer counts as a filtered replica.", err=True)
     else:
         client.send("DELETE", f"{path}?away=true")
+        click.echo(f"Forgot {replica}. Retention no longer keeps binlogs for it.", err=True)

@@ -343,6 +343,8 @@ class Worker:
         for dump in dumps:
             info, user = dump.info, self._server.users.find(dump.info.user)
             if user is not None and (user.tables, user.uncompress_events) != (info.tables, info.uncompress_events):
+                if dump.stop is None:
+                    logger.info("ending dump %d: the filter or uncompress_events of %r changed", dump.id, info.user)
                 dump.request_stop(StopReason.USER_CHANGED)
         state = None
         with contextlib.suppress(StoreError, OSError):  # `gtid_sent` meets the same error for each dump

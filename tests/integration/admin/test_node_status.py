@@ -96,7 +96,7 @@ def test_killed_replica_reconnects_and_converges(chain: Chain) -> None:
     replica = chain.replica()
     chain.converge(replica)
     (before,) = wait_for_replicas(chain, lambda now: len(now) == 1)
-    kingbus(chain.node, "replicas", "kill", str(before["id"]))
+    assert kingbus(chain.node, "replicas", "kill", str(before["id"])).stderr == f"Disconnected {before['id']}.\n"
     wait_for_replicas(chain, lambda now: len(now) == 1 and now[0]["connection"] != before["connection"])
     chain.workload.everything()
     chain.converge(replica)

@@ -102,6 +102,7 @@ def test_changed_filter_takes_effect_between_two_transactions(start, release, po
     assert ids(replica.server, ORDERS) == ids(source, ORDERS)
     assert ids(replica.server, CARDS) + ids(replica.server, ITEMS) == ids(source, ORDERS)
     assert [int.from_bytes(error[1:3], "little") for error in replica.proxy.errors] == [1053]
+    assert testbed.node.log.read_text().count("the filter or uncompress_events of 'shop' changed") == 1
 
 
 @pytest.mark.parametrize(

@@ -18,6 +18,7 @@ from support.servers.raw import COM_BINLOG_DUMP, COM_BINLOG_DUMP_GTID
 HEARTBEATS = (EventType.HEARTBEAT, EventType.HEARTBEAT_V2)
 ZLIB_EVENTS = range(EventType.QUERY_COMPRESSED, EventType.DELETE_ROWS_COMPRESSED + 1)
 _GTIDS = (EventType.GTID, EventType.GTID_TAGGED, EventType.MARIADB_GTID)
+_MARIADB_ROWS = (*range(EventType.WRITE_ROWS_V1, EventType.DELETE_ROWS_V1 + 1), *ZLIB_EVENTS[1:])
 _SEMI_SYNC = 0xEF
 _ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
 _ZLIB_HEADER = re.compile(b"\x78\x9c")
@@ -25,6 +26,11 @@ _ZLIB_HEADER = re.compile(b"\x78\x9c")
 
 def event_type(event: bytes) -> int:
     return event[4]
+
+
+def _has_more_rows(event: bytes) -> bool:
+    """Return whether `event` is a MariaDB rows event without STMT_END_F, a flag that follows the table id."""
+    return event_type(event) in _MARIADB_ROWS and not event[HEADER_LENGTH + 6] & 1
 
 
 def split_events(data: bytes) -> Iterator[bytes]:
@@ -58,12 +64,13 @@ class RecordingProxy:
     """A proxy from `port` to `target_port`, for clients that use neither TLS nor the compressed protocol.
 
     It cuts a dump after each event with the probability `cut_rate`. It spares the rest of a transaction once an event
-    has one of the texts in `spared`.
+    has one of the texts in `spared`. With `whole_statements`, it does not cut between the rows events of a statement.
     """
 
     def __init__(self, target_port: int, seed: int = 0) -> None:
         self.cut_rate = 0.0
         self.spared: list[bytes] = []
+        self.whole_statements = False
         self.cuts = 0
         self.heartbeats = 0
         self.events: list[bytes] = []
@@ -136,6 +143,7 @@ class RecordingProxy:
                         spared = spared and event_type(event) not in _GTIDS
                         spared = spared or any(one in event[:1000] for one in self.spared)
                         cut = not spared and self._random.random() < self.cut_rate
+                        cut = cut and not (self.whole_statements and _has_more_rows(event))
                 client.sendall(wire)
                 if cut:
                     self.cuts += 1

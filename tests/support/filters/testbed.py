@@ -46,6 +46,8 @@ class Replica:
         prefix = "SOURCE" if replica_keyword(self.server) == "REPLICA" else "MASTER"
         options = f", {prefix}_SSL = 0, {prefix}_HEARTBEAT_PERIOD = 0.1"
         self.proxy.spared = _uninterruptible(self.server, by_gtid=start is None)
+        # By position, MariaDB stops with error 1595 if it reconnects within a statement's rows, to any source.
+        self.proxy.whole_statements = self.server.flavor is Flavor.MARIADB and start is not None
         replicate(self.server, Upstream(self.proxy.port, user), start, options=options)
         return self
 
@@ -118,6 +120,10 @@ class FilterTestbed:
     def assert_has_only(self, replica: Replica, allows: Allows) -> None:
         """Wait for the replica. Assert that it has all GTIDs, and the allowed tables with their rows and no others."""
         wait_caught_up(self.source, replica.server)
+        if self.source.flavor is Flavor.MARIADB and replica.server.table("SHOW SLAVE STATUS")[0]["Using_Gtid"] == "No":
+            # After a reconnect within a transaction, gtid_slave_pos has its GTID before it is committed.
+            file, end = self.source.sql("SHOW MASTER STATUS")[0][:2]
+            assert replica.server.value(f"SELECT MASTER_POS_WAIT('{text(file)}', {end}, 60)") not in (None, -1)
         now = status(replica.server)
         assert now is not None
         assert now.gtids.replace("\n", "") == executed_gtids(self.source)

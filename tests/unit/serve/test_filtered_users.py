@@ -56,6 +56,7 @@ def test_filter_and_uncompress_events_are_read(tmp_path):
         (f"  {TABLES}\n  tables: {{include: ['*.*']}}", "duplicate key"),
         ("  tables:\n    exclude: [hr.*]\n    exclude: [shop.cards]", "duplicate key"),
         ("  tables: {exclude: [hr]}", "expected DATABASE.TABLE"),
+        ("  tables: {exclude: ['hr\\..*']}", "not a regular expression"),
         ('  tables: {exclude: ["hr.*,shop"]}', "expected one pattern"),
         ('  tables: {exclude: ["hr.pay\\u200b"]}', "invisible character"),
         ('  tables: {exclude: ["hr.\\ud800"]}', "lone surrogate"),
