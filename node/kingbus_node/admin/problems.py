@@ -63,6 +63,8 @@ async def error_middleware(request: web.Request, handler: Handler) -> web.Stream
         if error.retryable:
             rejection.headers["Retry-After"] = "1"
         return rejection
-    except Exception:  # the outermost handler: the client must still get a response
-        logger.exception("the admin API failed", extra={"method": request.method, "path": request.path})
+    except Exception as error:  # the outermost handler: the client must still get a response
+        has_left = request.transport is None or request.transport.is_closing()
+        if not (has_left and isinstance(error, ConnectionError)):  # a client may read only a part of a download
+            logger.exception("the admin API failed", extra={"method": request.method, "path": request.path})
         return problem(HTTPStatus.INTERNAL_SERVER_ERROR, "internal error: see the node's log")

@@ -1,8 +1,10 @@
-"""A download whose archive fails midway must not look like a complete file."""
+"""A download that ends midway must not look like a complete file, nor like a fault of the node."""
 
 from __future__ import annotations
 
+import gc
 import http.client
+import threading
 from contextlib import closing
 
 import pytest
@@ -11,6 +13,7 @@ from unit.admin.fakes import FakeCommands, FakeNode
 from kingbus_node.admin.metrics import Metrics
 from kingbus_node.admin.server import AdminServer
 from kingbus_node.config.schema import AdminSettings
+from kingbus_node.demo.waiting import wait_until
 from kingbus_node.store.errors import RetryLaterError
 from kingbus_node.util.addresses import Address
 
@@ -34,3 +37,32 @@ def test_archive_failure_aborts_download_without_traceback(caplog):
         server.stop()
     assert "the download of binlog.000001 was aborted: the store is down" in caplog.text
     assert "Traceback" not in caplog.text
+
+
+def test_client_that_leaves_midway_is_no_error(caplog):
+    has_ended = threading.Event()
+
+    class EndlessNode(FakeNode):
+        def binlog(self, _name, _position):
+            try:
+                while True:
+                    yield bytes(1 << 16)
+            finally:
+                has_ended.set()
+
+    def is_over():
+        gc.collect()  # the handler's exception may still refer to the generator
+        return has_ended.is_set() or "the admin API failed" in caplog.text
+
+    settings = AdminSettings(listen=Address("127.0.0.1", 0))
+    server = AdminServer(settings, "node-1", EndlessNode(), FakeCommands(), Metrics("1"))
+    server.start()
+    try:
+        with closing(http.client.HTTPConnection("127.0.0.1", server.address.port, timeout=60)) as client:
+            client.request("GET", "/v1/binlogs/binlog.000001")
+            with client.getresponse() as response:
+                assert response.read(4) == bytes(4)
+        wait_until(is_over, 60, "the download to end")
+    finally:
+        server.stop()
+    assert "the admin API failed" not in caplog.text
