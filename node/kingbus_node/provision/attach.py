@@ -28,6 +28,7 @@ _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node tha
 _NODE_LIST: Final = "mysql.replication_asynchronous_connection_failover"
 _CONNECT_TIMEOUT: Final = 30.0  # long enough to get past two nodes that hang
 _MAX_PASSWORD: Final = 32  # bytes that MySQL stores for a channel; MariaDB has room for 96
+_CRASH_SAFE: Final = {"relay_log_recovery": "ON", "relay_log_info_repository": "TABLE"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +58,11 @@ def check_account(session: Session, cluster: ClusterView, account: ReplicationAc
             "one",
             Reason.PRIVILEGES,
         )
+    if not session.has_tls:
+        lacks = f"{session.address} lacks TLS 1.2"
+        if account.ca:
+            raise ProvisionError(f"{lacks}, so it cannot verify the nodes. Leave out --node-ca", Reason.SETTINGS)
+        session.observer.note(f"{lacks}, so it will replicate without encryption.")
     problem = f"this machine lacks {account.ca}"
     if not account.ca or Path(account.ca).is_file():
         tls = SourceTls(mode="verify-identity", ca=Path(account.ca)) if account.ca else SourceTls()
@@ -97,7 +103,7 @@ def attach(session: Session, cluster: ClusterView, account: ReplicationAccount, 
     stop_writes(session)
     timeout = min(_NET_TIMEOUT, int(variables[variable_name(variables, "replica_net_timeout")]))
     change(session, {"replica_net_timeout": str(timeout)}, persist=True)
-    options: dict[str, str | float] = {"SSL": 1, "CONNECT_RETRY": 1, "HEARTBEAT_PERIOD": timeout / 2}
+    options: dict[str, str | float] = {"SSL": int(session.has_tls), "CONNECT_RETRY": 1, "HEARTBEAT_PERIOD": timeout / 2}
     if account.ca:
         options |= {"SSL_CA": account.ca, "SSL_VERIFY_SERVER_CERT": 1}
     if not session.is_mariadb:
@@ -112,9 +118,10 @@ def attach(session: Session, cluster: ClusterView, account: ReplicationAccount, 
     channel.point_at(first, account.user, account.password, options, at=at)
     channel.start()
     make_read_only(session)
-    if at is not None and variables.get("relay_log_recovery") == "OFF":
+    unsafe = [f"{name} = {value}" for name, value in _CRASH_SAFE.items() if variables.get(name, value) != value]
+    if at is not None and unsafe:
         session.observer.note(
-            f"{session.address} replicates by position. To survive a crash, it needs relay_log_recovery = ON in my.cnf."
+            f"{session.address} replicates by position. To survive a crash, it needs {' and '.join(unsafe)} in my.cnf."
         )
     if not has_list and len(cluster.nodes) > 1:
         session.observer.note(

@@ -12,6 +12,7 @@ from kingbus_node.archive.format import KeysError, ObjectError
 from kingbus_node.archive.usable_backups import ListedBackup, list_backups
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
+from kingbus_node.provision.load import check_series
 from kingbus_node.provision.session import Session
 from kingbus_node.source.checks import version_number
 
@@ -59,10 +60,7 @@ def _loadable(session: Session, item: ListedBackup) -> Backup:
             "tool, and restore into that server",
             Reason.BACKUP,
         )
-    if session.version[:2] < version_number(backup.server_version)[:2]:
-        raise ProvisionError(
-            f"{name} is from version {backup.server_version}: use a server that is not older", Reason.BACKUP
-        )
+    check_series(session, name, version_number(backup.server_version), Reason.BACKUP)
     return backup
 
 

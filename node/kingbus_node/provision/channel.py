@@ -77,10 +77,10 @@ class Channel:
             source=_source(row),
         )
 
-    def worker_positions(self) -> list[FilePosition]:
-        """Return where the last transaction of each parallel worker ends. Only MySQL 8 and newer tell."""
-        if self._session.is_mariadb or self._session.version < (8,):
-            return []
+    def worker_positions(self) -> list[FilePosition] | None:
+        """Return where the last transaction of each parallel worker ends, or None if a MySQL server does not tell."""
+        if self._session.version < (8,):
+            return [] if self._session.value("SELECT @@GLOBAL.slave_parallel_workers") == "0" else None
         rows = self._session.connection.query(
             "SELECT Master_log_name, Master_log_pos FROM mysql.slave_worker_info "
             f"WHERE Channel_name = '{'' if self._is_default else NAME}'"
@@ -146,7 +146,11 @@ class Channel:
         """Stop and delete the channel, with its relay logs and temporary tables."""
         if self._row() is not None:
             self.stop()
-            self._session.run(f"RESET {self.replica}{self._name} ALL{self._for}")
+            self.reset()
+
+    def reset(self) -> None:
+        """Delete the channel, which must exist and be stopped."""
+        self._session.run(f"RESET {self.replica}{self._name} ALL{self._for}")
 
     def has_temporary_tables(self) -> bool:
         return self._session.status("Replica_open_temp_tables", "Slave_open_temp_tables") > 0
@@ -174,14 +178,17 @@ def channel_users(session: Session, source: str) -> list[str]:
 
 
 def configured_filters(session: Session, variables: Mapping[str, str]) -> list[str]:
-    """Return the names of the filters that a new default channel would get, on MariaDB or since MySQL 8.0."""
+    """Return the names of the filters that a new default channel would get."""
     if session.is_mariadb:
         return [name for kind in FILTERS if variables.get(name := f"replicate_{kind.lower()}")]
-    if variables["performance_schema"] == "OFF":  # then only a channel shows them, so a dry run finds none
-        probe = Channel(session)
+    probe = Channel(session)
+    if not probe.has_own_filters and (rows := _rows(session)):  # a probe would overwrite the default channel
+        return [f"replicate_{kind.lower()}" for kind in FILTERS if rows[0].get(f"Replicate_{kind}")]
+    if not probe.has_own_filters or variables["performance_schema"] == "OFF":
+        # Only a channel shows them, so a dry run finds none.
         probe.point_at(session.address, NAME, "", {}, by_gtid=False)  # gtid_mode may still be OFF
         filters = [f"replicate_{kind.lower()}" for kind in probe.filters()]
-        session.run(f"RESET {probe.replica} ALL FOR CHANNEL '{NAME}'")
+        probe.reset()
         return filters
     select = "SELECT LOWER(FILTER_NAME) FROM performance_schema.replication_applier_{}filters WHERE FILTER_RULE <> ''"
     query = f"{select.format('global_')} UNION {select.format('')} AND CHANNEL_NAME = ''"

@@ -15,6 +15,7 @@ from kingbus_node.provision.dump_source import inspect_dump_source, read_gtids
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
 from kingbus_node.provision.journal import unfinished_command
+from kingbus_node.provision.load import check_series
 from kingbus_node.provision.session import Session
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.source.history import binlog_end
@@ -29,8 +30,7 @@ def check_donor(donor: Session, recipient: Session, cluster: ClusterView) -> tup
     name, earlier = donor.address, cluster.state
     if donor.flavor is not cluster.flavor:
         raise ProvisionError(f"{name} runs {donor.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
-    if donor.version[:2] > recipient.version[:2]:
-        raise ProvisionError(f"{name} is of a newer release series than {recipient.address}", Reason.SETTINGS)
+    check_series(recipient, f"a copy of {name}", donor.version, Reason.SETTINGS)
     server = inspect_dump_source(donor.connection, by_position=earlier.metadata.by_position)
     identity = "server_id" if donor.is_mariadb else "server_uuid"
     if server.identity == recipient.value(f"SELECT @@{identity}"):

@@ -24,6 +24,8 @@ _POSITIONS: Final = {
 _OPTIONS: Final = {Flavor.MYSQL: "mysqldump --set-gtid-purged=ON", Flavor.MARIADB: "mariadb-dump --master-data --gtid"}
 _END: Final = re.compile(rb"^(-- Dump completed.*|/\*M?!\d+ SET (SQL_NOTES|NOTE_VERBOSITY)=@OLD_\w+ \*/;)\s*\Z", re.M)
 """The last line of a dump, with comments and without."""
+_USES_MYSQL: Final = b"\nUSE `mysql`;"
+_FROM_MYSQL_5: Final = re.compile(rb"^-- Server version\t5\.[67]\.", re.MULTILINE)
 _STARTS_REPLICATION: Final = re.compile(rb"^START (SLAVE|REPLICA)\b", re.MULTILINE)
 
 
@@ -34,13 +36,16 @@ class DumpFile:
     path: Path
     gtids: ExecutedSet
     size: int
+    has_old_accounts: bool  # it has the database `mysql` of MySQL 5
 
     @classmethod
     def inspect(cls, path: Path, flavor: Flavor, tick: Callable[[], None]) -> Self:
         """Read the whole file, calling `tick` often. Raises ProvisionError unless it is complete and has its GTIDs."""
         head, tail, size = b"", b"", 0
+        has_accounts = False
         for chunk in _read(path):
             head, tail, size = head or chunk, tail[-_CHUNK:] + chunk, size + len(chunk)
+            has_accounts = has_accounts or _USES_MYSQL in tail
             tick()
         if not _END.search(tail[-200:]):
             raise _refusal(path, "is cut short, or is not an SQL dump: it lacks a dump's last line. Use another backup")
@@ -49,8 +54,9 @@ class DumpFile:
             raise _refusal(path, f"records no {flavor} GTIDs. Use a dump that was taken with {_OPTIONS[flavor]}")
         if _STARTS_REPLICATION.search(tail):
             raise _refusal(path, "starts replication from another server. Remove its START statement")
+        is_old = has_accounts and _FROM_MYSQL_5.search(head) is not None
         try:
-            return cls(path, executed_from_json(flavor, found[1].decode(errors="replace")), size)
+            return cls(path, executed_from_json(flavor, found[1].decode(errors="replace")), size, is_old)
         except BinlogError as error:
             raise _refusal(path, f"has invalid GTIDs: {error}") from error
 

@@ -138,7 +138,13 @@ class NewReplica:
             self._observer.note(f"To stay read-only after a restart, {session.address} needs read_only = 1 in my.cnf.")
         remove_channels(session)
         stop_writes(session)
-        change(session, self._cluster.gtid_settings(plan.position, plan.at), persist=True)
+        gtid_settings = self._cluster.gtid_settings(plan.position, plan.at)
+        changed = [f"{name} = {value}" for name, value in gtid_settings.items() if variables.get(name, value) != value]
+        if changed and not session.can_persist:
+            self._observer.note(
+                f"To replicate after a restart, {session.address} needs {' and '.join(changed)} in my.cnf."
+            )
+        change(session, gtid_settings, persist=True)
         if record.command is Command.ADD:
             change(session, {"server_id": record.server_id}, persist=True)
         else:  # `before_changes` may have changed it

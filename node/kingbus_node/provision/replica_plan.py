@@ -123,8 +123,8 @@ def _check_server(
     name = session.address
     if session.flavor is not cluster.flavor:
         raise ProvisionError(f"{name} runs {session.flavor}, but the source {cluster.flavor}", Reason.SETTINGS)
-    if not session.is_mariadb and session.version < (8,):
-        raise ProvisionError(f"{name} is older than MySQL 8.0. Use a newer server", Reason.SETTINGS)
+    if not session.is_mariadb and session.version < (5, 7):
+        raise ProvisionError(f"{name} is older than MySQL 5.7. Use a newer server", Reason.SETTINGS)
     refuse_source(session, variables, cluster)
     allowed = Use.FENCED if is_new else Use.FENCED | Use.REPLICA  # a candidate starts fenced
     if command is Command.REBUILD:

@@ -28,7 +28,8 @@ def resume_position(session: Session, channel: Channel, record: FillJournal) -> 
     if status is None or status.applier_error[0] or not status.applied[0]:
         return None
     applied = FilePosition(*status.applied)
-    return applied if status.applying or all(map(applied.reaches, channel.worker_positions())) else None
+    workers = channel.worker_positions()
+    return applied if workers is not None and (status.applying or all(map(applied.reaches, workers))) else None
 
 
 def _boot_time(session: Session) -> int:

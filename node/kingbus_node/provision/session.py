@@ -192,6 +192,11 @@ class Session:
         """Whether SET PERSIST outlasts a restart."""
         return self.value("SHOW GLOBAL VARIABLES WHERE Variable_name = 'persisted_globals_load' AND Value = 'ON'") != ""
 
+    @property
+    def has_tls(self) -> bool:
+        """Whether the server can replicate over TLS 1.2, which Kingbus requires. MySQL 5.7 with yaSSL cannot."""
+        return self.version >= (8,) or "TLSv1.2" in self.value("SELECT @@GLOBAL.tls_version")
+
     def status(self, *names: str) -> int:
         """Return the first of these status variables that the server has, or 0."""
         rows = self.connection.query(f"SHOW GLOBAL STATUS WHERE Variable_name IN ({', '.join(map(quote, names))})")

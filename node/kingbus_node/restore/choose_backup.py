@@ -13,6 +13,7 @@ from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.dump_file import DumpFile
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
+from kingbus_node.provision.load import check_series
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.start import Start, find_replay_start, has_passed
@@ -32,6 +33,8 @@ def choose_dump(
                 Reason.BACKUP,
             )
         file = DumpFile.inspect(Path(wanted), session.flavor, session.tick)
+        if file.has_old_accounts:
+            check_series(session, wanted, (5, 7), Reason.BACKUP)
         return SqlDump(file.path.name, file.size, None, file.chunks), _start(restore, file.gtids, wanted, skipped)
 
     def find_start(item: ListedBackup, backup: Backup) -> Start:
@@ -40,6 +43,12 @@ def choose_dump(
         if backup.anchor is None and restore.state.metadata.by_position:
             raise ProvisionError(
                 f"backup {item.id} has only GTIDs, and the source had none at the target", Reason.BACKUP
+            )
+        if item.range[0].state.metadata.reset_file < restore.state.metadata.reset_file:
+            raise ProvisionError(
+                f"backup {item.id} is from before a reset of the log, and the target is after it. A time that both "
+                "histories have means the later one: for the earlier, give a GTID or a position",
+                Reason.BACKUP,
             )
         if not covers(item, restore.state):
             raise ProvisionError(

@@ -110,9 +110,7 @@ class RestoreInto:
         session.activate_accounts()  # the dump's: without them, a replayed GRANT would fail
         record.phase = Phase.REPLAYING
         session.run(record.statement())
-        # Kingbus requires TLS 1.2, which MySQL 5.7 lacks if it was built with yaSSL.
-        tls = session.version >= (8,) or "TLSv1.2" in session.value("SELECT @@GLOBAL.tls_version")
-        options = {"SSL": int(tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
+        options = {"SSL": int(session.has_tls), "SSL_VERIFY_SERVER_CERT": 0, "CONNECT_RETRY": 1}
         self._channel.point_at(listener, channel.NAME, password, options, at=plan.start.at)
         if filters := self._channel.filters():
             record.fragile = True

@@ -59,7 +59,7 @@ class Site(Shop):
     def archive(self) -> None:
         def has_all() -> bool:
             last = self.node.request("GET", "/v1/binlogs")[1][-1]
-            return f"{last['name']}:{last['size']}" == self.position()
+            return f"{last['source_name'] or last['name']}:{last['size']}" == self.position()
 
         wait_until(has_all, 90, "the node to have all")
         wait_archived(self.node)
@@ -160,7 +160,7 @@ def test_replica_is_added_by_position_and_the_command_can_be_repeated(site: Site
         assert (server.value("SELECT @@gtid_mode"), channels(server)[0]["Auto_Position"]) == ("OFF", 0)
 
     site.archive()
-    first, second = pool.server("mysql-8.4", OFF | {"server-id": 71}), pool.server("mysql-8.4", {"server-id": 72})
+    first, second = pool.server(site.release, OFF | {"server-id": 71}), pool.server(site.release, {"server-id": 72})
     assert "dry run" in site.add(first, "--from", address(site.source), "--dry-run").stdout
     with mock.patch.object(attach._CatchUp, "run", side_effect=ProvisionError("interrupted", Reason.INTERRUPTED)):
         assert reason_of(site.try_add(first)) is Reason.INTERRUPTED
@@ -197,3 +197,24 @@ def test_backup_outlives_the_change_to_gtids_but_not_a_reset(release: str, pool:
     assert "was reset or restored" in site.try_back_up(source).stderr
     listed = json.loads(run(*KINGBUS, "backup", "list", "--config", site.config, "-o", "json").stdout)["backups"]
     assert [(item["id"], item["state"]) for item in listed] == [(site.backup, "usable")]
+
+
+@pytest.mark.long
+def test_restore_finds_both_sides_of_a_reset(pool: Pool) -> None:
+    site = Site(pool, "mysql-8.4")
+    source = site.source
+    source.sql(VISIT, "FLUSH BINARY LOGS", "FLUSH BINARY LOGS", VISIT)
+    site.archive()
+    before, position = table_sums(source), site.position()
+    source.sql("RESET BINARY LOGS AND GTIDS", "DELETE FROM shop.visits")
+    admin = ["--admin", f"127.0.0.1:{site.node.admin_port}"]
+    assert "Take a new backup" in run(*KINGBUS, "source", "switch", address(source), "--reset-log", *admin).stderr
+    site.archive()
+    assert "is from before a reset" in site.cli(site.server, check=False).stderr
+    site.back_up()
+    source.sql(VISIT)
+    site.archive()
+    site.restore(site.server)
+    assert table_sums(site.server) == table_sums(source)
+    site.cli(site.empty_server(), "--until-position", position)
+    assert table_sums(site.server) == before != table_sums(source)
