@@ -107,8 +107,9 @@ def set_source(client: AdminClient, form: Format, endpoints: tuple[str, ...], ch
 @click.option(
     "--reset-log",
     is_flag=True,
-    help="Discard all of the cluster's binlogs, and start as a new cluster would. This undoes a switch to the wrong "
-    "server. Replicas without transactions from that server continue by GTID.",
+    help="Discard all of the cluster's binlogs, and start as a new cluster would. Use it after the source was reset "
+    "or restored, or to undo a switch to the wrong server. Replicas must be rebuilt, unless they go by GTID and have "
+    "nothing that the new source lacks.",
 )
 @click.option("--begin-anew", is_flag=True, hidden=True)  # the former name of --reset-log
 @_settings_options
@@ -134,6 +135,8 @@ def switch_source(
     body = changes | {"endpoints": list(endpoints), "force": force, "accept_purged": accept_purged}
     body |= {"begin_anew": reset_log or begin_anew}
     show(client.send("POST", "/v1/source/switch", body, COMMAND_TIMEOUT), form, report)
+    if body["begin_anew"]:
+        click.echo("The log was reset. Take a new backup: earlier ones restore only to before the reset.", err=True)
 
 
 @source.command("stop")

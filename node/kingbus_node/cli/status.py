@@ -221,7 +221,8 @@ def _disconnected_rows(replicas: Sequence[object]) -> dict[str, str]:
     if not replicas:
         return {}
     refused = [text(field(replica, "id")) for replica in replicas if field(replica, "error")]
-    errors = {"Refused": f"{', '.join(refused)}: fix the error, then restart replication there"} if refused else {}
+    remedy = "fix the error, then restart replication there. For one that is gone, run `kingbus replicas forget`"
+    errors = {"Refused": f"{', '.join(refused)}: {remedy}"} if refused else {}
     count = f"{len(replicas)} replica{'s' * (len(replicas) > 1)}"
     return {"Disconnected": f"{count}: see `kingbus replicas list --all`", **errors}
 

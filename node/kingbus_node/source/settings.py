@@ -123,6 +123,8 @@ def override_warnings(config: Config, metadata: Metadata) -> list[str]:
     local, known = seed(config).configured, _configured(metadata)
     if _is_laxer(_stored_settings(config, metadata), config.source):
         known = {**known, "tls": local["tls"]}
+    if metadata.reset_file:  # a reset chooses its own start
+        known = {**known, "start": local["start"]}
     return [
         f"source.{key} is {_format(local[key])} in the configuration file, but the cluster uses {_format(known[key])}. "
         f"The file applies only to new clusters: use `kingbus source {'switch' if key == 'endpoints' else 'set'}`"

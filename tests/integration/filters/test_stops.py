@@ -70,6 +70,24 @@ def test_stop_names_the_gtid_and_skip_gtids_gets_past_it(start, flavor):
     assert marked_tables(replica.proxy.received()) == {ORDERS}
 
 
+@pytest.mark.long
+def test_reader_gets_past_a_transaction_without_a_gtid_by_position(start):
+    no_gtids = {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"}
+    testbed = start("mysql-8.4", {"orders": {"tables": ONLY_ORDERS}}, no_gtids)
+    source, replica = testbed.source, testbed.replica(no_gtids).follow("orders", FilePosition())
+    source.sql(*SCHEMA, insert(CARDS, 1), insert(ORDERS, 1), "CREATE TABLE shop.orders_copy LIKE shop.cards")
+    file, after, *_ = source.sql("SHOW BINARY LOG STATUS")[0]
+    source.sql(insert(ORDERS, 2))
+    assert "start the reader at the next transaction" in replica.wait_stopped()
+    tables = "SHOW TABLES FROM shop"
+    wait_until(lambda: replica.server.sql("SHOW DATABASES LIKE 'shop'") and replica.server.sql(tables), 60, "the table")
+    wait_until(lambda: ids(replica.server, ORDERS) == [1], 60, "the transactions before the stop")
+    move = f"CHANGE REPLICATION SOURCE TO SOURCE_LOG_FILE = '{file}', SOURCE_LOG_POS = {after}"
+    replica.server.sql("STOP REPLICA", move, "START REPLICA")
+    wait_until(lambda: ids(replica.server, ORDERS) == [1, 2], 60, "the next transaction")
+    assert marked_tables(replica.proxy.received()) == {ORDERS}
+
+
 @pytest.mark.parametrize(
     ("release", "position"),
     [

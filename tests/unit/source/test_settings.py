@@ -62,6 +62,12 @@ def test_overridden_config_file_values_are_reported() -> None:
     assert sentence.startswith("source.endpoints is db9:3306 in the configuration file, but the cluster uses db1:3306")
 
 
+def test_start_that_a_reset_has_chosen_is_not_reported() -> None:
+    known, current = as_metadata(settings.seed(config())), config(start="current")
+    assert len(settings.override_warnings(current, known)) == 1
+    assert settings.override_warnings(current, known | Metadata.reset_file.to(3)) == []
+
+
 def test_change_keeps_other_settings() -> None:
     known = as_metadata(settings.seed(config()))
     after = settings.with_changes(config(), known, {"semi_sync": False, "retry": {"max": "20s"}})

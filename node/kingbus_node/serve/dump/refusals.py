@@ -219,6 +219,8 @@ def unfilterable_transaction(
     """Return the error for a transaction that can be neither sent nor hidden. `reason` completes "it …"."""
     if gtid and skippable:
         reason += ". To send it as an empty transaction, add its GTID to the user's tables.skip_gtids"
+    elif skippable:
+        reason += ". To get past it, start the reader at the next transaction"
     name = f"transaction {gtid}" if gtid else "the transaction"
     return fatal_dump_error(f"{_rewriting_of(info)}, and cannot get {name} at {place}: it {reason}")
 
