@@ -10,9 +10,9 @@ from kingbus_node.archive.backups import Backup, BackupKind, BackupStore
 from kingbus_node.archive.catalog import ArchiveCatalog
 from kingbus_node.archive.format import KeysError, ObjectError
 from kingbus_node.archive.usable_backups import ListedBackup, list_backups
+from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
-from kingbus_node.provision.load import check_series
 from kingbus_node.provision.session import Session
 from kingbus_node.source.checks import version_number
 
@@ -35,7 +35,8 @@ def choose_backup(
         if wanted in (None, item.id):
             try:
                 backup = _loadable(session, item)
-                dump = SqlDump(backup.id, backup.bytes, backup.started, partial(_read, catalog, backup))
+                chunks, version = partial(_read, catalog, backup), version_number(backup.server_version)
+                dump = SqlDump(backup.id, backup.bytes, backup.started, chunks, version)
                 return dump, find_start(item, backup)
             except ProvisionError as error:
                 if wanted is not None:

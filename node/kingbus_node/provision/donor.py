@@ -8,6 +8,7 @@ from typing import Final
 from kingbus_node.archive.positions import Anchor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.attach import replicates_from
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.dump import Dump
@@ -15,7 +16,6 @@ from kingbus_node.provision.dump_source import inspect_dump_source, read_gtids
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
 from kingbus_node.provision.journal import unfinished_command
-from kingbus_node.provision.load import check_series
 from kingbus_node.provision.session import Session
 from kingbus_node.provision.source_binlog import read_anchor, refuse_unless_source
 from kingbus_node.source.history import binlog_end
@@ -90,7 +90,8 @@ class StreamedDump:
         self.at = FilePosition("<file of the dump>", 0) if by_position else None
         """With `by_position`, the position of the dump once it has ended; before that, a placeholder."""
         self._gtids: ExecutedSet | str = "<GTIDs of the dump>"
-        self.sql = SqlDump(str(donor.address), 0, float(donor.value("SELECT UNIX_TIMESTAMP()")), self._chunks)
+        now = float(donor.value("SELECT UNIX_TIMESTAMP()"))
+        self.sql = SqlDump(str(donor.address), 0, now, self._chunks, donor.version)
 
     def gtids(self) -> ExecutedSet | str:
         """Return the GTIDs of the dump once it has ended; before that, as in a dry run, a placeholder."""

@@ -25,7 +25,7 @@ _OPTIONS: Final = {Flavor.MYSQL: "mysqldump --set-gtid-purged=ON", Flavor.MARIAD
 _END: Final = re.compile(rb"^(-- Dump completed.*|/\*M?!\d+ SET (SQL_NOTES|NOTE_VERBOSITY)=@OLD_\w+ \*/;)\s*\Z", re.M)
 """The last line of a dump, with comments and without."""
 _USES_MYSQL: Final = b"\nUSE `mysql`;"
-_FROM_MYSQL_5: Final = re.compile(rb"^-- Server version\t5\.[67]\.", re.MULTILINE)
+_VERSION: Final = re.compile(rb"^-- Server version\t(\d{1,3})\.(\d{1,3})\.", re.MULTILINE)
 _STARTS_REPLICATION: Final = re.compile(rb"^START (SLAVE|REPLICA)\b", re.MULTILINE)
 
 
@@ -36,7 +36,7 @@ class DumpFile:
     path: Path
     gtids: ExecutedSet
     size: int
-    has_old_accounts: bool  # it has the database `mysql` of MySQL 5
+    version: tuple[int, ...]  # of the server whose database `mysql` it has; () if it has none, or does not say
 
     @classmethod
     def inspect(cls, path: Path, flavor: Flavor, tick: Callable[[], None]) -> Self:
@@ -54,9 +54,10 @@ class DumpFile:
             raise _refusal(path, f"records no {flavor} GTIDs. Use a dump that was taken with {_OPTIONS[flavor]}")
         if _STARTS_REPLICATION.search(tail):
             raise _refusal(path, "starts replication from another server. Remove its START statement")
-        is_old = has_accounts and _FROM_MYSQL_5.search(head) is not None
+        named = _VERSION.search(head) if has_accounts else None
+        version = tuple(map(int, named.groups())) if named else ()
         try:
-            return cls(path, executed_from_json(flavor, found[1].decode(errors="replace")), size, is_old)
+            return cls(path, executed_from_json(flavor, found[1].decode(errors="replace")), size, version)
         except BinlogError as error:
             raise _refusal(path, f"has invalid GTIDs: {error}") from error
 

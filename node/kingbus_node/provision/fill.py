@@ -11,6 +11,7 @@ from typing import Final
 
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.provision import journal
+from kingbus_node.provision.accounts import account_warnings
 from kingbus_node.provision.journal import Journal
 from kingbus_node.provision.load import SET_BY_DUMPS, load_dump
 from kingbus_node.provision.login import ClientProgram
@@ -50,6 +51,7 @@ class SqlDump:
     size: int  # 0 if unknown
     taken: float | None  # Unix seconds
     chunks: Callable[[], Iterator[bytes]]
+    version: tuple[int, ...]  # of the server whose system tables it has; () if none
 
 
 def change_settings(session: Session, record: FillJournal, wanted: Settings) -> None:
@@ -97,3 +99,5 @@ def replace_data(
     session.reset_gtids(gtids())  # only now: until here, the server must not look like a whole copy
     record.phase = Phase.LOADED
     session.run(record.statement())
+    for warning in account_warnings(session, dump.version):
+        session.observer.note(warning)

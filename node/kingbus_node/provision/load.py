@@ -39,19 +39,6 @@ def find_client(session: Session) -> ClientProgram:
     return ClientProgram.find(*(("mariadb", "mysql") if session.is_mariadb else ("mysql",)))
 
 
-def check_series(session: Session, name: str, version: tuple[int, ...], reason: Reason) -> None:
-    """Raise ProvisionError unless the server can load a whole dump, `name`, that is from a server of `version`."""
-    series = ".".join(map(str, version[:2]))
-    if session.version[:2] < version[:2]:
-        raise ProvisionError(f"{name} is from version {series}: use a server that is not older", reason)
-    if not session.is_mariadb and version < (8,) <= session.version:
-        raise ProvisionError(
-            f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}. Use a "
-            "MySQL 5.7 server, and upgrade it afterwards",
-            reason,
-        )
-
-
 def end_earlier_load(session: Session, tick: Callable[[], None]) -> None:
     """End a load that a killed command has left running, and wait until its last statement is undone."""
     while holder := session.value(f"SELECT IS_USED_LOCK('{LOAD_LOCK}')"):

@@ -9,11 +9,11 @@ from kingbus_node.archive.backups import Backup, is_backup_id
 from kingbus_node.archive.usable_backups import ListedBackup, covers
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.position import FilePosition
+from kingbus_node.provision.accounts import check_series
 from kingbus_node.provision.backups import choose_backup, unusable
 from kingbus_node.provision.dump_file import DumpFile
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.fill import SqlDump
-from kingbus_node.provision.load import check_series
 from kingbus_node.provision.session import Session
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.start import Start, find_replay_start, has_passed
@@ -33,9 +33,10 @@ def choose_dump(
                 Reason.BACKUP,
             )
         file = DumpFile.inspect(Path(wanted), session.flavor, session.tick)
-        if file.has_old_accounts:
-            check_series(session, wanted, (5, 7), Reason.BACKUP)
-        return SqlDump(file.path.name, file.size, None, file.chunks), _start(restore, file.gtids, wanted, skipped)
+        if () < file.version < (8,):  # an older server may well load a later one's file
+            check_series(session, wanted, file.version, Reason.BACKUP)
+        dump = SqlDump(file.path.name, file.size, None, file.chunks, file.version)
+        return dump, _start(restore, file.gtids, wanted, skipped)
 
     def find_start(item: ListedBackup, backup: Backup) -> Start:
         if item.range is None:

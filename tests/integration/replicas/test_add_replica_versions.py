@@ -1,4 +1,4 @@
-"""Copies of a MySQL 5.7 source: a 5.7 server takes them, and a newer one is refused before it is changed."""
+"""Copies of an older MySQL: 5.7 needs a 5.7 server, and a later series needs an upgrade of its system tables."""
 
 from __future__ import annotations
 
@@ -52,3 +52,16 @@ def test_newer_server_is_refused_unchanged(shop: Shop, pool: Pool) -> None:
     path = f"{server.binaries.dump.parent}:{os.environ['PATH']}"  # a 5.7 client with yaSSL cannot log in there
     run(*shop.command(server, "--backup", str(file)), env=shop.environment | {"PATH": path})
     assert server.sql("SELECT * FROM shop.orders") == shop.source.sql("SELECT * FROM shop.orders")
+
+
+def test_next_series_is_told_to_upgrade_and_which_accounts_cannot_log_in(pool: Pool) -> None:
+    shop = Shop(pool, "mysql-8.0")
+    shop.source.sql("CREATE USER legacy IDENTIFIED WITH mysql_native_password BY 'old'")
+    server = pool.server("mysql-9.7", {"server-id": 70})
+    output = shop.add(server, *shop.dumping()).output
+    assert "restart it once with --upgrade=FORCE" in output
+    assert f"legacy@% cannot log in to {address(server)}, because it has not loaded mysql_native_password" in output
+    server.stop()
+    server.options["upgrade"] = "FORCE"
+    server.start()
+    shop.assert_replica(server)

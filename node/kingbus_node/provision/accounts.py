@@ -1,0 +1,45 @@
+"""Checks whether a server can use the accounts and system tables that a whole dump brings."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from kingbus_node.provision.errors import ProvisionError, Reason
+from kingbus_node.provision.plugins import loaded_plugins
+from kingbus_node.provision.session import Session
+
+
+def check_series(session: Session, name: str, version: tuple[int, ...], reason: Reason) -> None:
+    """Raise ProvisionError unless the server can load a whole dump, `name`, that is from a server of `version`."""
+    series = ".".join(map(str, version[:2]))
+    if session.version[:2] < version[:2]:
+        raise ProvisionError(f"{name} is from version {series}: use a server that is not older", reason)
+    if not session.is_mariadb and version < (8,) <= session.version:
+        raise ProvisionError(
+            f"{name} is from MySQL {series}, whose system tables would break the accounts of {session.address}. Use a "
+            "MySQL 5.7 server, and upgrade it afterwards",
+            reason,
+        )
+
+
+def account_warnings(session: Session, version: tuple[int, ...]) -> Iterator[str]:
+    """Yield what a server still needs after it has loaded the system tables of `version`. Raises SourceError."""
+    if () < version[:2] < session.version[:2]:
+        upgrade = "run mariadb-upgrade on it" if session.is_mariadb else "restart it once with --upgrade=FORCE"
+        yield (
+            f"{session.address} gets the system tables of version {version[0]}.{version[1]}, with which statements "
+            f"such as GRANT may fail, in replication too. After this command, {upgrade}."
+        )
+    if session.is_mariadb or session.dry_run:  # MariaDB's view mysql.user may not work before the upgrade
+        return
+    loaded = loaded_plugins(session)
+    accounts = session.connection.query(
+        "SELECT plugin, MIN(CONCAT(user, '@', host)), COUNT(*) FROM mysql.user WHERE plugin <> '' GROUP BY plugin"
+    )
+    for plugin, first, count in accounts:
+        if plugin not in loaded:
+            others = f" and {int(str(count)) - 1} more" * (count != "1")
+            yield (
+                f"{first}{others} cannot log in to {session.address}, because it has not loaded {plugin}. Restart it "
+                "with that plugin, or give those accounts another one on the source and copy the data again."
+            )
