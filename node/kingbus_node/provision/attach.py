@@ -21,7 +21,7 @@ from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.follow import Follower
 from kingbus_node.provision.login import Login
 from kingbus_node.provision.session import Session, variable_name
-from kingbus_node.provision.settings import change
+from kingbus_node.provision.settings import change, missing_options
 from kingbus_node.source.errors import Disconnected, Refused
 
 _NET_TIMEOUT: Final = 10  # seconds after which a replica gives up on a node that hangs
@@ -118,10 +118,9 @@ def attach(session: Session, cluster: ClusterView, account: ReplicationAccount, 
     channel.point_at(first, account.user, account.password, options, at=at)
     channel.start()
     make_read_only(session)
-    unsafe = [f"{name} = {value}" for name, value in _CRASH_SAFE.items() if variables.get(name, value) != value]
-    if at is not None and unsafe:
+    if at is not None and (missing := missing_options(variables, _CRASH_SAFE)):
         session.observer.note(
-            f"{session.address} replicates by position. To survive a crash, it needs {' and '.join(unsafe)} in my.cnf."
+            f"{session.address} replicates by position. To survive a crash, it needs {missing} in my.cnf."
         )
     if not has_list and len(cluster.nodes) > 1:
         session.observer.note(

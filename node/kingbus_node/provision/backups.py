@@ -34,9 +34,10 @@ def choose_backup(
     for item in reversed(list_backups(catalog)):
         if wanted in (None, item.id):
             try:
-                backup = _loadable(session, item)
-                chunks, version = partial(_read, catalog, backup), version_number(backup.server_version)
-                dump = SqlDump(backup.id, backup.bytes, backup.started, chunks, version)
+                backup = _loadable(item)
+                version = version_number(backup.server_version)
+                check_series(session, f"backup {item.id}", version, Reason.BACKUP)
+                dump = SqlDump(backup.id, backup.bytes, backup.started, partial(_read, catalog, backup), version)
                 return dump, find_start(item, backup)
             except ProvisionError as error:
                 if wanted is not None:
@@ -51,7 +52,7 @@ def unusable(item: ListedBackup) -> ProvisionError:
     return ProvisionError(f"backup {item.id} cannot be used: {item.problem}", Reason.BACKUP)
 
 
-def _loadable(session: Session, item: ListedBackup) -> Backup:
+def _loadable(item: ListedBackup) -> Backup:
     backup, name = item.backup, f"backup {item.id}"
     if backup is None:
         raise unusable(item)
@@ -61,7 +62,6 @@ def _loadable(session: Session, item: ListedBackup) -> Backup:
             "tool, and restore into that server",
             Reason.BACKUP,
         )
-    check_series(session, name, version_number(backup.server_version), Reason.BACKUP)
     return backup
 
 

@@ -33,7 +33,13 @@ from kingbus_node.provision.plugins import semi_sync_plugin, settle_semi_sync
 from kingbus_node.provision.replica_plan import Method, Origin, ReplicaPlan, plan_replica
 from kingbus_node.provision.resume import resume_position, set_position
 from kingbus_node.provision.session import FLUSH_PRIVILEGES, Session
-from kingbus_node.provision.settings import change, exact_settings, loading_settings, run_while_read_only
+from kingbus_node.provision.settings import (
+    change,
+    exact_settings,
+    loading_settings,
+    missing_options,
+    run_while_read_only,
+)
 from kingbus_node.source.errors import SourceError
 from kingbus_node.store.source_variables import stored_variables
 
@@ -139,11 +145,8 @@ class NewReplica:
         remove_channels(session)
         stop_writes(session)
         gtid_settings = self._cluster.gtid_settings(plan.position, plan.at)
-        changed = [f"{name} = {value}" for name, value in gtid_settings.items() if variables.get(name, value) != value]
-        if changed and not session.can_persist:
-            self._observer.note(
-                f"To replicate after a restart, {session.address} needs {' and '.join(changed)} in my.cnf."
-            )
+        if (missing := missing_options(variables, gtid_settings)) and not session.can_persist:
+            self._observer.note(f"To replicate after a restart, {session.address} needs {missing} in my.cnf.")
         change(session, gtid_settings, persist=True)
         if record.command is Command.ADD:
             change(session, {"server_id": record.server_id}, persist=True)

@@ -145,6 +145,11 @@ def set_statements(current: Settings, wanted: Mapping[str, str], scope: str = "G
     return [f"SET {scope} {name} = {literal(name, value)}" for name, value in steps]
 
 
+def missing_options(variables: Settings, wanted: Mapping[str, str]) -> str:
+    """Return the wanted settings that the server lacks, as a phrase of lines for my.cnf; '' if it has them all."""
+    return " and ".join(f"{name} = {value}" for name, value in _changes(variables, wanted).items())
+
+
 def _changes(variables: Settings, wanted: Mapping[str, str]) -> Settings:
     """Return the wanted settings that the server has, with another value."""
     named = {variable_name(variables, name): value for name, value in wanted.items()}

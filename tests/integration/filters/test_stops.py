@@ -9,7 +9,7 @@ from support.filters.markers import marked_tables, marker
 from support.filters.model import Table
 from support.filters.recording import ZLIB_EVENTS, event_type
 from support.servers.archives import last_gtid
-from support.servers.chain import SOURCE
+from support.servers.chain import NO_GTIDS, SOURCE
 from support.servers.repeating import repeating
 from support.servers.switching import replica_keyword
 
@@ -72,9 +72,8 @@ def test_stop_names_the_gtid_and_skip_gtids_gets_past_it(start, flavor):
 
 @pytest.mark.long
 def test_reader_gets_past_a_transaction_without_a_gtid_by_position(start):
-    no_gtids = {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"}
-    testbed = start("mysql-8.4", {"orders": {"tables": ONLY_ORDERS}}, no_gtids)
-    source, replica = testbed.source, testbed.replica(no_gtids).follow("orders", FilePosition())
+    testbed = start("mysql-8.4", {"orders": {"tables": ONLY_ORDERS}}, NO_GTIDS)
+    source, replica = testbed.source, testbed.replica(NO_GTIDS).follow("orders", FilePosition())
     source.sql(*SCHEMA, insert(CARDS, 1), insert(ORDERS, 1), "CREATE TABLE shop.orders_copy LIKE shop.cards")
     file, after, *_ = source.sql("SHOW BINARY LOG STATUS")[0]
     source.sql(insert(ORDERS, 2))

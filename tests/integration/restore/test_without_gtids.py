@@ -13,6 +13,7 @@ import pytest
 from support.commands import KINGBUS, run
 from support.servers.adding_replicas import Shop, address, reason_of
 from support.servers.archives import verify_archive, wait_archived
+from support.servers.chain import NO_GTIDS
 from support.servers.fixtures import Pool
 from support.servers.restoring_into import channels, reason
 
@@ -25,7 +26,6 @@ from kingbus_node.provision import attach, replica
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.restore import into
 
-OFF = {"gtid-mode": "OFF", "enforce-gtid-consistency": "OFF"}
 VISIT = "INSERT INTO shop.visits VALUES (1)"
 RELEASES = ["mysql-8.4", pytest.param("mysql-5.7", marks=pytest.mark.long)]
 
@@ -34,7 +34,7 @@ class Site(Shop):
     """A source without GTIDs, a backup that was taken under load, and a spare server."""
 
     def __init__(self, pool: Pool, release: str) -> None:
-        super().__init__(pool, release, options=OFF)
+        super().__init__(pool, release, options=NO_GTIDS)
         self.source.sql("CREATE TABLE shop.visits (n INT)", "CREATE TABLE shop.gate (n INT) ENGINE = MyISAM")
         is_done = threading.Event()
 
@@ -49,7 +49,7 @@ class Site(Shop):
         finally:
             is_done.set()
             writer.join()
-        self.server = pool.server(release, OFF)
+        self.server = pool.server(release, NO_GTIDS)
 
     def position(self) -> str:
         show = "SHOW MASTER STATUS" if self.source.binaries.release.is_mysql_5 else "SHOW BINARY LOG STATUS"
@@ -160,7 +160,10 @@ def test_replica_is_added_by_position_and_the_command_can_be_repeated(site: Site
         assert (server.value("SELECT @@gtid_mode"), channels(server)[0]["Auto_Position"]) == ("OFF", 0)
 
     site.archive()
-    first, second = pool.server(site.release, OFF | {"server-id": 71}), pool.server(site.release, {"server-id": 72})
+    first, second = (
+        pool.server(site.release, NO_GTIDS | {"server-id": 71}),
+        pool.server(site.release, {"server-id": 72}),
+    )
     assert "dry run" in site.add(first, "--from", address(site.source), "--dry-run").stdout
     with mock.patch.object(attach._CatchUp, "run", side_effect=ProvisionError("interrupted", Reason.INTERRUPTED)):
         assert reason_of(site.try_add(first)) is Reason.INTERRUPTED

@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import http.client
 import threading
-from contextlib import closing
+from contextlib import closing, contextmanager
 
 import pytest
 from unit.admin.fakes import FakeCommands, FakeNode
@@ -24,17 +24,23 @@ class FailingNode(FakeNode):
         raise RetryLaterError("the store is down")
 
 
-def test_archive_failure_aborts_download_without_traceback(caplog):
+@contextmanager
+def download(node):
+    """Serve the node's admin API, and yield a client that has asked for a binlog."""
     settings = AdminSettings(listen=Address("127.0.0.1", 0))
-    server = AdminServer(settings, "node-1", FailingNode(), FakeCommands(), Metrics("1"))
+    server = AdminServer(settings, "node-1", node, FakeCommands(), Metrics("1"))
     server.start()
     try:
         with closing(http.client.HTTPConnection("127.0.0.1", server.address.port, timeout=60)) as client:
             client.request("GET", "/v1/binlogs/binlog.000001")
-            with pytest.raises((http.client.IncompleteRead, ConnectionError)):
-                client.getresponse().read()
+            yield client
     finally:
         server.stop()
+
+
+def test_archive_failure_aborts_download_without_traceback(caplog):
+    with download(FailingNode()) as client, pytest.raises((http.client.IncompleteRead, ConnectionError)):
+        client.getresponse().read()
     assert "the download of binlog.000001 was aborted: the store is down" in caplog.text
     assert "Traceback" not in caplog.text
 
@@ -54,15 +60,9 @@ def test_client_that_leaves_midway_is_no_error(caplog):
         gc.collect()  # the handler's exception may still refer to the generator
         return has_ended.is_set() or "the admin API failed" in caplog.text
 
-    settings = AdminSettings(listen=Address("127.0.0.1", 0))
-    server = AdminServer(settings, "node-1", EndlessNode(), FakeCommands(), Metrics("1"))
-    server.start()
-    try:
-        with closing(http.client.HTTPConnection("127.0.0.1", server.address.port, timeout=60)) as client:
-            client.request("GET", "/v1/binlogs/binlog.000001")
-            with client.getresponse() as response:
-                assert response.read(4) == bytes(4)
+    with download(EndlessNode()) as client:
+        with client.getresponse() as response:
+            assert response.read(4) == bytes(4)
+        client.close()
         wait_until(is_over, 60, "the download to end")
-    finally:
-        server.stop()
     assert "the admin API failed" not in caplog.text
