@@ -193,6 +193,7 @@ class SourceSettings(_Section):
     ``user_file``: a file with the user name; overrides ``user``.
     ``password_file``: if not set, the password is empty.
     ``public_key_file``: the source's RSA key (see `source.login`); overrides ``get_public_key``, as in MySQL.
+    ``acknowledge``: with ``auto``, semi-sync is left to the source's other replicas if there are enough of them.
     """
 
     endpoints: Annotated[Endpoints, Field(min_length=1)]
@@ -204,6 +205,7 @@ class SourceSettings(_Section):
     get_public_key: bool = False
     server_id: ServerId = 100
     semi_sync: bool = True
+    acknowledge: Annotated[Literal["auto", "always"], Keyword] = "auto"
     compression: Compression = ("uncompressed",)
     tls: SourceTls = SourceTls()
     start: StartPosition = "earliest"
