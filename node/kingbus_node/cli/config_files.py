@@ -80,7 +80,7 @@ def _check_users(path: Path, reserved: tuple[str, ...], findings: Findings) -> N
                     "require_tls": user.require_tls,
                     "privileges": privileges,
                     "query_as": None if user.query_as is None else user.query_as.user,
-                    "tables": None if user.tables is None else {k: [*v] for k, v in asdict(user.tables).items()},
+                    "tables": None if user.tables is None else _describe_filter(user.tables),
                     "uncompress_events": user.uncompress_events,
                 }
             )
@@ -147,3 +147,7 @@ def _check_archive(archive: ArchiveSettings, findings: Findings) -> None:
 
         with findings.checking(ObjectError, about="archive.encryption.key_file"), findings.checking(KeysError):
             Keys.read(archive.encryption.key_file)
+
+
+def _describe_filter(tables: TableFilter) -> dict[str, object]:
+    return {key: list(value) if isinstance(value, tuple) else value for key, value in asdict(tables).items()}

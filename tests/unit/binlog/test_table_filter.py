@@ -48,6 +48,8 @@ def test_patterns(given, name, expected):
         {"include": ["a.b"], "excludes": ["a.c"]}, {"include": ["shop"]}, {"include": [""]}, {"include": ["a.b.c"]},
         {"exclude": ["a.b c"]}, {"exclude": ["a.b,c"]}, {"exclude": ["'a.b'"]}, {"include": [1.5]},
         {"include": ["a.b"], "skip_gtids": ["5"]}, {"skip_gtids": ["0-1-2"]}, {"include": ["a.b"] * 1001},
+        {"views_and_triggers": False}, {"include": ["a.b"], "views_and_triggers": None},
+        {"include": ["a.b"], "views_and_triggers": "false"}, {"include": ["a.b"], "views_and_triggers": 0},
     ],
 )  # fmt: skip
 def test_empty_or_misspelt_filter_is_an_error(given):

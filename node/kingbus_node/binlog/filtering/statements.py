@@ -52,6 +52,8 @@ def _judge(text: str, statement: Statement, allowed: AllowedTables) -> Verdict:
         raise NotUnderstoodError
     if kind in ("DATABASE", "SCHEMA"):
         return allowed.allows_part_of(parser.subject.database or "")
+    if kind in ("VIEW", "TRIGGER") and verb != "DROP" and not allowed.views_and_triggers:
+        return False
     if (verb, kind) == ("DROP", "TRIGGER"):  # it does not name its table, so the user may not have the trigger
         visible = allowed.allows_part_of(parser.subject.database or "")
         return visible and f"DROP TRIGGER IF EXISTS {_sql_names([parser.subject], statement)}"

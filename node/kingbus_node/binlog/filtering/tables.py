@@ -20,7 +20,8 @@ from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.table_names import TableName, TablePattern, split_pattern
 from kingbus_node.util.gtid_text import normalize_gtids
 
-_KEYS: Final = ("include", "exclude", "skip_gtids")
+_LISTS: Final = ("include", "exclude", "skip_gtids")
+_KEYS: Final = (*_LISTS, "views_and_triggers")
 _MAX_ITEMS: Final = 1000  # of each list
 _MAX_PATTERN: Final = 300  # characters: two quoted names of 64
 _SYSTEM_DATABASE: Final = "mysql"
@@ -38,6 +39,7 @@ class TableFilter:
     include: tuple[str, ...]
     exclude: tuple[str, ...] = ()
     skip_gtids: tuple[str, ...] = ()  # transactions to send empty, because they cannot be filtered
+    views_and_triggers: bool = True  # False withholds them all
 
     @classmethod
     def parse(cls, given: object) -> TableFilter:
@@ -47,16 +49,20 @@ class TableFilter:
         for key in given:
             if key not in _KEYS:
                 raise ValueError(f"unknown key {key!r}: expected {', '.join(_KEYS)}")
-        include, exclude, skip_gtids = (_strings(key, given.get(key, [])) for key in _KEYS)
+        include, exclude, skip_gtids = (_strings(key, given.get(key, [])) for key in _LISTS)
         if not include and ("include" in given or not exclude):
             raise ValueError('has no patterns to include. List them, or write include: ["*.*"] for all tables')
         for pattern in (*include, *exclude):
             _check_pattern(pattern)
         _parse_gtids(skip_gtids)
-        return cls(include or ("*.*",), exclude, skip_gtids)
+        views_and_triggers = given.get("views_and_triggers", True)
+        if not isinstance(views_and_triggers, bool):
+            raise ValueError("views_and_triggers: expected true or false, without quotes")
+        return cls(include or ("*.*",), exclude, skip_gtids, views_and_triggers)
 
     def __str__(self) -> str:
-        return ", ".join(self.include) + (f" except {', '.join(self.exclude)}" if self.exclude else "")
+        text = ", ".join(self.include) + (f" except {', '.join(self.exclude)}" if self.exclude else "")
+        return text if self.views_and_triggers else f"{text}, without views and triggers"
 
     def warnings(self) -> list[str]:
         """Return a sentence for each pattern that may not mean what was intended."""
@@ -125,6 +131,7 @@ class AllowedTables:
         self._ignore_case = ignore_case
         self._skipped_mysql, self._skipped_mariadb = _parse_gtids(table_filter.skip_gtids)
         self.has_skips = bool(table_filter.skip_gtids)
+        self.views_and_triggers = table_filter.views_and_triggers
         self.allows = functools.lru_cache(_CACHED_NAMES)(self._allows)
 
     def matches(self, name: TableName) -> tuple[list[str], list[str]]:
