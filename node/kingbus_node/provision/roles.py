@@ -6,7 +6,7 @@ import socket
 from collections.abc import Iterable, Iterator, Mapping
 from enum import Flag, auto
 
-from kingbus_node.failover.server.status import FENCE_INIT_CONNECT
+from kingbus_node.failover.server.init_connect import is_fenced
 from kingbus_node.provision.channel import Channel
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.session import Session
@@ -47,20 +47,27 @@ def _uses(session: Session, variables: Mapping[str, str], managed: Iterable[Addr
         else:
             advice = f"Use a new server, or if this one is only a copy of a replica, run RESET {channel.replica}{name}"
             yield Use.REPLICA, f"is a stopped replica of {source}. {advice} ALL on it"
-    group = "SELECT 1 FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE'"
-    if variables.get("wsrep_on") == "ON" or (variables.get("group_replication_group_name") and session.value(group)):
+    if is_group_member(session, variables):
         yield Use.GROUP, "is a member of a Galera cluster or a replication group. Use a new server"
-    own = _resolve(session.address)
-    if listed := next((address for address in managed if own & _resolve(address)), None):
+    own = resolve(session.address)
+    if listed := next((address for address in managed if own & resolve(address)), None):
         advice = "Use a new server, or remove it from there"
         yield Use.LISTED, f"is {listed}, a source or candidate in the configuration. {advice}"
-    if variables.get("offline_mode") == "ON" or variables.get("init_connect") == FENCE_INIT_CONNECT:
-        setting = "init_connect" if session.is_mariadb else "offline_mode"
-        advice = f"Use a new server, or if this one is a copy, clear {setting}"
+    if variables.get("offline_mode") == "ON" or is_fenced(variables.get("init_connect", "")):
+        remedy = "remove the SIGNAL from init_connect" if session.is_mariadb else "clear offline_mode"
+        advice = f"Use a new server, or if this one is a copy, {remedy}"
         yield Use.FENCED, f"is fenced, like a source or candidate. {advice}"
 
 
-def _resolve(address: Address) -> set[tuple[object, ...]]:
+def is_group_member(session: Session, variables: Mapping[str, str]) -> bool:
+    """Return whether the server is in a Galera cluster or a replication group."""
+    members = "SELECT 1 FROM performance_schema.replication_group_members WHERE MEMBER_STATE <> 'OFFLINE'"
+    has_group = bool(variables.get("group_replication_group_name"))
+    return variables.get("wsrep_on") == "ON" or (has_group and bool(session.value(members)))
+
+
+def resolve(address: Address) -> set[tuple[object, ...]]:
+    """Return the IP addresses with the port, as this machine sees them; none for an unknown name."""
     try:
         return {found[4][:2] for found in socket.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)}
     except OSError:

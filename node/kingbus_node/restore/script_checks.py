@@ -12,7 +12,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
 from kingbus_node.failover.server.channel import quote
-from kingbus_node.failover.server.status import FENCE_INIT_CONNECT
+from kingbus_node.failover.server.init_connect import IS_FENCED_SQL
 from kingbus_node.restore.server import Restore
 from kingbus_node.restore.writers import reserved_server_ids
 from kingbus_node.serve.dump.mysql_start import writer_uuids
@@ -67,10 +67,10 @@ def _role_checks(flavor: Flavor) -> Iterator[Check]:
     )
     if not is_mysql:
         yield Check(f"{_variable(flavor, 'wsrep_on')} = 'ON'", "'This server is in a Galera cluster: use a new one'")
-    setting, fenced = ("offline_mode", "1") if is_mysql else ("init_connect", quote(FENCE_INIT_CONNECT))
+    remedy = "clear offline_mode" if is_mysql else "remove the SIGNAL from init_connect"
     yield Check(
-        f"@@{setting} = {fenced}",
-        f"'This server is fenced, like a source or candidate: use a new one. On a copy, clear {setting}'",
+        "@@offline_mode = 1" if is_mysql else IS_FENCED_SQL,
+        f"'This server is fenced, like a source or candidate: use a new one. On a copy, {remedy}'",
     )
 
 

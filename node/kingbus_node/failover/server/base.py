@@ -117,6 +117,11 @@ class ManagedServer(ABC):
         """Return the global privileges that the admin account needs on a server of this version."""
         return (*cls.privileges, definer_privilege(version)) if cls.flavor is Flavor.MYSQL else cls.privileges
 
+    @classmethod
+    def semi_sync_variables(cls) -> tuple[str, ...]:
+        """Return the variables that `enable_semi_sync` sets."""
+        return tuple(cls._semi_sync)
+
     def __init__(
         self,
         statements: Statements,
@@ -457,6 +462,13 @@ class ManagedServer(ABC):
     def raise_max_connections(self) -> None:
         """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
         self.execute(None, "SET GLOBAL max_connections = @@GLOBAL.max_connections + 1")
+
+    def max_connections(self) -> int:
+        return int(self._query_value("SELECT @@GLOBAL.max_connections"))
+
+    def replace_max_connections(self, old: int, new: int) -> None:
+        """Set max_connections to `new`, unless the DBA or a restart has changed it from `old`."""
+        self._set(None, {"max_connections": f"IF(@@GLOBAL.max_connections = {old}, {new}, @@GLOBAL.max_connections)"})
 
     def persist_fencing(self) -> None:
         """Make the server start fenced. This does nothing on MariaDB, which needs the settings in my.cnf."""

@@ -10,9 +10,10 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.mariadb import MariadbGtid, MariadbState
+from kingbus_node.failover.server import init_connect
 from kingbus_node.failover.server.base import ManagedServer, Session, is_read_only
 from kingbus_node.failover.server.channel import TLS_FILES, Row, assignments, quote, read_options
-from kingbus_node.failover.server.status import FENCE_INIT_CONNECT, AccessMode, Options, Upstream
+from kingbus_node.failover.server.status import AccessMode, Options, Upstream
 from kingbus_node.source.checks import version_number
 from kingbus_node.source.connector import STRIDE
 from kingbus_node.util.addresses import Address
@@ -43,8 +44,8 @@ class MariadbServer(ManagedServer):
     _max_readers = 3
     _read_only = MappingProxyType({"read_only": "1"})
     _writable = MappingProxyType({"read_only": "0"})
-    _fenced = MappingProxyType({"init_connect": quote(FENCE_INIT_CONNECT)})
-    _unfenced = MappingProxyType({"init_connect": "''"})
+    _fenced = MappingProxyType({"init_connect": init_connect.FENCED_SQL})
+    _unfenced = MappingProxyType({"init_connect": init_connect.UNFENCED_SQL})
     _semi_sync = MappingProxyType(
         {
             "rpl_semi_sync_master_timeout": "18446744073709551615",
@@ -68,7 +69,7 @@ class MariadbServer(ManagedServer):
         return f"server_id:{variables.get('server_id')}"
 
     def _access_mode(self, variables: Mapping[str, str]) -> AccessMode:
-        if variables.get("init_connect", "").startswith("SIGNAL"):
+        if init_connect.is_fenced(variables.get("init_connect", "")):
             return AccessMode.FENCED
         return AccessMode.READ_ONLY if is_read_only(variables) else AccessMode.READ_WRITE
 
@@ -105,6 +106,10 @@ class MariadbServer(ManagedServer):
         super().set_read_only(deadline)
         if self._scheduler_state() == "ON":
             self._set(deadline, {"event_scheduler": "0"})  # read_only does not stop events that are defined by root
+
+    def make_writable(self, deadline: float | None = None, *, events: bool = False) -> None:
+        wanted = init_connect.wants_scheduler(self._show_global("VARIABLES").get("init_connect", ""))
+        super().make_writable(deadline, events=events or wanted)
 
     def _stop_waits_for(self) -> str:
         # On 11.8, neither STOP SLAVE nor KILL interrupts a receiver that waits for a greeting.

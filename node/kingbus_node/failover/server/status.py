@@ -20,7 +20,10 @@ MARIADB_START_FENCED: Final[Mapping[str, str]] = {"read_only": "ON", "init_conne
 """The options with which MariaDB starts fenced."""
 START_FENCED_ADVICE: Final[Mapping[Flavor, str]] = {
     Flavor.MYSQL: "SET PERSIST_ONLY super_read_only = ON, PERSIST_ONLY offline_mode = ON",
-    Flavor.MARIADB: f'put read_only = 1 and init_connect = "{FENCE_INIT_CONNECT}" into its my.cnf, and restart it',
+    Flavor.MARIADB: (
+        f'put read_only = 1 and init_connect = "{FENCE_INIT_CONNECT}" into its my.cnf, and restart it. If it has an '
+        "init_connect of its own, add a semicolon and that to the value"
+    ),
 }
 PROVISION_LOCK: Final = "kingbus_provision"
 """The named lock that a command holds while it changes a server with the DBA's account."""
