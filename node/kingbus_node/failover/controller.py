@@ -12,6 +12,7 @@ The rules:
 4. Servers start fenced. A server with transactions that are not in the log stays fenced; no client saw them commit.
 5. `Metadata.protected` names the source while no client can have seen a commit succeed that is not in the log. A new
    source is added before it becomes writable, and is removed as soon as the condition stops holding.
+6. Each decision is a pure function of one `Observation`. A server is polled again before its clients are shut out.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -28,15 +29,22 @@ from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.config.loader import ConfigError
 from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.failover.decisions import requested_target
 from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.history import settle_failover
-from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.outlook import NextFailover, ServerHealth, next_failover, server_health
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.outlook import (
+    NextFailover,
+    Outlook,
+    ServerHealth,
+    next_failover,
+    protection,
+    server_health,
+    warnings,
+)
 from kingbus_node.failover.promotion import Progress, PromotionRunner, blocked_message
 from kingbus_node.failover.protection import (
     Protection,
-    Reason,
-    unprotected_reasons,
 )
 from kingbus_node.failover.reconciler import TopologyReconciler
 from kingbus_node.failover.rejoin import RejoinCheck, check_rejoin, refuse_source, rejoin_server
@@ -50,8 +58,8 @@ from kingbus_node.failover.topology import Topology
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.raft.errors import ConsensusError, NotLeaderError, OutcomeUnknownError
-from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.source.errors import DeadlineMissedError, SourceError
+from kingbus_node.source.settings import first_endpoint
 from kingbus_node.store.metadata import Changes, Metadata, Promotion
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
@@ -94,67 +102,50 @@ class FailoverController:
     # Commands. They run on the leader; elsewhere they raise NotLeaderError.
 
     def view(self) -> Primary:
-        state, source = self._topology.state, self._topology.source()
-        promotion = state.metadata.promotion
+        seen = self._topology.observe()
+        source, promotion = seen.source, seen.metadata.promotion
         step = None if promotion is None else self._progress(promotion.number).activity or "starting"
-        status = self._topology.status(source)
-        is_named = is_primary(self._topology.config, state.metadata, str(source))
-        is_down = self._topology.polls.get(source, LastPoll()).failed
+        status = seen.status(source)
+        is_named = is_primary(seen.config, seen.metadata, str(source))
+        is_open = is_named and (status is None or status.access_mode is AccessMode.READ_WRITE)
         return Primary(
             server=str(source),
-            open=None if is_down else is_named and (status is None or status.access_mode is AccessMode.READ_WRITE),
-            protected=self.protection(),
-            candidates=self._topology.candidates(),
+            open=None if seen.poll(source).failed else is_open,
+            protected=self._protection(seen),
+            candidates=seen.candidates(),
             promotion=None if promotion is None else f"promoting {promotion.to} to replace {promotion.former}: {step}",
-            warnings=self._topology.warnings(),
+            warnings=list(warnings(seen)),
         )
 
-    def protection(self) -> Protection:
-        polls = self._topology.polls
-        if not self._topology.is_polled:
-            return Protection("off")
-        if not polls:
-            return Protection("unprotected", [Reason.NOT_POLLED_YET])
-        source = self._topology.source()
-        reasons = [
-            *self._ingest_problems(),
-            *unprotected_reasons(source, polls, self._topology.candidates(), self._topology.state),
-        ]
-        if self._topology.is_protected():
-            if polls.get(source, LastPoll()).failed:
-                reasons.append(Reason.WAS_PROTECTED)
-        elif not reasons:
-            reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
-        reasons += self._errors
-        return Protection("unprotected" if reasons else "protected", reasons)
+    def outlook(self) -> Outlook:
+        seen = self._topology.observe()
+        voters = sum(member.role != "learner" for member in self._cluster.members())
+        return Outlook(self._protection(seen), server_health(seen), next_failover(seen, voters, self._failover_refusal))
 
-    def servers(self) -> list[ServerHealth]:
-        return server_health(self._topology)
+    def _protection(self, seen: Observation) -> Protection:
+        return protection(seen, self._errors) if self._topology.is_polled else Protection("off")
+
+    # TEMPORARY
+
+    def protection(self) -> Protection:
+        return self.outlook().protection
+
+    def servers(self) -> Sequence[ServerHealth]:
+        return self.outlook().servers
 
     def next_failover(self) -> NextFailover | None:
-        voters = sum(member.role != "learner" for member in self._cluster.members())
-        return next_failover(self._topology, self._ingest.status(), voters, self._failover_refusal)
-
-    def _ingest_problems(self) -> Iterator[str]:
-        """Yield why a source that answers gets no acknowledgements."""
-        status, source = self._ingest.status(), self._topology.source()
-        if (status.commit_wait_seconds or 0.0) >= STALLED_AFTER:
-            yield Reason.COMMITS_WAIT
-        stopped = self._topology.metadata.settings.stopped
-        if (stopped or status.error is not None) and self._topology.status(source) is not None:
-            advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
-            yield f"the cluster does not read from {source}, so it cannot acknowledge commits: {advice}"
+        return self.outlook().next_failover
 
     def promote(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""
         leader_term = self._cluster.leader_term()
-        self._topology.await_polls()
-        promotion = self._find_running(to, accept_loss=accept_loss)
+        seen = self._topology.observe_for_promotion()
+        promotion = self._find_running(seen, to, accept_loss=accept_loss)
         if promotion is None:
-            if (finished := self._find_finished(to)) is not None:
+            if (finished := self._find_finished(seen, to)) is not None:
                 return finished
-            target, former = self._choose_candidate(to), self._topology.source()
-            warning = self._topology.possible_loss(former)
+            target, former = self._choose_candidate(seen, to), seen.source
+            warning = seen.possible_loss()
             if warning is not None and not accept_loss:
                 text = f"{warning}. To promote {target} anyway, use --accept-loss"
                 raise CommandRejected(text)
@@ -176,23 +167,25 @@ class FailoverController:
             )
         return _result(promotion.to, str(progress.old_source or promotion.former), progress)
 
-    def _find_running(self, to: str | None, *, accept_loss: bool) -> Promotion | None:
+    def _find_running(self, seen: Observation, to: str | None, *, accept_loss: bool) -> Promotion | None:
         """Return the promotion in progress if it does what this command asks for, and its target still answers."""
-        promotion = self._topology.metadata.promotion
-        if promotion is None or not self._topology.is_managed or (accept_loss and not promotion.accept_loss):
+        promotion = seen.metadata.promotion
+        if promotion is None or not seen.is_managed or (accept_loss and not promotion.accept_loss):
             return None
         target = Address.parse(promotion.to)
         if to is not None and self._topology.resolve(to) != target:
             return None
-        return None if self._topology.polls.get(target, LastPoll()).failed else promotion
+        return None if seen.poll(target).failed else promotion
 
-    def _find_finished(self, to: str | None) -> PromotionResult | None:
+    def _find_finished(self, seen: Observation, to: str | None) -> PromotionResult | None:
         """Return the last promotion's result if this command repeats it, and its target is still a working source."""
-        source, last = self._topology.source(), self._topology.metadata.last_promotion
-        if last is None or last.to != str(source) or not self._topology.is_managed:
+        source, last = seen.source, seen.metadata.last_promotion
+        if last is None or last.to != str(source) or not seen.is_managed:
             return None
         is_retry = abs(time.time() - last.time) < _RETRY_WINDOW if to is None else self._topology.resolve(to) == source
-        if not is_retry or self._topology.metadata.promotion is not None or not self._is_writable(source):
+        if not is_retry or seen.metadata.promotion is not None or seen.poll(source).failed:
+            return None
+        if not self._is_writable(source):
             return None
         with self._changed:
             progress = self._progress_by_id.get(last.number, Progress())
@@ -200,8 +193,6 @@ class FailoverController:
 
     def _is_writable(self, source: Address) -> bool:
         """Return whether the source is writable and being read. Polls again: it may have failed since the last poll."""
-        if self._topology.polls.get(source, LastPoll()).failed:
-            return False
         try:
             with self._topology.connect(source) as server:
                 return server.poll().access_mode is AccessMode.READ_WRITE and self._ingest.status().error is None
@@ -209,21 +200,21 @@ class FailoverController:
             return False
 
     def dry_run(self, to: str | None) -> PromotionResult:
-        self._topology.await_polls()
-        if (finished := self._find_finished(to)) is not None:
+        seen = self._topology.observe_for_promotion()
+        if (finished := self._find_finished(seen, to)) is not None:
             return finished
-        target, former = self._choose_candidate(to, dry_run=True), self._topology.source()
-        steps = planned_steps(self._topology, target, former, self._ingest.status().lag_seconds)
-        warnings = [self._topology.possible_loss(former)]
-        if self._topology.status(former) is not None:
+        target, former = self._choose_candidate(seen, to, dry_run=True), seen.source
+        steps = planned_steps(self._topology, target, former, seen.reader.lag_seconds)
+        notes = [seen.possible_loss()]
+        if seen.status(former) is not None:
             with contextlib.suppress(SourceError), self._topology.connect(former) as server:
-                warnings.append((sessions := server.long_writes()) and blocked_message(former, sessions))
-        return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, warnings)))
+                notes.append((sessions := server.long_writes()) and blocked_message(former, sessions))
+        return PromotionResult(str(target), str(former), steps, warnings=list(filter(None, notes)))
 
     def check_rejoin(self, name: str, identity: str, server_id: str) -> RejoinCheck:
         """Return what a rewind or rebuild of a server needs. Raises CommandRejected if there must be none."""
         self._cluster.leader_term()
-        self._topology.require_gtids()
+        self._topology.observe().require_gtids()
         refuse_source(self._topology, name, identity)
         endpoint = self._topology.resolve(name)
         self._refuse_rejoin(endpoint)
@@ -238,7 +229,7 @@ class FailoverController:
     def rejoin(self, name: str, *, provisioning: bool = False) -> None:
         """Make a former source a replica of this cluster: see `rejoin_server`. Raises CommandRejected."""
         leader_term = self._cluster.leader_term()
-        self._topology.require_gtids()
+        self._topology.observe().require_gtids()
         endpoint = self._topology.resolve(name)
         with as_rejection(), self._switcher.lock.hold(f"{endpoint} is being made a replica"):
             self._refuse_rejoin(endpoint)
@@ -247,32 +238,15 @@ class FailoverController:
                     rejoin_server(self._topology, leader_term, endpoint, server, provisioning=provisioning)
             except DeadlineMissedError as error:
                 raise CommandRejected(f"{error}: try again", Rejection.UNAVAILABLE) from error
-            others = [name for name in self._topology.metadata.skipped if name != str(endpoint)]
-            self._topology.record(leader_term, Metadata.skipped.to(others))
+            self._topology.record(
+                leader_term, lambda old: Metadata.skipped.to([at for at in old.skipped if at != str(endpoint)])
+            )
 
-    def _choose_candidate(self, to: str | None, *, dry_run: bool = False) -> Address:
-        self._topology.require_gtids()
-        if not (self._topology.is_managed or (dry_run and self._topology.is_polled)):
+    def _choose_candidate(self, seen: Observation, to: str | None, *, dry_run: bool = False) -> Address:
+        seen.require_gtids()
+        if not (seen.is_managed or (dry_run and self._topology.is_polled)):
             raise CommandRejected("cannot promote a server: source.failover.mode is off (see docs/failover.md)")
-        candidates = self._topology.candidates()
-        # A failover waits for a candidate that is being repointed, and any promotion for one that is behind.
-        is_down = self._topology.polls.get(self._topology.source(), LastPoll()).failed
-        passing = {Reason.BEHIND, Reason.REPOINTING} if is_down else {Reason.BEHIND}
-        if to is None:
-            promotable = [c for c in candidates if c.able] or [
-                c for c in candidates if Reason.REPOINTING in c.reasons and passing.issuperset(c.reasons)
-            ]
-            if not promotable:
-                summary = "; ".join(f"{c.server} {c.reasons[0]}" for c in candidates) or "there are no candidates"
-                raise CommandRejected(f"no candidate can be promoted: {summary}")
-            return Address.parse(promotable[0].server)
-        target = self._topology.resolve(to)
-        if target == self._topology.source():
-            raise CommandRejected(f"{target} is already the source")
-        chosen = next((c for c in candidates if c.server == str(target)), None)
-        if chosen is not None and (reasons := [c for c in chosen.reasons if c not in passing]):
-            raise CommandRejected(f"{target} {'; '.join(reasons)}")
-        return target
+        return requested_target(seen, None if to is None else self._topology.resolve(to))
 
     def _progress(self, number: int) -> Progress:
         with self._changed:
@@ -320,7 +294,6 @@ class FailoverController:
         while not self.thread.is_over(leader_term) and (left := start_at - time.monotonic()) > 0:
             self._sleep(leader_term, left)
         while not self.thread.is_over(leader_term) and self._topology.settings() == settings:
-            self._topology.sample_gtids()
             problems = list(filter(None, (self._run_task(task, leader_term) for task in self._tasks())))
             if problems and problems != self._errors:
                 logger.warning("managed servers: %s", "; ".join(problems))
@@ -357,7 +330,8 @@ class FailoverController:
         self._failover_refusal = None
 
     def _settle_failover(self, leader_term: LeaderTerm) -> None:
-        self._topology.record(leader_term, settle_failover(self._topology.metadata, str(self._topology.source())))
+        config = self._topology.config
+        self._topology.record(leader_term, lambda old: settle_failover(old, str(first_endpoint(config, old))))
 
     def _clear_metadata(self, leader_term: LeaderTerm) -> None:
         self._topology.record(leader_term, self._unmanaged())

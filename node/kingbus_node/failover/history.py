@@ -9,7 +9,7 @@ from __future__ import annotations
 import time
 from dataclasses import dataclass
 
-from kingbus_node.failover.topology import Topology
+from kingbus_node.failover.observation import Observation
 from kingbus_node.store.metadata import Changes, Failover, Metadata, Promotion
 
 
@@ -34,23 +34,22 @@ class LastPromotion:
     to: str
 
 
-def announce_failover(topology: Topology, request: Promotion, *, is_switchover: bool, was_reached: bool) -> Changes:
+def announce_failover(seen: Observation, request: Promotion, *, is_switchover: bool, was_reached: bool) -> Changes:
     """Return the metadata change to commit just before the source is switched to the target of `request`.
     `was_reached`: the promotion could begin to stop writes on the old source.
     """
     if is_switchover and not request.automatic:
         return Metadata.next_failover.to(None)
-    former = topology.source()
-    poll = topology.polls.get(former)
+    former, poll = seen.source, seen.poll(seen.source)
     if is_switchover:
         reason = "the source was unreachable, and came back during the promotion"
-    elif poll is not None and poll.failed:
+    elif poll.failed:
         reason = f"the source {'refused the admin account' if poll.refused else 'was unreachable'}: {poll.error}"
     elif was_reached:
         reason = "the source did not hand over its last transactions"
     else:  # it failed less than a poll ago
         reason = "the source was unreachable"
-    protected = is_switchover or topology.is_protected()
+    protected = is_switchover or seen.is_protected
     failover = Failover(request.number, int(time.time()), str(former), request.to, reason, request.automatic, protected)
     return Metadata.next_failover.to(failover)
 

@@ -6,16 +6,19 @@ import contextlib
 import logging
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
 from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source.connection import Interrupter, QueryError
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
+from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 
 logger = logging.getLogger(__name__)
@@ -24,14 +27,22 @@ _INTERVAL: Final = 1.0
 _PRIVILEGE_CHECK_INTERVAL: Final = 20.0
 _STALE_AFTER: Final = 10.0
 """Seconds after which a poll is stale. This allows for a slow poll in progress."""
+MAX_LAG: Final = 10.0
+"""Seconds after which a replica that has not applied a transaction of the log is behind."""
 
 
 @dataclass(frozen=True, slots=True)
 class LastPoll:
+    """A server's last successful poll, and what has happened since."""
+
     status: ServerStatus | None = None  # None until a poll has succeeded
     error: str | None = None  # why polling has failed since then
     at: float = 0.0  # when the poll began, as `time.monotonic`
     refused: bool = False  # `error` is a refusal, such as of the login, so the server is running
+    age: float = 0.0  # seconds from `at` until it was observed
+    outdated: bool = False  # Kingbus has changed the server since `at`
+    log_gtids: ExecutedSet | None = None  # the log's GTIDs before the poll began
+    earlier_gtids: ExecutedSet | None = None  # the log's GTIDs at least `MAX_LAG` before that
 
     @property
     def current(self) -> ServerStatus | None:
@@ -47,9 +58,16 @@ class LastPoll:
         return self.error is not None
 
     @property
-    def age(self) -> float:
-        """Seconds since the last successful poll began."""
-        return time.monotonic() - self.at
+    def lost_gtids(self) -> str:
+        """The GTIDs that the log had before the poll, and that the server lacks. A source has lost them."""
+        return "" if self.status is None or self.log_gtids is None else self.status.lost_gtids(self.log_gtids)
+
+    @property
+    def is_behind(self) -> bool:
+        status, earlier = self.current, self.earlier_gtids
+        if status is None or not earlier or not isinstance(earlier, type(status.executed)):  # or of the other flavor
+            return False
+        return bool(status.unapplied_gtids(earlier))
 
 
 MayChange = Callable[[Address, ServerStatus], bool]
@@ -57,12 +75,14 @@ MayChange = Callable[[Address, ServerStatus], bool]
 
 
 class _Poller:
-    def __init__(self, endpoint: Address, settings: SourceSettings, uuid: str, may_change: MayChange) -> None:
+    def __init__(self, endpoint: Address, settings: SourceSettings, log: ReadableLog, may_change: MayChange) -> None:
         self.last_poll = LastPoll(at=time.monotonic())
         self._may_change = may_change
         self._endpoint = endpoint
         self._settings = settings
-        self._uuid = uuid
+        self._log = log
+        self._uuid = log.state.metadata.cluster_uuid
+        self._samples: deque[tuple[float, ExecutedSet | None]] = deque()  # the log's GTIDs at each recent poll
         self._interrupter = Interrupter()
         self._thread = threading.Thread(target=self._run, name=f"poll-{endpoint}", daemon=True)
         self._thread.start()
@@ -87,6 +107,8 @@ class _Poller:
                 if started >= check_at:
                     problem, valid_for = _check_account(server, self._endpoint, self._settings)
                     check_at = started + valid_for
+                log_gtids = self._log.state.executed
+                earlier_gtids = self._sample(started, log_gtids)
                 status = server.poll(is_routine=True)
                 if filters is None:
                     filters = self._filters(status)
@@ -113,11 +135,19 @@ class _Poller:
                 logger.exception("unexpected error while polling %s", self._endpoint)
                 self._fail(str(error))
             else:
-                self.last_poll = LastPoll(status, None, started)
+                self.last_poll = LastPoll(status, at=started, log_gtids=log_gtids, earlier_gtids=earlier_gtids)
             self._interrupter.stopped.wait(_INTERVAL)
         if server is not None:
             server.close()
         self._interrupter.close()
+
+    def _sample(self, now: float, log_gtids: ExecutedSet | None) -> ExecutedSet | None:
+        """Remember the log's GTIDs, and return the newest ones that are at least `MAX_LAG` old."""
+        samples = self._samples
+        samples.append((now, log_gtids))
+        while len(samples) > 1 and now - samples[1][0] >= MAX_LAG:
+            samples.popleft()
+        return samples[0][1] if now - samples[0][0] >= MAX_LAG else None
 
     def _filters(self, status: ServerStatus) -> tuple[str, ...] | None:
         """Describe the server's binlog filters; None to retry later. Uses its own connection, as it may hang."""
@@ -147,13 +177,16 @@ def _check_account(server: ManagedServer, endpoint: Address, settings: SourceSet
 class ServerMonitor:
     """The pollers of all managed servers. Thread-safe. Call `close` once."""
 
-    def __init__(self, settings: SourceSettings, uuid: str, may_change: MayChange) -> None:
-        """Start polling ``settings.servers``. `uuid` is the cluster's UUID as a replica."""
-        self._pollers = {server: _Poller(server, settings, uuid, may_change) for server in settings.servers}
+    def __init__(self, settings: SourceSettings, log: ReadableLog, may_change: MayChange) -> None:
+        """Start polling ``settings.servers``."""
+        self._pollers = {server: _Poller(server, settings, log, may_change) for server in settings.servers}
 
     @property
     def polls(self) -> Mapping[Address, LastPoll]:
-        return {endpoint: poller.last_poll for endpoint, poller in self._pollers.items()}
+        """The last poll of each server, with its age now."""
+        now = time.monotonic()  # first: a delay here must not make a server look silent
+        polls = {endpoint: poller.last_poll for endpoint, poller in self._pollers.items()}
+        return {endpoint: replace(poll, age=max(0.0, now - poll.at)) for endpoint, poll in polls.items()}
 
     def close(self) -> None:
         for poller in self._pollers.values():

@@ -1,21 +1,25 @@
-"""Reports the state of each managed server, and the next step for a source that has failed."""
+"""What status reports from one observation: protection, each managed server, and the next step for a failed source."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.failover.monitor import LastPoll
-from kingbus_node.failover.protection import why_no_failover, why_not_replica
-from kingbus_node.failover.topology import Topology
+from kingbus_node.failover.monitor import MAX_LAG, LastPoll
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.protection import Protection, Reason, unprotected_reasons, why_no_failover, why_not_replica
+from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.source.metadata import source_identity
-from kingbus_node.source.status import SourceState, SourceStatus
+from kingbus_node.source.status import SourceState
 from kingbus_node.util.addresses import Address
 
 _OVERDUE: Final = 3.0
 """Seconds without an answer after which a server, which is polled every second, has missed a poll."""
+
+BEHIND: Final = "a failover to it loses nothing, but writes wait until it has caught up"
 
 ServerState = Literal["up", "detached", "down", "refused", "unknown"]
 
@@ -30,6 +34,7 @@ class ServerHealth:
     error: str = ""
     errant_gtids: str = ""
     obstacle: str = ""
+    behind: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,18 +47,60 @@ class NextFailover:
     reason: str = ""
 
 
-def server_health(topology: Topology) -> list[ServerHealth]:
+@dataclass(frozen=True, slots=True)
+class Outlook:
+    """The parts of the leader's status that concern failover."""
+
+    protection: Protection
+    servers: Sequence[ServerHealth]
+    next_failover: NextFailover | None
+
+
+def protection(seen: Observation, errors: Sequence[str]) -> Protection:
+    """Return whether a source that is polled is protected. `errors`: those of the last round of reconciling."""
+    if not seen.polls:
+        return Protection("unprotected", [Reason.NOT_POLLED_YET])
+    reasons = [*_reader_problems(seen), *unprotected_reasons(seen.source, seen.polls, seen.candidates(), seen.state)]
+    if seen.is_protected:
+        if seen.poll(seen.source).failed:
+            reasons.append(Reason.WAS_PROTECTED)
+    elif not reasons:
+        reasons = ["the cluster does not acknowledge all of the source's transactions yet"]
+    reasons += errors
+    return Protection("unprotected" if reasons else "protected", reasons)
+
+
+def _reader_problems(seen: Observation) -> Iterator[str]:
+    """Yield why a source that answers gets no acknowledgements."""
+    if (seen.reader.commit_wait_seconds or 0.0) >= STALLED_AFTER:
+        yield Reason.COMMITS_WAIT
+    stopped = seen.metadata.settings.stopped
+    if (stopped or seen.reader.error is not None) and seen.status(seen.source) is not None:
+        advice = "run `kingbus source start`" if stopped else "`kingbus source show` says why"
+        yield f"the cluster does not read from {seen.source}, so it cannot acknowledge commits: {advice}"
+
+
+def warnings(seen: Observation) -> Iterator[str]:
+    """Yield what an administrator should know about the servers, although it does not end the protection."""
+    for endpoint, poll in seen.polls.items():
+        if poll.current is not None and poll.current.unproven_boot is not None:
+            yield (
+                f"{endpoint} takes no setting from an option file. If it runs with --no-defaults, it will be writable "
+                "after a crash: restart it without that option"
+            )
+    for endpoint in seen.promotable():
+        if seen.poll(endpoint).is_behind:
+            yield f"{endpoint} is more than {MAX_LAG:g} s behind: {BEHIND}"
+
+
+def server_health(seen: Observation) -> list[ServerHealth]:
     """Return the state of each managed server; an empty list while this node does not poll them."""
-    polls = topology.polls
-    source = topology.source()  # after the polls: a new source's own commits must not count as errant
-    obstacles = {candidate.server: candidate.reasons[0] for candidate in topology.candidates() if candidate.reasons}
-    return [_server_health(topology, at, poll, source, obstacles.get(str(at), "")) for at, poll in polls.items()]
+    obstacles = {candidate.server: candidate.reasons[0] for candidate in seen.candidates() if candidate.reasons}
+    return [_server_health(seen, at, poll, obstacles.get(str(at), "")) for at, poll in seen.polls.items()]
 
 
-def _server_health(
-    topology: Topology, endpoint: Address, poll: LastPoll, source: Address, obstacle: str
-) -> ServerHealth:
-    name, status, state = str(endpoint), poll.current, topology.state
+def _server_health(seen: Observation, endpoint: Address, poll: LastPoll, obstacle: str) -> ServerHealth:
+    name, status, state, source = str(endpoint), poll.current, seen.state, seen.source
     is_former = any(known.address == name for known in state.metadata.known_sources.values())
     role: Literal["source", "former source", "candidate"] = (
         "source" if endpoint == source else "former source" if is_former else "candidate"
@@ -69,30 +116,30 @@ def _server_health(
     if status.identity == source_identity(state):  # it may be the source under another name
         return ServerHealth(name, role, "up", obstacle=obstacle)
     is_comparable = status.flavor is state.flavor
-    errant = topology.errant_gtids(status) if is_comparable else ""
+    errant = seen.errant_gtids(status) if is_comparable else ""
     if status.upstream is not None:
-        return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle)
+        return ServerHealth(name, role, "up", errant_gtids=errant, obstacle=obstacle, behind=poll.is_behind)
     refusal = why_not_replica(endpoint, status, state) if is_comparable else None
-    refusal = topology.why_filtered(endpoint, status) or refusal
+    refusal = seen.why_filtered(endpoint, status) or refusal
     return ServerHealth(name, role, "detached", errant_gtids=errant, obstacle=refusal or "")
 
 
-def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal: str | None) -> NextFailover | None:
+def next_failover(seen: Observation, voters: int, refusal: str | None) -> NextFailover | None:
     """Return what will happen to a failing source; None if it works, or if it is left to an administrator.
     `refusal`: why the last attempt to start an automatic failover gave up.
     """
-    source, failover = topology.source(), topology.config.source.failover
-    poll = topology.polls.get(source, LastPoll())
-    is_silent = source in topology.polls and (poll.failed or poll.age > _OVERDUE)
-    if not topology.is_managed or not (is_silent or reader.error is not None):
+    source, failover = seen.source, seen.config.source.failover
+    poll, reader = seen.poll(source), seen.reader
+    is_silent = poll.failed or poll.age > _OVERDUE
+    if not seen.is_managed or not (is_silent or reader.error is not None):
         return None
-    promotion = topology.metadata.promotion
+    promotion = seen.metadata.promotion
     if promotion is not None and not (is_silent and promotion.to == str(source)):  # a new source may fail, too
         how = " automatically" if promotion.automatic else ""
         return NextFailover("running", f"Kingbus is promoting {promotion.to}{how}")
     if failover.mode != "automatic":
         return None
-    why, advice = (refusal, "") if refusal else _obstacle(topology, voters)
+    why, advice = (refusal, "") if refusal else _obstacle(seen, voters)
     if why:
         why = f"{why}. {advice}" if advice and is_silent else why  # do not advise replacing a source that answers
         return NextFailover("blocked", f"Kingbus will not fail over automatically: {why}", reason=why)
@@ -106,20 +153,20 @@ def next_failover(topology: Topology, reader: SourceStatus, voters: int, refusal
     return NextFailover("waiting", f"{will} {when}, unless a node or the candidate reaches the source", round(left, 1))
 
 
-def _obstacle(topology: Topology, voters: int) -> tuple[str, str]:
+def _obstacle(seen: Observation, voters: int) -> tuple[str, str]:
     """Return why `TopologyReconciler.fail_over_if_down` will refuse, as far as that is known before it tries, and what
     to do instead. Either may be empty.
     """
-    if topology.state.flavor is Flavor.MARIADB:
+    if seen.state.flavor is Flavor.MARIADB:
         return "that needs MySQL", "Run `kingbus source promote`"
-    if why := why_no_failover(topology.state):
+    if why := why_no_failover(seen.state):
         return why, ""
     if voters < 2:
         return "a single node cannot tell a failed source from a failed network", "Run `kingbus source promote`"
-    if not topology.is_protected():
+    if not seen.is_protected:
         return "the source was not protected", "To fail over anyway, run `kingbus source promote --accept-loss`"
-    is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in topology.polls.values())
-    has_candidate = any(candidate.able for candidate in topology.candidates()) or topology.awaits_repointing()
-    if topology.polls and is_known and not has_candidate:
+    is_known = all(poll.failed or poll.is_stale or poll.current is not None for poll in seen.polls.values())
+    has_candidate = seen.promotable() or seen.awaits_repointing()
+    if seen.polls and is_known and not has_candidate:
         return "no candidate can be promoted", ""
     return "", ""

@@ -18,7 +18,7 @@ from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, LOCK_WAIT_TI
 from kingbus_node.failover.server.status import AccessMode
 from kingbus_node.failover.state import Step, event_metadata
 from kingbus_node.failover.steps import Stage
-from kingbus_node.failover.topology import Topology
+from kingbus_node.failover.topology import Topology, with_known_source, with_protected
 from kingbus_node.ingest.manager import IngestManager
 from kingbus_node.ingest.switch import SourceSwitcher, as_rejection
 from kingbus_node.source.connection import QueryError
@@ -104,11 +104,12 @@ class PromotionRunner:
         ):
             with progress.step(Stage.CHECK, target):
                 status = server.poll()
-                if filtered := self._topology.why_filtered(target, status):
+                seen = self._topology.observe()
+                if filtered := seen.why_filtered(target, status):
                     raise CommandRejected(f"{target} {filtered}")
                 if status.upstream is not None and not status.upstream.running:  # a previous leader may have stopped it
                     server.disable_semi_sync(self._topology.deadline())
-                    if not is_repointing(target, self._topology.state):  # otherwise its node may hang
+                    if not is_repointing(target, seen.state):  # otherwise its node may hang
                         server.start_replication(self._topology.deadline())
             progress.is_switchover = self._try_switchover(leader_term, request, source, server, progress)
             with self._switcher.paused(leader_term):
@@ -117,7 +118,7 @@ class PromotionRunner:
                     timeout = _CATCH_UP_TIMEOUT if progress.is_switchover else None
                     self._await_applied(leader_term, request, server, progress, timeout, failed)
                 announced = announce_failover(
-                    self._topology,
+                    self._topology.observe(),
                     request,
                     is_switchover=progress.is_switchover,
                     was_reached=progress.read_only_at is not None,
@@ -131,18 +132,33 @@ class PromotionRunner:
         """Stop writes on the source for a switchover, and wait until the log has them all. `server` is the candidate.
         Return False, for a failover, if the source is unreachable or has transactions that did not reach the log.
         """
-        poll = self._topology.polls.get(source)
-        if poll is not None and not poll.failed:  # do not wait again for an unreachable source
-            try:
-                with self._topology.connect_for_changes(source) as old:
-                    with progress.step(Stage.CATCH_UP, request.to):
-                        self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
+        if (old := self._connect_old_source(request, source)) is not None:
+            with self._topology.changing(source), old:
+                with progress.step(Stage.CATCH_UP, request.to):
+                    self._await_applied(leader_term, request, server, progress, _CATCH_UP_TIMEOUT)
+                try:
                     return self._stop_writes(leader_term, request, source, old, progress)
-            except Disconnected as error:
-                logger.info("promotion: %s is unreachable: %s", source, error)
-        if not self._topology.is_protected() and not request.accept_loss:
-            raise CommandRejected(self._topology.describe_loss(source))
+                except Disconnected as error:
+                    logger.info("promotion: %s is unreachable: %s", source, error)
+        seen = self._topology.observe()
+        if not seen.is_protected and not request.accept_loss:
+            raise CommandRejected(seen.describe_loss())
         return False
+
+    def _connect_old_source(self, request: Promotion, source: Address) -> ManagedServer | None:
+        """Connect to the source, or return None if it has failed. One failed poll does not prove that, and a failover
+        would leave the clients of a working source with commits that never return.
+        """
+        poll = self._topology.observe().poll(source)
+        if poll.failed and request.automatic:  # all nodes and the candidate have just tried
+            return None
+        try:
+            return self._topology.connect(source)
+        except SourceError as error:
+            if not poll.failed and not isinstance(error, Disconnected):
+                raise
+            logger.info("promotion: %s is unreachable: %s", source, error)
+            return None
 
     def _await_applied(
         self,
@@ -165,7 +181,7 @@ class PromotionRunner:
             self._check_current(leader_term, request)
             status = server.poll()
             progress.wait_for(target, status.stopping)
-            is_stranded = repointer.check(leader_term, target, status, urgent=True)
+            is_stranded = repointer.check(leader_term, self._topology.observe(), target, status, urgent=True)
             if not is_stranded and (status.upstream is None or status.upstream.problem):
                 why = "is no longer a replica" if status.upstream is None else status.upstream.problem
                 lacks = f" lacks {missing}, and" if (missing := status.unapplied_gtids(log_gtids)) else ":"
@@ -185,8 +201,10 @@ class PromotionRunner:
 
     def _has_recovered(self, failed: Address | None) -> bool:
         """Return whether the old source `failed` is back, with all of the log's transactions."""
-        status, log_gtids = None if failed is None else self._topology.status(failed), self._topology.state.executed
-        return status is not None and log_gtids is not None and not status.lost_gtids(log_gtids)
+        if failed is None:
+            return False
+        seen = self._topology.observe()
+        return seen.status(failed) is not None and not seen.poll(failed).lost_gtids
 
     def _stop_replication(
         self,
@@ -217,7 +235,7 @@ class PromotionRunner:
     ) -> bool:
         """Make the source read-only and wait for its last transactions. Return whether they all reached the log."""
         if (status := old.poll()).access_mode is AccessMode.READ_WRITE:  # otherwise it is already fenced or read-only
-            if self._topology.is_acknowledging(source):  # otherwise its commits hang until the promotion
+            if self._topology.observe().is_acknowledging(source):  # otherwise its commits hang until the promotion
                 _await_long_writes(source, old)
             closing = Metadata.writable.to(Writable(str(source), closing=True))
             self._topology.record(leader_term, closing | event_metadata(status))
@@ -227,7 +245,7 @@ class PromotionRunner:
                 old.set_read_only(self._topology.deadline())
             final = old.poll()
         except QueryError as error:
-            if error.code != ER_LOCK_WAIT_TIMEOUT or self._topology.is_acknowledging(source):
+            if error.code != ER_LOCK_WAIT_TIMEOUT or self._topology.observe().is_acknowledging(source):
                 why = old.read_only_blockers() if error.code == ER_LOCK_WAIT_TIMEOUT else f"an error: {error}"
                 raise CommandRejected(blocked_message(source, why)) from error
             old.fence(self._topology.deadline())
@@ -236,15 +254,15 @@ class PromotionRunner:
             self._topology.record(leader_term, Metadata.writable.to(False))
         with progress.step(Stage.DRAIN, request.to):
             deadline = time.monotonic() + _CATCH_UP_TIMEOUT
-            while (
-                (missing := self._topology.errant_gtids(final))
-                and self._topology.is_acknowledging(source)
-                and time.monotonic() < deadline
-            ):
+            while True:
+                seen = self._topology.observe()
+                missing = seen.errant_gtids(final)
+                if not missing or not seen.is_acknowledging(source) or time.monotonic() >= deadline:
+                    break
                 time.sleep(_POLL_INTERVAL)
         if not missing:
             return True
-        if not self._topology.is_protected() and not request.accept_loss:
+        if not seen.is_protected and not request.accept_loss:
             text = f"the last commits on {source} did not reach the cluster, and clients may have seen them: {missing}"
             raise CommandRejected(f"{text}. To promote without them, use --accept-loss")
         old.fence(self._topology.deadline())
@@ -259,8 +277,9 @@ class PromotionRunner:
         failed: Address | None,
     ) -> None:
         target, status = Address.parse(request.to), server.poll()
-        errant, lost = self._topology.errant_gtids(status), why_not_replica(target, status, self._topology.state)
-        filtered = self._topology.why_filtered(target, status)
+        seen = self._topology.observe()
+        errant, lost = seen.errant_gtids(status), why_not_replica(target, status, seen.state)
+        filtered = seen.why_filtered(target, status)
         reasons = [
             *status.blockers,
             *status.other_readers,
@@ -268,11 +287,11 @@ class PromotionRunner:
         ]
         if reasons:
             raise CommandRejected(f"{target} {'; '.join(reasons)}")
-        is_own_address = not is_repointing(target, self._topology.state)  # rather than one on trial
-        if status.upstream is not None and self._topology.is_this_cluster(status.upstream) and is_own_address:
+        is_own_address = not is_repointing(target, seen.state)  # rather than one on trial
+        if status.upstream is not None and seen.is_this_cluster(status.upstream) and is_own_address:
             self._topology.record_upstreams(leader_term, {target: status.upstream})
-        protected = self._topology.protected_with(target)  # safe, because it has taken no writes yet
-        next_sources = [*dict.fromkeys([*self._topology.metadata.next_sources, str(target)])]
+        protected = with_protected(seen.metadata, target)  # safe, because it has taken no writes yet
+        next_sources = [*dict.fromkeys([*seen.metadata.next_sources, str(target)])]
         self._topology.record(leader_term, protected | Metadata.next_sources.to(next_sources))
         with progress.step(Stage.PREPARE, target):
             self._stop_replication(leader_term, request, server, progress, failed)
@@ -297,8 +316,9 @@ class PromotionRunner:
             server.enable_semi_sync(self._topology.deadline())
             with progress.step(Stage.CONNECT, target):
                 self._await_acknowledged(leader_term, target, server)
-            safe = {} if status.other_readers else self._topology.protected_with(target)
-            known = self._topology.server_ids_with(status)
+            metadata = self._topology.metadata
+            safe = {} if status.other_readers else with_protected(metadata, target)
+            known = with_known_source(metadata, target, status)
             self._topology.record(leader_term, safe | known | Metadata.next_sources.to(()))
             with progress.step(Stage.WRITABLE, target):
                 server.make_writable(self._topology.deadline(), events=self._topology.metadata.event_scheduler)
@@ -320,9 +340,15 @@ class PromotionRunner:
 
     def _await_acknowledged(self, leader_term: LeaderTerm, target: Address, server: ManagedServer) -> None:
         deadline, reconnected = time.monotonic() + _SEMI_SYNC_TIMEOUT, False
-        while not self._topology.is_acknowledging(target) or self._topology.errant_gtids(server.poll()):
+        while True:
+            seen = self._topology.observe()
+            if seen.is_acknowledging(target):
+                polled = server.poll()
+                seen = self._topology.observe()
+                if seen.is_acknowledging(target) and not seen.errant_gtids(polled):
+                    return
             leader_term.check()
-            status = self._ingest.status()
+            status = seen.reader
             if status.state is SourceState.CONNECTED and not status.semi_sync and not reconnected:
                 self._ingest.resume()  # the reader connected before semi-sync was enabled
                 reconnected = True

@@ -12,7 +12,6 @@ from enum import StrEnum
 from typing import Final, Literal
 
 from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.binlog.position import GTIDS_ON, HOW_TO_TURN_GTIDS_ON
 from kingbus_node.failover.monitor import LastPoll
@@ -35,7 +34,6 @@ UNFINISHED: Final = (
 class Reason(StrEnum):
     """The members of `Candidate.reasons` and `Protection.reasons` that code tells apart from the others."""
 
-    BEHIND = "is behind the cluster by more than 10 s"
     REPOINTING = "is being repointed to a working node"
     NOT_POLLED_YET = "this leader has not looked at the servers yet"
     WAS_PROTECTED = "the source was protected when it was last seen, so a failover loses no acknowledged commit"
@@ -77,10 +75,8 @@ def why_no_failover(state: LogState) -> str | None:
     return "failover needs GTIDs, and the source's last transaction has none. Write one on the source"
 
 
-def candidate_problems(
-    endpoint: Address, poll: LastPoll, state: LogState, earlier: ExecutedSet | None, server_id: int
-) -> Iterator[str]:
-    """Yield why a server cannot be promoted. `earlier` is the log's GTID set of about 10 s ago, to detect lag.
+def candidate_problems(endpoint: Address, poll: LastPoll, state: LogState, server_id: int) -> Iterator[str]:
+    """Yield why a server cannot be promoted. Lag is no reason: a promotion waits for the candidate to apply the log.
     `server_id` is the cluster's, as replicas see it.
     """
     status = poll.current
@@ -113,8 +109,6 @@ def candidate_problems(
         yield WRITABLE
     if errant:
         yield describe_errant(endpoint, errant)
-    elif log_gtids is not None and earlier and status.unapplied_gtids(earlier):
-        yield Reason.BEHIND
 
 
 def _why_silent(poll: LastPoll, stale: str) -> str:

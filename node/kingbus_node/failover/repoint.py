@@ -12,13 +12,14 @@ import time
 from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
+from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import is_repointing
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.status import Receiver, ServerStatus, Upstream
 from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import own_upstream
 from kingbus_node.source.errors import SourceError, StillStopping
-from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.errors import CommandRejected
 
@@ -41,15 +42,17 @@ class Repointer:
         self._topology = topology
         self._stranded_since: dict[Address, float] = {}
 
-    def check(self, leader_term: LeaderTerm, endpoint: Address, status: ServerStatus, *, urgent: bool) -> bool:
+    def check(
+        self, leader_term: LeaderTerm, seen: Observation, endpoint: Address, status: ServerStatus, *, urgent: bool
+    ) -> bool:
         """Repoint the server if it has been stranded for long enough, and return whether it is or was stranded.
         `urgent`: writes are waiting for a candidate. Raises CommandRejected if it reaches no node. A server that is
         slow to stop is not waited for: call this again.
         """
-        if not self._topology.is_stranded(endpoint, status):
+        if not seen.is_stranded(endpoint, status):
             self._stranded_since.pop(endpoint, None)
             self._topology.repoint_failures.pop(endpoint, None)
-            is_marked = is_repointing(endpoint, self._topology.state)
+            is_marked = is_repointing(endpoint, seen.state)
             if is_marked and not self._topology.repoint_lock.locked():  # it was interrupted, and is no longer needed
                 mark_repointing(self._topology, leader_term, endpoint, repointing=False)
             return False
@@ -62,7 +65,8 @@ class Repointer:
         if self._topology.repoint_lock.acquire(blocking=False):  # otherwise `rejoin` is at work
             try:
                 with self._topology.connect_for_changes(endpoint) as server:
-                    if self._topology.is_stranded(endpoint, server.poll()):
+                    status = server.poll()
+                    if self._topology.observe().is_stranded(endpoint, status):
                         repoint(self._topology, leader_term, endpoint, server, urgent=urgent)
                 self._topology.repoint_failures.pop(endpoint, None)
                 del self._stranded_since[endpoint]
@@ -95,7 +99,7 @@ def repoint(
         mark_repointing(topology, leader_term, endpoint, repointing=True)
     home = (own_upstream(topology.metadata, endpoint) or upstream).address
     failures = []
-    addresses = _addresses(topology, endpoint, home, urgent=urgent)
+    addresses = _addresses(topology.observe(), endpoint, home, urgent=urgent)
     # An address that hangs interrupts this loop, so it goes last: otherwise the others would never get their turn.
     for address in sorted(addresses, key=lambda address: topology.hung_at.get(address, 0.0)):
         leader_term.check()
@@ -125,7 +129,7 @@ def await_connected(topology: Topology, server: ManagedServer) -> str | None:
     started = time.monotonic()
     while (upstream := server.upstream()) is not None:
         if upstream.receiver is Receiver.CONNECTED and (upstream.uuid or upstream.server_id):
-            return None if topology.is_this_cluster(upstream) else "it is not this cluster"
+            return None if topology.observe().is_this_cluster(upstream) else "it is not this cluster"
         if time.monotonic() - started > (_STALE_ERROR_TIME if upstream.error else _CONNECT_TIMEOUT):
             return _failure(upstream)
         time.sleep(_POLL_INTERVAL)
@@ -136,9 +140,9 @@ def _failure(upstream: Upstream) -> str:
     return upstream.error or (f"no answer in {_CONNECT_TIMEOUT:g} s" if upstream.running else "replication has stopped")
 
 
-def _addresses(topology: Topology, endpoint: Address, home: Address, *, urgent: bool) -> list[Address]:
+def _addresses(seen: Observation, endpoint: Address, home: Address, *, urgent: bool) -> list[Address]:
     """Return the addresses to try for the server at `endpoint`, whose own setting is `home`."""
-    nodes, servers = topology.nodes(), topology.settings().servers
+    nodes, servers = seen.nodes, {*seen.config.source.servers, seen.source}
     others = [
         address
         for address, is_up in nodes.items()
@@ -152,5 +156,9 @@ def _addresses(topology: Topology, endpoint: Address, home: Address, *, urgent: 
 
 def mark_repointing(topology: Topology, leader_term: LeaderTerm, endpoint: Address, *, repointing: bool) -> None:
     """Record whether a replica's stop is Kingbus's own, so that any leader restarts it at a working node."""
-    others = [name for name in topology.metadata.repointing if name != str(endpoint)]
-    topology.record(leader_term, Metadata.repointing.to([*others, str(endpoint)] if repointing else others))
+
+    def change(metadata: Metadata) -> Changes:
+        others = [name for name in metadata.repointing if name != str(endpoint)]
+        return Metadata.repointing.to([*others, str(endpoint)] if repointing else others)
+
+    topology.record(leader_term, change)

@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
-from unittest.mock import Mock
 
 import pytest
-from unit.failover.test_repointing import DB1, DB2, SOURCE, replica, server
+from unit.failover.observations import DB1, DB2, observation
+from unit.failover.test_repointing import replica, server
 
-from kingbus_node.binlog.constants import Flavor
-from kingbus_node.binlog.gtid import GtidSet
-from kingbus_node.config.schema import Config
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import server_health
 from kingbus_node.failover.protection import unprotected_reasons
 from kingbus_node.failover.server.status import Upstream
-from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.store.metadata import Metadata
-from kingbus_node.store.state import LogState
 
 FULL, ORDERS = (Upstream("n1", 3306, user, uuid="ours") for user in ("repl", "orders"))
 UUID = "3e11fa47-71ca-11e1-9e33-c80aa9429562"
@@ -27,19 +20,9 @@ RECORDED = {"filtered_replicas": [[UUID, "orders"]]}
 
 
 def topology(status, metadata=None):
-    """Return a topology whose only candidate has this status."""
-    state = LogState(flavor=Flavor.MYSQL, executed=GtidSet())
-    state.metadata = Metadata({"cluster_uuid": "ours", **(metadata or {})})
-    cluster, ingest = Mock(members=list), Mock()
-    ingest.metadata.commit = lambda _term, make, _what: setattr(
-        state, "metadata", state.metadata | make(state.metadata)
-    )
-    made = Topology(Config.model_validate({"source": SOURCE}), Mock(state=state), cluster, ingest, lambda: ["orders"])
+    """Return an observation whose only candidate has this status."""
     source, status = replace(server(), server_id="1", identity="uuid:1"), replace(status, identity=f"uuid:{UUID}")
-    made._monitor = Mock(
-        polls={at: LastPoll(one, None, time.monotonic()) for at, one in ((DB1, source), (DB2, status))}
-    )
-    return made
+    return observation({DB1: source, DB2: status}, metadata=metadata, log="")
 
 
 @pytest.mark.parametrize(
@@ -73,12 +56,6 @@ def test_failover_does_not_wait_for_a_filtered_replica_to_be_repointed():
     stranded = replace(stranded, upstream=replace(stranded.upstream, problem="cannot connect"))
     assert topology(stranded).awaits_repointing()
     assert not topology(stranded, RECORDED).awaits_repointing()
-
-
-def test_filtered_account_is_not_stored():
-    servers = topology(server(ORDERS))
-    servers.record_upstreams(Mock(), {DB2: ORDERS, DB1: FULL})
-    assert (list(servers.metadata.channels), servers.metadata.last_account.user) == ([str(DB1)], "repl")
 
 
 @pytest.mark.parametrize(("other", "user"), [(ORDERS, None), (FULL, "repl")])

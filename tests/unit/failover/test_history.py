@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from unittest.mock import Mock
-
 import pytest
+from unit.failover.observations import observation
 
 from kingbus_node.failover.history import (
     LastPromotion,
@@ -23,9 +22,11 @@ DEAD = LastPoll(error="connection refused")
 
 def announced(request, poll=DEAD, *, is_switchover=False, was_reached=False, protected=True):
     former = Address.parse(request.former)
-    topology = Mock(polls={former: poll}, source=lambda: former, is_protected=lambda: protected)
+    seen = observation(
+        {former: poll}, source=former, metadata=Metadata.protected.to([str(former)] if protected else [])
+    )
     return Metadata(Metadata.promotion.to(request)) | announce_failover(
-        topology, request, is_switchover=is_switchover, was_reached=was_reached
+        seen, request, is_switchover=is_switchover, was_reached=was_reached
     )
 
 

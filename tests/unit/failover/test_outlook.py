@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
 from unit.admin.fakes import STATUS
+from unit.failover.observations import (
+    PROTECTED,
+    READING,
+    RECONNECTING,
+    UPSTREAM,
+    observation,
+    replica_status,
+    source_status,
+)
 
 from kingbus_node.admin.health import assess
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.mariadb import MariadbState
-from kingbus_node.config.schema import Failover
 from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.outlook import next_failover, server_health
-from kingbus_node.failover.protection import Candidate, Protection, candidate_problems
-from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
+from kingbus_node.failover.protection import Protection, candidate_problems
+from kingbus_node.failover.server.status import AccessMode, Receiver, ServerStatus, Upstream
 from kingbus_node.source.status import SourceState
 from kingbus_node.store.metadata import Metadata, Promotion
 from kingbus_node.util.addresses import Address
@@ -26,23 +33,30 @@ MARIADB = ServerStatus(Flavor.MARIADB, "11.8", "2", "id:2", AccessMode.READ_ONLY
 NO = "Kingbus will not fail over automatically: "
 
 
-def topology(
-    polls, *, mode="automatic", flavor=Flavor.MYSQL, protected=True, able=True, promotion=None, repointing=False
+def outlook(
+    *,
+    silent=40.0,
+    error="refused",
+    reader=SourceState.CONNECTING,
+    voters=3,
+    refusal=None,
+    mode="automatic",
+    flavor=Flavor.MYSQL,
+    protected=True,
+    able=True,
+    promotion=None,
+    repointing=False,
 ):
-    made = Mock(polls=polls, is_managed=mode != "off", source=lambda: SOURCE, is_protected=lambda: protected)
-    made.config.source.failover = Failover(mode=mode, after="100s")
-    made.metadata = Metadata(Metadata.promotion.to(promotion))
-    made.state = Mock(flavor=flavor, metadata=made.metadata)
-    made.candidates = lambda: [Candidate(str(OTHER), able, [])]
-    made.why_filtered.return_value = None
-    made.awaits_repointing = lambda: repointing
-    return made
-
-
-def outlook(*, silent=40.0, error="refused", reader=SourceState.CONNECTING, voters=3, refusal=None, **settings):
-    polls = {SOURCE: LastPoll(MARIADB, error, time.monotonic() - silent)}
-    ingest = Mock(state=reader, error=None if reader is SourceState.CONNECTED else "lost")
-    return next_failover(topology(polls, **settings), ingest, voters, refusal)
+    upstream = UPSTREAM if able else replace(UPSTREAM, problem="has stopped replication")
+    candidate = replica_status(upstream=replace(upstream, receiver=Receiver.SEARCHING) if repointing else upstream)
+    seen = observation(
+        {SOURCE: LastPoll(source_status(), error, age=silent), OTHER: candidate},
+        metadata=Metadata.promotion.to(promotion) | (PROTECTED if protected else {}),
+        flavor=flavor,
+        mode=mode,
+        reader=READING if reader is SourceState.CONNECTED else RECONNECTING,
+    )
+    return next_failover(seen, voters, refusal)
 
 
 def test_failover_is_still_announced_while_the_only_candidate_is_being_repointed():
@@ -51,7 +65,7 @@ def test_failover_is_still_announced_while_the_only_candidate_is_being_repointed
 
 def test_countdown_is_what_remains_of_the_configured_time():
     found = outlook()
-    assert 50 < found.seconds <= 60
+    assert found.seconds == 60
     assert found.text.startswith("Kingbus will fail over automatically in ")
 
 
@@ -107,27 +121,25 @@ def test_no_failover_is_promised_in_manual_mode_or_for_a_working_source(situatio
     ids=["new leader", "never answered", "hangs", "dead", "wrong password", "detached"],
 )
 def test_candidate_that_needs_work_is_a_finding(poll, age, summaries):
-    servers = server_health(topology({OTHER: replace(poll, at=time.monotonic() - age)}))
+    servers = server_health(observation({OTHER: replace(poll, age=age)}))
     assert [finding.summary for finding in assess(replace(STATUS, servers=servers)).findings] == summaries
 
 
 def test_candidate_that_is_not_a_replica_may_need_to_be_filled():
-    servers = server_health(topology({OTHER: LastPoll(MARIADB, None, time.monotonic())}))
+    servers = server_health(observation({OTHER: MARIADB}))
     (finding,) = assess(replace(STATUS, servers=servers)).findings
     assert "`kingbus replicas add db2:3306`" in finding.advice
 
 
 def test_candidate_that_cannot_be_promoted_is_a_finding_although_another_protects_the_source():
-    made = topology({OTHER: LastPoll(replace(MARIADB, upstream=Upstream("n1", 3307, "repl")), None, time.monotonic())})
-    made.candidates = lambda: [Candidate(str(OTHER), False, ["has stopped replication"])]
+    made = observation({OTHER: replica_status(upstream=replace(UPSTREAM, problem="has stopped replication"))})
     (finding,) = assess(replace(STATUS, servers=server_health(made), protected=Protection("protected"))).findings
     assert str(finding).startswith("the candidate db2:3306 cannot be promoted: it has stopped replication. Fix that")
 
 
 def test_server_that_rejoin_would_refuse_is_not_told_to_rejoin():
-    made = topology({OTHER: LastPoll(MARIADB, None, time.monotonic())}, flavor=Flavor.MARIADB)
-    made.errant_gtids = lambda _: ""
-    made.state.metadata |= {"server_ids": {"2": ["id:other", "db0:3306"]}}
+    known = {"server_ids": {"2": ["id:other", "db0:3306"]}}
+    made = observation({OTHER: MARIADB}, flavor=Flavor.MARIADB, log="0-1-5", metadata=known)
     (finding,) = assess(replace(STATUS, servers=server_health(made))).findings
     assert finding.summary == "the candidate db2:3306 cannot become a replica"
     assert str(finding).endswith("Run `kingbus source rejoin db2:3306 --rebuild`")
@@ -138,8 +150,8 @@ def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_sourc
         state = Mock(
             flavor=Flavor.MARIADB, executed=MariadbState.parse(log), metadata=Metadata({"server_ids": sources})
         )
-        poll = LastPoll(replace(status, starts_fenced=True), None, time.monotonic())
-        return list(candidate_problems(OTHER, poll, state, None, 1))
+        poll = LastPoll(replace(status, starts_fenced=True))
+        return list(candidate_problems(OTHER, poll, state, 1))
 
     for log in ("", "0-1-5"):
         (problem,) = problems(MARIADB, log)
@@ -149,6 +161,6 @@ def test_server_without_gtids_is_a_candidate_only_as_a_replica_or_a_former_sourc
 
 
 def test_candidate_of_the_other_flavor_is_refused_without_comparing_gtids():
-    poll = LastPoll(MARIADB, None, time.monotonic())
-    (problem,) = candidate_problems(OTHER, poll, Mock(flavor=Flavor.MYSQL), None, 1)
+    poll = LastPoll(MARIADB)
+    (problem,) = candidate_problems(OTHER, poll, Mock(flavor=Flavor.MYSQL), 1)
     assert "MySQL and MariaDB cannot replace each other" in problem

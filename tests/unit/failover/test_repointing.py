@@ -6,34 +6,33 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from unit.failover.observations import DB1, DB2, observation
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
-from kingbus_node.failover.nodes import INFO_SERVE, replica_address
+from kingbus_node.failover.nodes import INFO_SERVE, replica_address, serving_nodes
 from kingbus_node.failover.repoint import _addresses, repoint
 from kingbus_node.failover.server.channel import parse_upstream
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
-from kingbus_node.failover.topology import Topology
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.source.errors import StillStopping
 from kingbus_node.store.metadata import Metadata
 from kingbus_node.util.addresses import Address
 
-DB1, DB2 = Address("db1", 3306), Address("db2", 3306)
 SOURCE = {"endpoints": [str(DB1)], "user": "kingbus", "failover": {"mode": "manual", "candidates": [str(DB2)]}}
 NODES = {"follower": "n1:3306", "dead": "n2:3306", "leader": "n3:3306", "older": "", "local": "127.0.0.1:3306"}
 LIST = {"CONNECT_RETRY": 1, "RETRY_COUNT": 1, "CONNECTION_AUTO_FAILOVER": 1}
 
 
 def topology(**metadata):
+    """Return an observation whose nodes are `NODES`."""
     cluster = Mock()
     cluster.members.return_value = [
         SimpleNamespace(address=name, leader=name == "leader", reachable=name != "dead", contact=0.1) for name in NODES
     ]
     cluster.info_of = lambda name: {INFO_SERVE: NODES[name]} if NODES[name] else {}
-    state = SimpleNamespace(flavor=Flavor.MYSQL, metadata=Metadata({"cluster_uuid": "ours", **metadata}))
-    return Topology(Config.model_validate({"source": SOURCE}), SimpleNamespace(state=state), cluster, Mock(), list)
+    return observation(metadata=metadata, nodes=serving_nodes(cluster, 1.0))
 
 
 def server(upstream=None, has_list=False):
@@ -117,7 +116,8 @@ def test_upstream_that_an_older_release_stored_is_used_with_unlimited_retries():
 
 
 def test_repointing_tries_an_address_that_hung_last():
-    marked, candidate = topology(repointing=[str(DB2)]), Mock()
+    seen, candidate = topology(repointing=[str(DB2)]), Mock()
+    marked = Mock(observe=lambda: seen, state=seen.state, metadata=seen.metadata, hung_at={})
     candidate.upstream.return_value = replica("balancer").upstream
     candidate.repoint.side_effect = StillStopping("it waits for a greeting")
     for _ in range(2):

@@ -1,0 +1,201 @@
+"""Pure functions that decide from one `Observation` what to do to the managed servers."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.failover.observation import Observation, may_change
+from kingbus_node.failover.protection import Reason, is_repointing, why_starts_unfenced
+from kingbus_node.failover.server.status import AccessMode, ServerStatus
+from kingbus_node.source.metadata import source_identity
+from kingbus_node.source.status import SourceState
+from kingbus_node.store.metadata import Writable
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+
+
+class SourceAction(Enum):
+    FENCE = auto()
+    ENFORCE_SEMI_SYNC = auto()
+    MAKE_WRITABLE = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class SourceDecision:
+    action: SourceAction | None = None
+    takes_writes: bool = False  # it is writable, and applications belong there
+    problem: str = ""  # for the administrator
+
+
+def decide_source(seen: Observation) -> SourceDecision:
+    """Decide about the source. After a restart it is fenced, until the log has caught up with it."""
+    source, metadata = seen.source, seen.metadata
+    status = seen.status(source)
+    if status is None:
+        return SourceDecision()
+    if metadata.writable is False and metadata.settings.stopped:
+        text = f"applications are not routed to {source} while replication from it is stopped"
+        return SourceDecision(problem=f"{text}. If it is still the source, run `kingbus source start`")
+    if not metadata.settings.accept_missing and (lost := seen.poll(source).lost_gtids):
+        text = f"{source} has lost transactions that it sent to the cluster (restored from a backup?): {lost}"
+        action = None if status.access_mode is AccessMode.FENCED else SourceAction.FENCE
+        return SourceDecision(action, problem=f"{text}. It is fenced: run `kingbus source promote`")
+    if status.access_mode is AccessMode.READ_WRITE:
+        is_lax = not status.semi_sync_enforced and seen.reader.state is SourceState.CONNECTED
+        return SourceDecision(SourceAction.ENFORCE_SEMI_SYNC if is_lax else None, takes_writes=True)
+    if status.upstream is not None and str(source) not in metadata.next_sources:
+        return SourceDecision(problem=f"not making the source {source} writable, because it is configured as a replica")
+    if metadata.writable == Writable(str(source)) and status.mode_changed:  # and not marked as closing by a switchover
+        text = f"{source} was fenced or made read-only outside Kingbus"
+        return SourceDecision(problem=f"{text}: undo that, or restart it")
+    return SourceDecision(SourceAction.MAKE_WRITABLE)
+
+
+class ReplicaAction(Enum):
+    FENCE = auto()  # and stop its writes
+    STOP_WRITES = auto()  # it is fenced already
+    MAKE_READ_ONLY = auto()  # and unfence it
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicaDecision:
+    action: ReplicaAction
+    disable_semi_sync: bool  # an unfinished promotion has enabled it
+    start_replication: bool  # an unfinished promotion has stopped it
+
+
+def decide_replica(seen: Observation, endpoint: Address, *, may_have_clients: bool) -> ReplicaDecision | None:
+    """Decide about a server other than the source; None if it is as it should be.
+    `may_have_clients`: fencing it was interrupted.
+    """
+    status = seen.status(endpoint)
+    if status is None or endpoint == seen.source:
+        return None
+    if status.identity == source_identity(seen.state):
+        return None  # it may be the source under another name
+    if not may_have_clients and _has_correct_mode(seen, endpoint, status):
+        return None
+    if not seen.needs_fencing(endpoint, status):
+        action = ReplicaAction.MAKE_READ_ONLY
+    elif may_have_clients or status.access_mode is not AccessMode.FENCED:
+        action = ReplicaAction.FENCE
+    else:
+        action = ReplicaAction.STOP_WRITES
+    is_left_over = _is_left_over(seen, endpoint, status)
+    return ReplicaDecision(action, is_left_over, is_left_over and _needs_restart(seen, endpoint))
+
+
+def _has_correct_mode(seen: Observation, endpoint: Address, status: ServerStatus) -> bool:
+    if status.unfinished and status.read_only:
+        return True  # fencing would kill the command's session, and unfencing would show half of its work
+    if seen.needs_fencing(endpoint, status):
+        return (
+            status.access_mode is AccessMode.FENCED
+            and not status.scheduler_on
+            and (status.read_only or status.commits_waiting)
+        )
+    if status.upstream is None or not may_change(seen.config, seen.state, endpoint, status):
+        return True
+    if _is_left_over(seen, endpoint, status):
+        return False
+    stays_fenced = seen.is_detached(status) or bool(status.upstream.problem)
+    return status.access_mode is AccessMode.READ_ONLY or (status.access_mode is AccessMode.FENCED and stays_fenced)
+
+
+def _is_left_over(seen: Observation, endpoint: Address, status: ServerStatus) -> bool:
+    """Return whether a replica is left over from an unfinished promotion, rather than stopped by hand."""
+    if status.upstream is None:
+        return False
+    return status.semi_sync or (not status.upstream.running and _needs_restart(seen, endpoint))
+
+
+def _needs_restart(seen: Observation, endpoint: Address) -> bool:
+    """Return whether a promotion may have stopped this replica, and has not left it to the `Repointer`."""
+    return str(endpoint) in seen.metadata.protected and not is_repointing(endpoint, seen.state)
+
+
+def skipping_replicas(seen: Observation) -> list[str]:
+    """Return the MariaDB replicas that have the source's server_id, and so skip its transactions."""
+    source = seen.status(seen.source)
+    return [
+        str(endpoint)
+        for endpoint, poll in seen.polls.items()
+        if endpoint != seen.source
+        and source is not None
+        and (status := poll.current) is not None
+        and status.flavor is Flavor.MARIADB
+        and status.upstream is not None
+        and status.server_id == source.server_id
+    ]
+
+
+def protected_servers(seen: Observation, status: ServerStatus, *, has_lapsed: bool) -> list[str]:
+    """Return the new value of `Metadata.protected`. `status` is the source's. `has_lapsed`: since the poll before, a
+    commit has returned to its client without an acknowledgement.
+    """
+    source = seen.source
+    was_protected = seen.is_protected and not has_lapsed
+    is_safe = (
+        not status.risks
+        and not why_starts_unfenced(source, status, seen.state)
+        and (was_protected or (seen.is_acknowledging(source) and not seen.errant_gtids(status)))
+    )
+    kept = [name for name in seen.metadata.protected if name != str(source) and _is_stopped(seen, Address.parse(name))]
+    return [str(source), *kept] if is_safe else kept
+
+
+def _is_stopped(seen: Observation, endpoint: Address) -> bool:
+    """Return whether a candidate's replication may still be stopped by an unfinished promotion."""
+    status = seen.status(endpoint)
+    return status is None or (status.upstream is not None and not status.upstream.running)
+
+
+def describe_outage(seen: Observation) -> str:
+    return f"{seen.source} has been unreachable for {seen.poll(seen.source).age:.0f} s"
+
+
+def is_failover_due(seen: Observation) -> bool:
+    """Return whether the source has answered neither the polls nor the reader for long enough to be replaced."""
+    is_silent = seen.poll(seen.source).age >= seen.config.source.failover.after
+    return is_silent and seen.reader.state is not SourceState.CONNECTED
+
+
+def automatic_target(seen: Observation) -> Address | None:
+    """Return the candidate for an automatic failover: the one that has applied the most of the log. None if no failover
+    is due yet. Raises CommandRejected if one is due, but there can be none.
+    """
+    if not is_failover_due(seen):
+        return None
+    down = describe_outage(seen)
+    if seen.state.flavor is not Flavor.MYSQL:
+        raise CommandRejected(f"{down}. Automatic failover needs MySQL: run `kingbus source promote`")
+    seen.require_gtids()
+    if not seen.is_protected:
+        text = f"{down}, and was not protected: to fail over anyway, run `kingbus source promote --accept-loss`"
+        raise CommandRejected(text)
+    target = min(seen.promotable(), key=seen.missing_count, default=None)
+    if target is None and not seen.awaits_repointing():
+        raise CommandRejected(f"{down}, and no candidate can be promoted")
+    return target
+
+
+def requested_target(seen: Observation, target: Address | None) -> Address:
+    """Return the server that `kingbus source promote` promotes: `target`, or else the first candidate that can be
+    promoted, and one that is not behind if possible. Raises CommandRejected.
+    """
+    if target == seen.source:
+        raise CommandRejected(f"{target} is already the source")
+    # A failover waits for a candidate that is being repointed.
+    passing = {Reason.REPOINTING} if seen.poll(seen.source).failed else set()
+    obstacles = {Address.parse(c.server): [r for r in c.reasons if r not in passing] for c in seen.candidates()}
+    if target is not None:
+        if reasons := obstacles.get(target):
+            raise CommandRejected(f"{target} {'; '.join(reasons)}")
+        return target
+    choices = seen.promotable() or [endpoint for endpoint, reasons in obstacles.items() if not reasons]
+    if not choices:
+        summary = "; ".join(f"{at} {reasons[0]}" for at, reasons in obstacles.items()) or "there are no candidates"
+        raise CommandRejected(f"no candidate can be promoted: {summary}")
+    return min(choices, key=lambda endpoint: seen.poll(endpoint).is_behind)

@@ -1,0 +1,237 @@
+"""One immutable observation of the managed servers and the log. Every failover decision is a pure function of one.
+
+A server and the log cannot be read at the same instant, so each comparison uses the order that errs on the safe side.
+A server is searched for errant transactions with a state of the log from after its poll (`Observation.state`), and for
+lost ones with a state from before it (`LastPoll.log_gtids`). No delay between the reads can then accuse a server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.binlog.mariadb import MariadbState
+from kingbus_node.config.schema import Config
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.protection import (
+    Candidate,
+    candidate_problems,
+    is_repointing,
+    is_this_cluster,
+    why_no_failover,
+)
+from kingbus_node.failover.server.status import FILTERED, Receiver, ServerStatus, Upstream
+from kingbus_node.failover.upstreams import borrowed, own_upstream, shared_upstream, usable
+from kingbus_node.serve.filtered_replicas import find_filtered
+from kingbus_node.source.metadata import source_identity, unlogged_gtids
+from kingbus_node.source.settings import first_endpoint
+from kingbus_node.source.status import SourceState, SourceStatus
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.state import LogState
+from kingbus_node.util.addresses import Address
+from kingbus_node.util.errors import CommandRejected
+
+
+@dataclass(frozen=True, slots=True)
+class Observation:
+    """What the leader knows at one moment. No method reads a clock, a server or another thread's state."""
+
+    config: Config
+    polls: Mapping[Address, LastPoll]  # empty while this node is not polling
+    state: LogState  # read after the polls
+    source: Address  # the one that `state` names
+    reader: SourceStatus
+    nodes: Mapping[Address, bool]  # the nodes' addresses for replicas, and whether each node is up
+    filtered_users: frozenset[str]
+    repoint_failures: Mapping[Address, str]  # why a replica that is still stranded could not be repointed
+
+    @property
+    def metadata(self) -> Metadata:
+        return self.state.metadata
+
+    @property
+    def is_managed(self) -> bool:
+        """Whether Kingbus may fence and promote servers."""
+        return self.config.source.failover.mode != "off"
+
+    def poll(self, endpoint: Address) -> LastPoll:
+        return self.polls.get(endpoint, LastPoll())
+
+    def status(self, endpoint: Address) -> ServerStatus | None:
+        """Return a server's status, if it has been polled recently and since it was last changed."""
+        poll = self.poll(endpoint)
+        return None if poll.outdated else poll.current
+
+    def require_gtids(self) -> None:
+        """Raise CommandRejected if servers cannot be compared with the log."""
+        if why := why_no_failover(self.state):
+            raise CommandRejected(why)
+
+    # The source
+
+    @property
+    def is_protected(self) -> bool:
+        return str(self.source) in self.metadata.protected
+
+    def is_acknowledging(self, source: Address) -> bool:
+        reader = self.reader
+        return reader.state is SourceState.CONNECTED and reader.endpoint == source and reader.semi_sync
+
+    def possible_loss(self) -> str | None:
+        """Describe what replacing the source now could lose; None if all commits that clients saw are safe."""
+        status = self.poll(self.source).current
+        if status is not None and status.is_filtered:
+            return f"{self.source} {FILTERED}: the filtered writes are on no other server"
+        if status is not None or self.is_protected:
+            return None  # it is up and will be made read-only first, or all its visible commits are in the log
+        return self.describe_loss()
+
+    def describe_loss(self) -> str:
+        return (
+            f"{self.source} is unreachable and was not protected when it was last seen: transactions that it committed "
+            f"after {self.state.executed or 'its start'} may be lost permanently"
+        )
+
+    # A server. Its `status` must be from a poll that ended before this observation was made.
+
+    def errant_gtids(self, status: ServerStatus) -> str:
+        """Return the server's errant transactions: those that are not in the log, as text."""
+        executed = self.state.executed
+        return "" if executed is None else status.errant_gtids(executed, unlogged_gtids(self.state))
+
+    def is_this_cluster(self, upstream: Upstream | None) -> bool:
+        """Return whether a replica has connected to its source, and that source is this cluster."""
+        return _has_connected_here(self.config, self.state, upstream)
+
+    def was_source(self, endpoint: Address, status: ServerStatus) -> bool:
+        """Return whether this server was once the source. Another server at the same address does not count."""
+        return (status.identity, str(endpoint)) in self.metadata.known_sources.values()
+
+    def why_filtered(self, endpoint: Address, status: ServerStatus) -> str | None:
+        """Return the refusal for a server that is a filtered replica, or None."""
+        upstream, own_id = status.upstream, self.config.serve.server_id
+        users = [upstream.user] if upstream is not None and is_this_cluster(upstream, self.state, own_id) else []
+        found = find_filtered(self.metadata, status.identity, users, self.filtered_users)
+        return None if found is None else found.describe(f"Run `kingbus source rejoin {endpoint} --rebuild`")
+
+    def is_detached(self, status: ServerStatus) -> bool:
+        return status.upstream is None or bool(self.errant_gtids(status))
+
+    def needs_fencing(self, endpoint: Address, status: ServerStatus) -> bool:
+        """Return whether a server is an old source that has not become a consistent replica."""
+        return self.is_detached(status) and self.was_source(endpoint, status)
+
+    def replicates_here(self, status: ServerStatus) -> bool:
+        return status.upstream is not None and self.is_this_cluster(status.upstream) and not status.upstream.problem
+
+    def points_here(self, endpoint: Address, upstream: Upstream) -> bool:
+        """Return whether a replica is configured for this cluster. One that has not connected since it was restarted or
+        repointed does not know its source, so its address decides.
+        """
+        if upstream.uuid or upstream.server_id:
+            return self.is_this_cluster(upstream)
+        own = own_upstream(self.metadata, endpoint)
+        return upstream.address in self.nodes or (own is not None and own.address == upstream.address)
+
+    def is_stranded(self, endpoint: Address, status: ServerStatus) -> bool:
+        """Return whether a replica of this cluster should be receiving its log, but has no working node."""
+        upstream = status.upstream
+        if upstream is None or upstream.channels > 1 or not self.is_managed or endpoint == self.source:
+            return False
+        if _has_foreign_position(self.state, status):
+            return False
+        if is_repointing(endpoint, self.state):
+            return is_this_cluster(upstream, self.state, self.config.serve.server_id)  # or not known yet
+        # A replica takes a minute (replica_net_timeout) to notice a node that hangs or has lost power.
+        is_unaware = upstream.receiver is Receiver.CONNECTED and self.nodes.get(upstream.address) is False
+        return (upstream.receiver is Receiver.SEARCHING or is_unaware) and self.points_here(endpoint, upstream)
+
+    def upstream_for(self, endpoint: Address, status: ServerStatus) -> Upstream | None:
+        """Return the settings that make a server a replica of this cluster: those that it has, else those that it had,
+        else another server's. Those whose user has a table filter by now do not count. None if there are no others.
+        """
+        filtered, current = self.filtered_users, status.upstream
+        if current is not None and current.user not in filtered and self.points_here(endpoint, current):
+            return replace(current, options={})
+        upstream = own_upstream(self.metadata, endpoint)
+        if upstream is None or upstream.user in filtered:
+            polled = (poll.current.upstream for poll in self.polls.values() if poll.current is not None)
+            others = (shared_upstream(self.metadata), *filter(self.is_this_cluster, polled))
+            upstream = next((borrowed(other) for other in others if other and other.user not in filtered), None)
+        return None if upstream is None else usable(upstream, has_list=status.has_list)
+
+    # All servers
+
+    def working_upstreams(self) -> dict[Address, Upstream]:
+        """Return the settings of the servers that are receiving the log."""
+        return {
+            endpoint: status.upstream
+            for endpoint in self.polls
+            if (status := self.status(endpoint)) is not None
+            and status.upstream is not None
+            and status.upstream.receiver is Receiver.CONNECTED
+            and self.replicates_here(status)
+        }
+
+    def candidates(self) -> list[Candidate]:
+        return [self._candidate(endpoint, poll) for endpoint, poll in self.polls.items() if endpoint != self.source]
+
+    def _candidate(self, endpoint: Address, poll: LastPoll) -> Candidate:
+        if poll.current is not None and poll.outdated:
+            reasons = ["has not been polled since it was last changed: try again"]
+        else:
+            reasons = list(candidate_problems(endpoint, poll, self.state, self.config.serve.server_id))
+        if (status := poll.status) is not None:
+            if filtered := self.why_filtered(endpoint, status):
+                reasons.insert(0, filtered)
+            others = [other.status.identity for at, other in self.polls.items() if at != endpoint and other.status]
+            if status.identity in (*others, source_identity(self.state)):
+                reasons.insert(0, "has the same server_uuid or server_id as another server: was its disk copied?")
+        access_mode = None if poll.current is None else poll.current.access_mode.value
+        return Candidate(str(endpoint), not reasons, reasons, access_mode)
+
+    def promotable(self) -> list[Address]:
+        """Return the candidates that can be promoted, in the configured order."""
+        return [Address.parse(candidate.server) for candidate in self.candidates() if candidate.able]
+
+    def missing_count(self, endpoint: Address) -> int:
+        """Return how many of the log's transactions a MySQL server has not applied; 0 if that is unknown."""
+        status, log_gtids = self.status(endpoint), self.state.executed
+        if status is None or not isinstance(log_gtids, GtidSet) or not isinstance(status.executed, GtidSet):
+            return 0
+        return (log_gtids - status.executed).count
+
+    def awaits_repointing(self) -> bool:
+        """Return whether no candidate can be promoted now, but one is about to be repointed."""
+        stranded = (
+            self.is_stranded(endpoint, status) and not self.why_filtered(endpoint, status)
+            for endpoint, poll in self.polls.items()
+            if endpoint not in self.repoint_failures and (status := poll.current) is not None
+        )
+        return any(stranded) and not self.promotable()
+
+
+def may_change(config: Config, state: LogState, endpoint: Address, status: ServerStatus) -> bool:
+    """Return whether Kingbus may change a server. One that is listed by mistake may belong to another topology."""
+    if config.source.failover.mode == "off":
+        return False
+    if endpoint == first_endpoint(config, state.metadata):
+        return True
+    return _has_connected_here(config, state, status.upstream) and not _has_foreign_position(state, status)
+
+
+def _has_connected_here(config: Config, state: LogState, upstream: Upstream | None) -> bool:
+    if upstream is None or not (upstream.uuid or upstream.server_id):
+        return False
+    return is_this_cluster(upstream, state, config.serve.server_id)
+
+
+def _has_foreign_position(state: LogState, status: ServerStatus) -> bool:
+    """Return whether a MariaDB replica has applied only GTIDs that the log lacks. MariaDB knows its source by the
+    server_id alone, which another Kingbus cluster may have too.
+    """
+    log_gtids = state.executed
+    if not isinstance(log_gtids, MariadbState) or not status.applied:
+        return False
+    return all((log_gtids.last_sequence(gtid.domain, gtid.server) or 0) < gtid.sequence for gtid in status.applied)

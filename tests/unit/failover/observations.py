@@ -1,0 +1,53 @@
+"""Observations built from plain values."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.executed import executed_from_json
+from kingbus_node.binlog.gtid import GtidSet
+from kingbus_node.config.schema import Config
+from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.observation import Observation
+from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
+from kingbus_node.source.status import SourceState, SourceStatus
+from kingbus_node.store.metadata import Metadata
+from kingbus_node.store.state import LogState
+from kingbus_node.util.addresses import Address
+
+DB1, DB2, DB3 = (Address(f"db{number}", 3306) for number in (1, 2, 3))
+UUID1, UUID2, UUID3 = (f"3e11fa47-71ca-11e1-9e33-c80aa942956{number}" for number in (1, 2, 3))
+UPSTREAM = Upstream("n1", 3306, "repl", uuid="ours")
+READING = SourceStatus(SourceState.CONNECTED, DB1, semi_sync=True)
+RECONNECTING = SourceStatus(SourceState.CONNECTING, DB1, error="lost")
+NODES = {Address("n3", 3306): True, Address("n1", 3306): True, Address("n2", 3306): False}
+PROTECTED = Metadata.protected.to([str(DB1)])
+
+
+def gtids(count):
+    """Return the first transactions of DB1."""
+    return GtidSet.parse(f"{UUID1}:1-{count}")
+
+
+def source_status(count=10, **changes):
+    return replace(
+        ServerStatus(Flavor.MYSQL, "8.4.3", "1", f"uuid:{UUID1}", AccessMode.READ_WRITE, gtids(count)), **changes
+    )
+
+
+def replica_status(count=10, **changes):
+    status = ServerStatus(Flavor.MYSQL, "8.4.3", "2", f"uuid:{UUID2}", AccessMode.READ_ONLY, gtids(count))
+    return replace(status, **{"upstream": UPSTREAM, "read_only": True, **changes})
+
+
+def observation(polls=None, *, metadata=None, log=None, flavor=Flavor.MYSQL, mode="manual", **changes):
+    """Return an observation whose source is DB1. A value of `polls` may be a bare status. `log`: the log's GTIDs."""
+    failover = {"mode": mode, "after": "100s", "candidates": [str(DB2)]}
+    config = Config.model_validate({"source": {"endpoints": [str(DB1)], "user": "kingbus", "failover": failover}})
+    if log is None:
+        log = gtids(10) if flavor is Flavor.MYSQL else ""
+    stored = Metadata({"cluster_uuid": "ours", **(metadata or {})})
+    state = LogState(flavor=flavor, executed=executed_from_json(flavor, str(log)), metadata=stored)
+    polls = {at: poll if isinstance(poll, LastPoll) else LastPoll(poll) for at, poll in (polls or {}).items()}
+    return replace(Observation(config, polls, state, DB1, READING, NODES, frozenset({"orders"}), {}), **changes)
