@@ -9,6 +9,8 @@ WORKERS := 4
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist worksteal
 # Which threads `make test-races` pauses at random: see tests/support/thread_jitter/sitecustomize.py.
 WHO := others
+# JITTER=1 pauses threads in the same way in `make failover` and `make quiet`.
+STRESS = $(if $(JITTER),PYTHONPATH=tests:$(CURDIR)/tests/support/thread_jitter KINGBUS_STUMBLING=others,PYTHONPATH=tests) $(PY)
 # The number of seeds that `make soak` runs.
 SEEDS := 100000
 # Many container images set this, which would make every process that a test starts recompile all of Kingbus.
@@ -127,7 +129,11 @@ test-kills: venv servers ## kill, pause and partition a real cluster, comparing 
 
 .PHONY: failover
 failover: venv servers ## lose sources and leaders under load, look for missing commits, and rewind or rebuild (ARGS="--rounds 100 --release mysql-8.0")
-	PYTHONPATH=tests $(PY) -m stress.failovers $(ARGS)
+	$(STRESS) -m stress.failovers $(ARGS)
+
+.PHONY: quiet
+quiet: venv servers ## run a protected source under load for an hour without faults; no client may see an error (JITTER=1 ARGS="--flavor mariadb")
+	$(STRESS) -m stress.quiet $(ARGS)
 
 .PHONY: switches
 switches: venv servers ## switch the source repeatedly under load (ARGS="--rounds 50 --flavor mariadb")

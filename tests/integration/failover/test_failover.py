@@ -382,14 +382,20 @@ def test_events_are_enabled_despite_leader_loss_during_promotion(
 
 
 def test_lagging_candidate_applies_whole_log_before_promotion(begin: Callable[..., FailoverEnv], mysql: str) -> None:
-    """The candidate need not be up to date."""
-    stage = begin(mysql)
+    """A candidate that is far behind protects the source, and an automatic failover chooses it."""
+    stage = begin(mysql, mode="automatic")
     source, other = stage.servers
-    other.sql("STOP REPLICA SQL_THREAD")
-    source.sql(*(f"INSERT INTO {TABLE} VALUES (5, {number})" for number in range(1, 200)))
-    source.kill()
-    other.sql("START REPLICA SQL_THREAD")
-    promote_with_retry(stage)
+    wait_caught_up(source, other)
+    with closing(other.connect()) as report:
+        report.query(f"LOCK TABLES {TABLE} READ")
+        source.sql(*(f"INSERT INTO {TABLE} VALUES (5, {number})" for number in range(1, 200)))
+        wait_until(lambda: "10 s behind" in str(stage.view().get("warnings")), 60, "a warning", interval=0.2)
+        stage.wait_protected()
+        source.kill()
+        wait_until(
+            lambda: stage.view().get("promotion"), 90, "a failover", interval=0.2, found=lambda: str(stage.view())
+        )
+    assert stage.wait_source(other_than=source) is other
     assert other.value(f"SELECT COUNT(*) FROM {TABLE} WHERE list = 5") == 199
     stage.rejoin(source)
     wait_caught_up(other, source)

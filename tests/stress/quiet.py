@@ -1,0 +1,108 @@
+"""``make quiet``: run a protected source under load without any fault. No client may see an error.
+
+Automatic failover is on, and the candidate is a former source, so every rule that fences a server is in force. Each
+client keeps one connection and never retries. Example: ``--minutes 60 --flavor mariadb``.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import re
+import threading
+import time
+from collections import Counter
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from contextlib import closing
+
+from support.failover.faults import promote_with_retry
+from support.failover.testbed import FailoverEnv
+from support.servers.chain import SOURCE
+from support.servers.long_runs import progress_printer, temporary_pool
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.managed import APPLICATION
+from kingbus_node.demo.servers.releases import RELEASES
+from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.workload.ledger import TABLE, Ledger
+
+_WRITERS = 4
+_REPORT_SECONDS = 300
+_ACCUSATION = re.compile(r".*(has lost transactions|fencing |starting automatic failover|a second poll shows).*")
+
+
+def _write(source: Server, client: int, pause: float, stopping: threading.Event) -> int:
+    """Append to a list until `stopping`, and return the number of commits."""
+    with closing(source.connect(user=APPLICATION)) as connection:
+        for entry in itertools.count(1):
+            connection.query(f"INSERT INTO {TABLE} VALUES ({client}, {entry})")
+            if stopping.wait(pause):
+                break
+    return entry
+
+
+def _read(server: Server, stopping: threading.Event) -> None:
+    with closing(server.connect(user=APPLICATION)) as connection, connection.cursor() as cursor:
+        while not stopping.wait(0.2):
+            cursor.execute(f"SELECT MAX(entry) FROM {TABLE} WHERE list = 0")
+
+
+def _protection(testbed: FailoverEnv) -> str:
+    """Return "protected", or else the first reason without its numbers."""
+    view = testbed.view()
+    if "protected" not in view:
+        return "no leader answered"
+    return re.sub(r"[0-9a-f-]*\d[0-9a-f.:-]*", "N", next(iter(view["protected"]["reasons"]), "protected"))
+
+
+def main() -> None:
+    """Run the command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=float, default=60)
+    parser.add_argument("--flavor", type=Flavor, choices=list(Flavor), default=Flavor.MYSQL)
+    parser.add_argument("--release", choices=RELEASES, help="default: mysql-8.4 or mariadb-10.11, by --flavor")
+    parser.add_argument("--pause", type=float, default=0.1, help="seconds between two commits of a client")
+    args = parser.parse_args()
+    release, log = args.release or SOURCE[args.flavor], progress_printer()
+    with (
+        temporary_pool("quiet", lean=True) as pool,
+        closing(FailoverEnv.start(pool, release, pool.directory / "stage", mode="automatic")) as testbed,
+        ThreadPoolExecutor(_WRITERS + 1) as threads,
+    ):
+        former, source = testbed.servers
+        Ledger.create(former)
+        promote_with_retry(testbed, source)
+        testbed.rejoin(former)
+        testbed.wait_protected()
+        wait_caught_up(source, former)
+        log_starts = {node: node.log.stat().st_size for node in testbed.cluster.nodes}
+        log(f"{args.minutes:g} minutes on {release}")
+        stopping, states = threading.Event(), Counter[str]()
+        writers = [threads.submit(_write, source, client, args.pause, stopping) for client in range(_WRITERS)]
+        clients = [*writers, threads.submit(_read, former, stopping)]
+        end, report_at = time.monotonic() + args.minutes * 60, time.monotonic() + _REPORT_SECONDS
+        try:
+            while time.monotonic() < end and not wait(clients, 1, FIRST_EXCEPTION).done:
+                states[_protection(testbed)] += 1
+                if time.monotonic() > report_at:
+                    report_at += _REPORT_SECONDS
+                    log(f"no error so far; protected in {states['protected']} of {states.total()} samples")
+        finally:
+            stopping.set()
+        commits = sum(client.result() or 0 for client in clients)  # raises a client's error
+        for state, count in states.most_common():
+            log(f"{count:6} x {state}")
+        accusations = [
+            match[0]
+            for node, start in log_starts.items()
+            for match in _ACCUSATION.finditer(node.log.read_bytes()[start:].decode(errors="replace"))
+        ]
+        assert not accusations, "\n".join(accusations)
+        wait_caught_up(source, former)
+        assert [server.value(f"SELECT COUNT(*) FROM {TABLE}") for server in (source, former)] == [commits, commits]
+        log(f"no client saw an error in {commits} commits, and no server was fenced or suspected")
+
+
+if __name__ == "__main__":
+    main()
