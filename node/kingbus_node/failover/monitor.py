@@ -15,6 +15,7 @@ from kingbus_node.binlog.executed import ExecutedSet
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import connect_admin
+from kingbus_node.failover.server.connection_limit import ConnectionLimit
 from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.source.connection import Interrupter, QueryError
 from kingbus_node.source.errors import Disconnected, Refused, SourceError
@@ -80,6 +81,7 @@ class _Poller:
         self._may_change = may_change
         self._endpoint = endpoint
         self._settings = settings
+        self._limit = ConnectionLimit(endpoint)
         self._log = log
         self._uuid = log.state.metadata.cluster_uuid
         self._samples: deque[tuple[float, ExecutedSet | None]] = deque()  # the log's GTIDs at each recent poll
@@ -117,15 +119,11 @@ class _Poller:
                     status = replace(status, is_filtered=True, risks=risks, blockers=blockers)
                 if problem:
                     status = replace(status, blockers=(*status.blockers, problem))
-                if status.starts_fenced is False and self._may_change(self._endpoint, status):
-                    with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
-                        server.persist_fencing()
-                if status.out_of_connections and self._may_change(self._endpoint, status):
-                    logger.warning(
-                        "%s is out of connections while commits wait for semi-sync; raising max_connections",
-                        self._endpoint,
-                    )
-                    server.raise_max_connections()
+                if self._may_change(self._endpoint, status):
+                    if status.starts_fenced is False:
+                        with contextlib.suppress(QueryError):  # the poll's result reports missing privileges
+                            server.persist_fencing()
+                    self._limit.adjust(server, status)
             except SourceError as error:
                 self._fail(str(error), refused=isinstance(error, Refused))
                 if server is not None:
