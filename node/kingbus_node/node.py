@@ -320,8 +320,9 @@ class Node:
 
     def _writable_server(self) -> Address | None:
         """Return the server that applications may write to, if there is one."""
-        server = first_endpoint(self._config, self._log.state.metadata)
-        return server if is_primary(self._config, self._log.state.metadata, str(server)) else None
+        metadata = self._log.state.metadata
+        server = first_endpoint(self._config, metadata)
+        return server if is_primary(self._config, metadata, str(server)) else None
 
     def _start_serving(self, backend: ServeBackend) -> None:
         listen = self._config.serve.listen
