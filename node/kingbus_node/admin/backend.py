@@ -110,18 +110,20 @@ class NodeBackend:
         members, source = admin_status.members(cluster), self.ingest.status()
         replicas, reasons = self.replicas(), [*self.unready_reasons()]
         state, stats = log.state, log.stats()
+        is_leader, leader = cluster.is_leader, cluster.leader  # once, so that the parts of the status agree
+        outlook = self.failover.outlook() if is_leader else None
         certificates = {tls.cert for tls in (config.raft.tls, config.serve.tls, config.source.tls, config.admin.tls)}
         endpoint = str(first_endpoint(config, state.metadata))
         return Status(
             node=config.node.name,
-            role=admin_status.own_role(cluster, members),
+            role=admin_status.own_role(cluster, members, leader, is_leader=is_leader),
             term=cluster.term,
-            leader=cluster.leader,
+            leader=leader,
             quorum=cluster.has_quorum_contact,
             commit_index=log.commit_index,
             last_index=log.last_index,
             members=members,
-            source=admin_status.source_state(source, state, cluster),
+            source=admin_status.source_state(source, state, leader, is_leader=is_leader),
             gtid=admin_status.gtid(state),
             replicas=replicas,
             storage=Storage(
@@ -147,15 +149,15 @@ class NodeBackend:
             overruled=override_warnings(config, state.metadata),
             copying=cluster.copying,
             certificate_ends=earliest_expiry(filter(None, certificates)),
-            protected=self.failover.protection() if cluster.is_leader else None,
-            archive=self._archive_status() if cluster.is_leader else None,
+            protected=None if outlook is None else outlook.protection,
+            archive=self._archive_status() if is_leader else None,
             losing=list(self.retention.at_risk),
             unreadable=self._archive_read_error(),
             users_error=self.users_file.problem(),
             supports_filters=True,
             failover=config.source.failover.mode,
-            servers=self.failover.servers() if cluster.is_leader else (),
-            next_failover=self.failover.next_failover() if cluster.is_leader else None,
+            servers=() if outlook is None else outlook.servers,
+            next_failover=None if outlook is None else outlook.next_failover,
             last_failover=last_failover(state.metadata, endpoint),
             later_promotion=later_promotion(state.metadata, endpoint),
             query_connections=QueryConnections(

@@ -58,8 +58,8 @@ def _public_address(address: str) -> str:
     return "" if address == NO_ADDRESS else address
 
 
-def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
-    if cluster.is_leader:
+def own_role(cluster: Cluster, members: Sequence[Member], leader: str | None, *, is_leader: bool) -> Role:
+    if is_leader:
         return "leader"
     if any(member.admitted is False for member in cluster.members() if member.address == cluster.address):
         return "learner"  # whatever role this address has, this incarnation has no vote
@@ -67,7 +67,7 @@ def own_role(cluster: Cluster, members: Sequence[Member]) -> Role:
     role: Role = next((member.role for member in members if member.address == own), "learner")
     if role == "learner" or role == "witness":
         return role
-    return "follower" if cluster.leader is not None else "candidate"
+    return "follower" if leader is not None else "candidate"
 
 
 def admin_url(config: Config, listening: Address) -> str | None:
@@ -167,9 +167,9 @@ def gtid(state: LogState) -> Gtid:
     return Gtid(format_gtids(state.executed), format_gtids(state.purged), position)
 
 
-def source_state(status: SourceStatus, state: LogState, cluster: Cluster) -> Source:
-    view = source_view(status, state, is_leader=cluster.is_leader)
-    if cluster.leader is None and view.state != "stopped":
+def source_state(status: SourceStatus, state: LogState, leader: str | None, *, is_leader: bool) -> Source:
+    view = source_view(status, state, is_leader=is_leader)
+    if leader is None and view.state != "stopped":
         return replace(view, error="this node knows of no leader, and only the leader replicates from the source")
     return view
 
