@@ -98,9 +98,7 @@ class SourceRetry(_Body):
     max: float | str | None = Field(default=None, description="The longest delay: seconds, or text such as 10s.")
 
 
-class SourceChanges(_Body):
-    """Changes to the source settings, with values as in the configuration file. Omitted fields stay as they are."""
-
+class _SourceSettings(_Body):
     endpoints: list[str] | None = Field(default=None, description="HOST:PORT addresses, tried in this order.")
     flavor: str | None = Field(default=None, description="The required server type: auto, mysql or mariadb.")
     user: str | None = Field(default=None, description="The replication user on the source.")
@@ -120,7 +118,16 @@ class SourceChanges(_Body):
         return self.model_dump(exclude_none=True, exclude={"force", "accept_purged", "reset_log", "begin_anew"})
 
 
-class Switch(SourceChanges):
+class SourceChanges(_SourceSettings):
+    """Changes to the source settings, with values as in the configuration file. Omitted fields stay as they are."""
+
+    forget_other_replicas: bool | None = Field(
+        default=None,
+        description="Forget the source's other semi-sync replicas, and acknowledge again unless enough are connected.",
+    )
+
+
+class Switch(_SourceSettings):
     """A request to replicate from another server. Only ``endpoints`` is required."""
 
     endpoints: list[str] = Field(min_length=1, description="HOST:PORT addresses of the server, tried in this order.")

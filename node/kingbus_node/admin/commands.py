@@ -152,8 +152,10 @@ class AdminCommands:
                 "semi-sync on the new source before clients write to it"
             )
         action = "the source settings are being changed"
+        values = dict(changes)
+        forgotten = Metadata.other_acknowledgers.to(0) if values.pop("forget_other_replicas", False) else {}
         leader_term = self._change_settings(
-            action, lambda metadata: settings.with_changes(self._config, metadata, changes)
+            action, lambda metadata: settings.with_changes(self._config, metadata, values), forgotten
         )
         self._await_source(leader_term)
         return self._details()
@@ -189,11 +191,17 @@ class AdminCommands:
                 return
             time.sleep(_POLL_INTERVAL)
 
-    def _change_settings(self, what: str, make: Callable[[Metadata], Settings]) -> LeaderTerm:
-        """Commit and apply the source settings that `make` derives from the log's metadata. Return the leader term."""
+    def _change_settings(
+        self, what: str, make: Callable[[Metadata], Settings], also: Changes | None = None
+    ) -> LeaderTerm:
+        """Commit and apply the source settings that `make` derives from the log's metadata, together with the changes
+        `also`. Return the leader term.
+        """
         with self._switcher.lock.hold(what):
             leader_term = self._cluster.leader_term()
-            index = self._ingest.metadata.update(leader_term, lambda now: Metadata.settings.to(make(now)), _deadline())
+            index = self._ingest.metadata.update(
+                leader_term, lambda now: Metadata.settings.to(make(now)) | (also or {}), _deadline()
+            )
             if index is not None:
                 self._ingest.reload_settings(leader_term, index)  # applies even if the commit comes after the timeout
                 if not leader_term.wait_committed(index, _deadline()):

@@ -247,6 +247,8 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "does not. MySQL only.",
     },
     "ServerHealth": {
+        "behind": "Whether a replica has not yet applied a transaction that the log had 10 s ago. It can still be "
+        "promoted.",
         "server": "The server's address.",
         "role": "A former source is a candidate too.",
         "state": "`detached`: neither the source nor a replica. `refused`: it runs, but cannot be polled. `unknown`: "
@@ -279,6 +281,11 @@ FIELDS: Final[Mapping[str, Mapping[str, str]]] = {
         "finishing; 0 if none waits, null if unknown or without semi-sync.",
         "warnings": "Settings with which the source does not log full rows, which CDC tools need.",
         "cause": "A code for `error`: `no_space` on the nodes, or `transactions_missing` on the source; or null.",
+        "doubt": "Why the source's transactions may not arrive although the cluster is connected; or null.",
+        "other_acknowledgers": "If not 0, Kingbus does not acknowledge commits, because it has seen this many other "
+        "semi-sync replicas.",
+        "acknowledgers_missing": "How many more semi-sync replicas the source needs now, while Kingbus leaves "
+        "acknowledging to them.",
     },
     "SourceDetails": {
         "settings": "The source settings in effect.",

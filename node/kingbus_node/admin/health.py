@@ -11,11 +11,13 @@ from typing import Final
 
 from kingbus_node.admin.findings import Finding, findings_of, merge, summarize
 from kingbus_node.admin.views import Health, HealthState, Member, Status
-from kingbus_node.failover.outlook import ServerHealth
+from kingbus_node.failover.monitor import MAX_LAG
+from kingbus_node.failover.outlook import BEHIND, ServerHealth
 from kingbus_node.failover.protection import Reason
 from kingbus_node.raft.errors import NO_SPACE
 from kingbus_node.source.commit_monitor import STALLED_AFTER
 from kingbus_node.source.errors import Cause
+from kingbus_node.source.other_replicas import HOW_TO_ACKNOWLEDGE_AGAIN
 from kingbus_node.store.entry import Json
 from kingbus_node.util.typed_json import encode
 
@@ -133,6 +135,14 @@ def _source_findings(status: Status) -> Iterator[Finding]:
     elif source.state != "connected":
         summary = f"cannot replicate from {name}" if source.state == "refused" else f"{name} is unreachable"
         yield Finding(summary, str(source.error), _source_advice(status))
+    elif source.doubt:
+        yield Finding(f"replication from {name} may have stopped", source.doubt)
+    elif source.acknowledgers_missing:
+        yield Finding(
+            "the source has too few semi-sync replicas",
+            "Kingbus does not acknowledge in their place, because another system's failover may rely on them",
+            f"Reconnect them. {HOW_TO_ACKNOWLEDGE_AGAIN}",
+        )
     elif not source.waits:
         how = "does not wait for semi-sync acknowledgements" if source.semi_sync else "no longer uses semi-sync"
         yield Finding(f"the source {how}", "recent commits may exist only there")
@@ -182,6 +192,8 @@ def _server_findings(servers: Iterable[ServerHealth], *, is_protected: bool) -> 
             yield Finding(f"{name} is not a replica", advice=advice)
         elif server.obstacle and is_protected:  # or else the finding about protection comes first
             yield Finding(f"{name} cannot be promoted", f"it {server.obstacle}", f"Fix that, or {_RETIRE_ADVICE}")
+        elif server.behind:
+            yield Finding(f"{name} is more than {MAX_LAG:g} s behind", BEHIND, "Find what slows or blocks its applier")
 
 
 def _source_advice(status: Status) -> str:

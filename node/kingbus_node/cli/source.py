@@ -13,6 +13,7 @@ from kingbus_node.cli.client import COMMAND_TIMEOUT, AdminClient, with_client
 from kingbus_node.cli.output import Format, Report, field, items, output_option, seconds, show, text
 from kingbus_node.cli.prepare import prepare_source
 from kingbus_node.cli.source_rejoin import rejoin_source
+from kingbus_node.cli.status import acknowledger_rows
 
 _P = ParamSpec("_P")
 _R = TypeVar("_R")
@@ -81,15 +82,28 @@ def show_source(client: AdminClient, form: Format) -> None:
 @click.option(
     "--endpoint", "endpoints", multiple=True, metavar="HOST:PORT", help="The source's address. Repeat it for fallbacks."
 )
+@click.option(
+    "--forget-other-replicas",
+    is_flag=True,
+    help="Forget the source's other semi-sync replicas, and acknowledge again unless enough of them are connected.",
+)
 @_settings_options
 @output_option
 @with_client
-def set_source(client: AdminClient, form: Format, endpoints: tuple[str, ...], changes: dict[str, object]) -> None:
+def set_source(
+    client: AdminClient,
+    form: Format,
+    endpoints: tuple[str, ...],
+    forget_other_replicas: bool,
+    changes: dict[str, object],
+) -> None:
     """Change source settings for the whole cluster. Omitted settings stay as they are.
 
     To replicate from another server, use `kingbus source switch`, which checks the server first.
     """
     body = changes | ({"endpoints": list(endpoints)} if endpoints else {})
+    if forget_other_replicas:
+        body["forget_other_replicas"] = True
     if not body:
         raise click.UsageError("give at least one setting to change")
     show(client.send("PUT", "/v1/source", body, COMMAND_TIMEOUT), form, report)
@@ -290,6 +304,7 @@ def report(response: object) -> Report:
             "User": text(field(settings, "user")),
             "Server id": text(field(settings, "server_id")),
             "Semi-sync": f"{semi_sync} (now {'on' if field(status, 'semi_sync') else 'off'})",
+            **acknowledger_rows(status),
             "TLS": f"{text(field(settings, 'tls', 'mode'))} (now {text(field(response, 'tls'))})",
             "Compression": f"{allowed} (now {field(response, 'compression') or 'uncompressed'})",
             "Flavor": text(field(settings, "flavor")),

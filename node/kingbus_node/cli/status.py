@@ -144,6 +144,7 @@ def report(response: object) -> Report:
                 *(text(field(response, name)) for name in ("commit_index", "last_index", "last_term"))
             ),
             "Source": _format_source(source),
+            **acknowledger_rows(source),
             **(_unprinted_row("Error", error, health) if (error := field(source, "error")) else {"Error": "-"}),
             **{f"Warning {number}": text(item) for number, item in enumerate(items(field(source, "warnings")), 1)},
             **_protection_rows(field(response, "protected"), health),
@@ -178,6 +179,16 @@ def report(response: object) -> Report:
 
 def _unprinted_row(name: str, reason: object, health: Health) -> dict[str, str]:
     return {name: new} if reason and (new := health.join_unprinted([reason])) else {}
+
+
+def acknowledger_rows(source: object) -> dict[str, str]:
+    """Say that Kingbus leaves semi-sync acknowledgements to other replicas, if it does, and how to end that."""
+    if not (others := field(source, "other_acknowledgers")):
+        return {}
+    return {
+        "Acknowledging": f"no, since the source has had other semi-sync replicas ({text(others)} seen). To go back, "
+        "see docs/configuration.md#other-semi-sync-replicas"
+    }
 
 
 def _protection_rows(protected: object, health: Health) -> dict[str, str]:
@@ -241,7 +252,9 @@ def _format_copying(copying: object) -> str:
 def _format_source(source: object) -> str:
     version, state, lag = (field(source, name) for name in ("version", "state", "lag_seconds"))
     parts = [text(field(source, "endpoint")) + (f" ({version})" if version else ""), text(state)]
-    if state == "connected":  # otherwise "semi-sync off" would suggest that the source's commits do not wait
+    if state == "connected" and field(source, "other_acknowledgers"):
+        parts.append("semi-sync left to other replicas")
+    elif state == "connected":  # otherwise "semi-sync off" would suggest that the source's commits do not wait
         ignored = " (the source does not wait)" if field(source, "waits") is False else ""
         parts.append(f"semi-sync {'on' if field(source, 'semi_sync') else 'off'}{ignored}")
     if lag is not None:

@@ -32,9 +32,10 @@ from kingbus_node.cluster.driver import Feed
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.cluster.leader_thread import LeaderThread
 from kingbus_node.cluster.metadata import MetadataWriter
-from kingbus_node.cluster.options import POSITIONS
+from kingbus_node.cluster.options import MARKED_DUMPS, POSITIONS
 from kingbus_node.config.loader import ConfigError
-from kingbus_node.config.schema import Config, SourceSettings
+from kingbus_node.config.schema import Config
+from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.ingest.source_poll import SourcePoll
 from kingbus_node.ingest.source_probe import SourceProbe
 from kingbus_node.ingest.unlogged import UnloggedRecorder
@@ -47,7 +48,7 @@ from kingbus_node.raft.errors import (
 )
 from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import ReplicaIdentity
-from kingbus_node.source.commit_monitor import CommitMonitor
+from kingbus_node.source.commit_monitor import CommitMonitor, Target
 from kingbus_node.source.errors import Refused
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.reader import SourceReader
@@ -87,9 +88,19 @@ class _Totals:
             self.events + status.events,
             self.bytes + status.bytes,
             self.transactions + status.transactions,
-            self.connections + reader.tracker.connections,
+            self.connections + status.connections,
             self.acks + status.acks,
         )
+
+
+@dataclass(frozen=True, slots=True)
+class _Reading:
+    """The newest reader with all that belongs to it, in one object so that other threads see them atomically."""
+
+    reader: SourceReader
+    leader_term: LeaderTerm
+    poll: SourcePoll
+    before: _Totals  # of the earlier readers
 
 
 class Membership(Protocol):
@@ -122,7 +133,8 @@ class IngestManager:
         self._on_ack = on_ack
         self._lend = lend
         self._cluster = cluster
-        self._monitor = CommitMonitor(self._source_to_monitor)
+        self._monitor = CommitMonitor(self._source_to_monitor, self._poll_now)
+        self._marks = DumpMarks(lambda: cluster.members_without(MARKED_DUMPS))
         self.metadata = MetadataWriter(log)
         self._config = config
         self._log = log
@@ -137,9 +149,7 @@ class IngestManager:
         self._attempt: tuple[LeaderTerm, Switch] | None = None
         self._warned = False
         self._saw_semi_sync = False  # the log records it only when the reader connects
-        self._totals = _Totals()
-        self._reader_term: LeaderTerm | None = None  # the leader term that `_reader` belongs to
-        self._reader: SourceReader | None = None
+        self._reading: _Reading | None = None
         self._probe: tuple[UnloggedRecorder, SourceProbe] | None = None  # those of the running reader
 
     def start(self) -> None:
@@ -248,7 +258,7 @@ class IngestManager:
         """Wait until a new source's first events are committed. Return None, or the reason for giving up."""
         started = time.monotonic()
         refused_at: float | None = None
-        while not (switch.is_committed(self._log.state.metadata) and source_identity(self._log.state)):
+        while not (switch.is_committed((state := self._log.state).metadata) and source_identity(state)):
             leader_term.check()
             now, status = time.monotonic(), self.status()
             refused_at = (refused_at or now) if status.state is SourceState.REFUSED else None
@@ -275,18 +285,17 @@ class IngestManager:
         """Tell the reader of commits up to `index`. Call it in the Raft thread, so it sees only those of its term."""
         if self._pending:
             self._reload_committed(index)
-        reader, leader_term = self._reader, self._thread.term
-        if reader is not None and leader_term is not None and leader_term is self._reader_term:
-            reader.committed(index)
+        reading = self._reading
+        if reading is not None and reading.leader_term is self._thread.term:
+            reading.reader.committed(index)
 
     def status(self) -> SourceStatus:
         """Return the source status, with counters summed over all leader terms."""
-        with self._changed:  # so that no reader is counted twice
-            reader, totals, is_leader = self._reader, self._totals, self._thread.term is not None
-        endpoint = first_endpoint(self._config, self._log.state.metadata)
-        if reader is None:
+        reading, is_leader, metadata = self._reading, self._thread.term is not None, self._log.state.metadata
+        endpoint = first_endpoint(self._config, metadata)
+        if reading is None:
             return SourceStatus(SourceState.STOPPED, endpoint, commit_wait_seconds=self._monitor.waiting_seconds)
-        status = reader.status()
+        status, totals = reading.poll.with_findings(reading.reader.status()), reading.before
         if not is_leader:
             status = replace(status, endpoint=endpoint)
         return replace(
@@ -294,18 +303,17 @@ class IngestManager:
             events=totals.events + status.events,
             bytes=totals.bytes + status.bytes,
             transactions=totals.transactions + status.transactions,
-            reconnects=max(0, totals.connections + reader.tracker.connections - 1),
+            reconnects=max(0, totals.connections + status.connections - 1),
             acks=totals.acks + status.acks,
-            warnings=self._current_warnings(status),
+            warnings=_current_warnings(status, metadata),
             commit_wait_seconds=self._monitor.waiting_seconds,
         )
 
-    def _current_warnings(self, status: SourceStatus) -> tuple[str, ...]:
-        """Return the reader's warnings, with the one about binlog_format updated: it dates from the login."""
-        variables = stored_variables(self._log.state.metadata)
-        return status.warnings if variables is None else status.login_warnings + row_logging_warnings(variables)
+    def _poll_now(self) -> None:
+        if (reading := self._reading) is not None:
+            reading.poll.poll_now()
 
-    def _source_to_monitor(self) -> SourceSettings | None:
+    def _source_to_monitor(self) -> Target | None:
         """Return how to reach the source, if this node is to watch it for waiting commits.
         The leader watches a source that uses semi-sync. Without a quorum there is no leader, so every node does.
         """
@@ -314,9 +322,10 @@ class IngestManager:
         metadata, status = self._log.state.metadata, self.status()
         if status.semi_sync:
             self._saw_semi_sync = True
-        if not self._saw_semi_sync and not metadata.semi_sync:
+        if not self._saw_semi_sync and not metadata.semi_sync and not metadata.other_acknowledgers:
             return None
-        return effective_settings(self._config, metadata).model_copy(update={"endpoints": (status.endpoint,)})
+        settings = effective_settings(self._config, metadata).model_copy(update={"endpoints": (status.endpoint,)})
+        return Target(settings, status.identity if status.state is SourceState.CONNECTED else None)
 
     # The thread
 
@@ -363,7 +372,7 @@ class IngestManager:
         settings = effective_settings(self._config, metadata)
         identity = ReplicaIdentity(settings.server_id, uuid, port=self._config.serve.listen.port)
         propose = partial(self.metadata.update, leader_term)
-        poll = SourcePoll(settings, self._log, propose)
+        poll = SourcePoll(settings, identity, self._log, propose, self._marks)
         reader = SourceReader(
             settings,
             self._log,
@@ -375,13 +384,13 @@ class IngestManager:
             on_ack=self._on_ack,
             on_file=poll.poll_now,
             check_members=self._check_members,
+            all_marked=self._marks.all_marked,
         )
         probe = SourceProbe(settings, reader.tracker, self._log)
         recorder = UnloggedRecorder(self._log, probe, propose)
-        with self._changed:
-            if self._reader is not None:
-                self._totals = self._totals.plus(self._reader)
-            self._reader, self._reader_term = reader, leader_term
+        previous = self._reading
+        totals = _Totals() if previous is None else previous.before.plus(previous.reader)
+        self._reading = _Reading(reader, leader_term, poll, totals)
         try:
             reader.start()
             poll.start(reader, recorder.poll)
@@ -456,6 +465,8 @@ class IngestManager:
         if not known or known != (derived or known):
             missing = Metadata.cluster_uuid.to(derived or str(uuid.uuid4()))
             missing |= Metadata.protected.to(()) | Metadata.promotion.to(None)
+        if not known:
+            missing |= Metadata.marked_dumps.to(True)
         if Metadata.settings.name not in metadata:
             missing |= Metadata.settings.to(seed(self._config))
         return missing
@@ -469,3 +480,9 @@ class IngestManager:
         if self._thread.is_stopping:
             raise ConsensusClosedError("the node is being stopped")
         leader_term.check()
+
+
+def _current_warnings(status: SourceStatus, metadata: Metadata) -> tuple[str, ...]:
+    """Return the reader's warnings, with the one about binlog_format updated: it dates from the login."""
+    variables = stored_variables(metadata)
+    return status.warnings if variables is None else status.login_warnings + row_logging_warnings(variables)

@@ -1,4 +1,8 @@
-"""Polls the source for what its binlog stream does not show: changed variables, imports, and a binlog reset."""
+"""Polls the source for what its binlog stream does not show.
+
+That is whatever a new dump would check, an address that has moved (`address_watch`), other semi-sync replicas
+(`source.other_replicas`), changed variables, imports, and a binlog reset.
+"""
 
 from __future__ import annotations
 
@@ -7,27 +11,44 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
 
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.binlog.position import GTIDS_ON, FilePosition
 from kingbus_node.config.schema import SourceSettings
+from kingbus_node.ingest.address_watch import AddressWatch, Sighting, Step
+from kingbus_node.ingest.dump_marks import DumpMarks
 from kingbus_node.raft.errors import ConsensusError
+from kingbus_node.source.checks import ReplicaIdentity, SourceInfo, check_and_register
 from kingbus_node.source.connection import Interrupter, QueryError, SourceConnection
 from kingbus_node.source.errors import Refused
-from kingbus_node.source.history import binlog_end, check_identity
-from kingbus_node.source.reader import SourceReader
+from kingbus_node.source.gtid_gaps import missing_gtids
+from kingbus_node.source.history import binlog_end, server_identity
+from kingbus_node.source.metadata import unlogged_gtids
+from kingbus_node.source.other_replicas import (
+    enough_other_replicas,
+    log_not_acknowledging,
+    may_stop_acknowledging,
+    read_semi_sync,
+)
+from kingbus_node.source.reader import HEARTBEAT, SourceReader
 from kingbus_node.source.status import SourceState, SourceStatus
 from kingbus_node.source.variables import Listing, is_withheld, list_globals, read_variables, utc_offset
 from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import SourceVariables, stored_variables
+from kingbus_node.store.state import LogState
 from kingbus_node.wire.errors import ErrorCode
 
 logger = logging.getLogger(__name__)
 
 INTERVAL: Final = 10.0
 _AFTER_DENIED_LOGIN: Final = 300.0  # failed logins can lock an account
+_LOOK_AGAIN_AFTER: Final = 1.0
+_QUIET_AFTER: Final = 15.0
+"""Seconds without a transaction after which a failing poll puts the dump in doubt."""
 _TIMEOUT: Final = 5.0
 _VOLATILE_AFTER: Final = 3
 
@@ -50,24 +71,48 @@ class ChangeDetector:
         return settled or any(count <= _VOLATILE_AFTER for count in self._streaks.values())
 
 
-class SourcePoll:
-    """A thread that polls the source while a reader is connected to it. Call `start` and `stop` once."""
+@dataclass(frozen=True, slots=True)
+class _Findings:
+    """What the last poll found out about the dump with the number `connection`."""
 
-    def __init__(self, settings: SourceSettings, log: ReadableLog, propose: Callable[[Change, float], object]) -> None:
+    connection: int = 0
+    failure: str | None = None  # why the server behind the address could not be checked
+    overdue_since: float | None = None  # see `AddressWatch`
+    acknowledgers_missing: int = 0
+
+
+class SourcePoll:
+    """A thread that polls the source while a reader is connected to it. Call `start` and `stop` once.
+
+    The poll refuses nothing itself. It makes the reader connect again, which repeats the checks and reports the reason.
+    """
+
+    def __init__(
+        self,
+        settings: SourceSettings,
+        replica: ReplicaIdentity,
+        log: ReadableLog,
+        propose: Callable[[Change, float], object],
+        marks: DumpMarks,
+    ) -> None:
         """`propose` is `MetadataWriter.update` for the current term."""
         self._settings = settings
+        self._replica = replica
         self._log = log
         self._propose = propose
+        self._marks = marks
         self._due = threading.Event()
         self._interrupter = Interrupter()
         self._detector = ChangeDetector()
+        self._watch = AddressWatch()
         self._latest: SourceVariables | None = None
+        self._findings = _Findings()
 
     def start(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
         threading.Thread(target=self._run, args=(reader, find_imports), name="source-poll", daemon=True).start()
 
     def poll_now(self) -> None:
-        """Poll at once. Called for each file that the reader begins, as after a restart or a change of gtid_mode."""
+        """Poll at once: the reader has begun a file, as after a restart, or the source's replicas have changed."""
         self._due.set()
 
     def stop(self) -> None:
@@ -75,33 +120,103 @@ class SourcePoll:
         self._interrupter.stop()
         self._due.set()
 
+    def with_findings(self, status: SourceStatus) -> SourceStatus:
+        """Return the reader's `status` with what the polls know about its dump. An idle dump alone proves nothing."""
+        found = self._findings
+        if status.state is not SourceState.CONNECTED or found.connection != status.connections:
+            return status
+        status = replace(status, acknowledgers_missing=found.acknowledgers_missing)
+        if found.overdue_since is not None:
+            doubt = "its address leads to another server, whose newest transactions do not arrive"
+            return replace(status, doubt=doubt, lag_seconds=time.monotonic() - found.overdue_since)
+        if found.failure is not None and status.quiet_seconds >= _QUIET_AFTER:
+            doubt = f"no transactions arrive, and a new connection to its address fails: {found.failure}"
+            return replace(status, doubt=doubt, lag_seconds=status.lag_seconds or None)
+        return status
+
     def _run(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
         pause, failing = INTERVAL, False
         while self._sleep(pause):
-            pause, current = INTERVAL, reader.status()
-            if current.state is not SourceState.CONNECTED:
+            pause, dump, current = INTERVAL, reader.tracker.connection, reader.status()
+            if dump is None or current.state is not SourceState.CONNECTED or current.connections != dump.number:
                 continue
             try:
-                with self._connect(current) as connection:
-                    check_identity(connection, str(current.identity))
-                    listing = list_globals(connection)
-                    self._store_gtid_mode(reader, str(current.identity), listing.get("gtid_mode", GTIDS_ON))
-                    variables = self._read_variables(connection, listing)
-                    if _was_reset(connection, current):
-                        logger.warning("the source's binlog ends before %s %s", current.file, current.position)
-                        reader.reconnect()  # which compares the source with the log, and refuses it with the reason
-                    else:
-                        find_imports(connection)
-                self._store_variables(str(current.identity), variables)
+                pause = self._poll(reader, dump.info, current, find_imports)
                 failing = False
             except ConsensusError as error:
                 logger.debug("cannot store the source's variables now: %s", error)
             except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
                 if not failing and not self._interrupter.stopped.is_set():
                     logger.warning("cannot poll the source; clients get its last known variables: %s", error)
+                if failing or isinstance(error, Refused):  # a single timeout means little
+                    self._findings = _Findings(current.connections, failure=str(error))
                 failing = True
                 if isinstance(error, Refused) and error.code == ErrorCode.ACCESS_DENIED:
                     pause = _AFTER_DENIED_LOGIN
+
+    def _poll(
+        self,
+        reader: SourceReader,
+        at_login: SourceInfo,
+        current: SourceStatus,
+        find_imports: Callable[[SourceConnection], None],
+    ) -> float:
+        """Poll once, and return the seconds until the next time. `at_login` and `current` describe the same dump."""
+        state, identity = self._log.state, at_login.identity
+        with self._connect(current) as connection:
+            is_same = server_identity(connection) == identity
+            try:
+                info = check_and_register(
+                    connection, self._settings, self._replica, HEARTBEAT, state.flavor, register=False
+                )
+            except Refused as error:
+                if not is_same:
+                    raise
+                logger.warning("source %s: connecting again, because %s", current.endpoint, error)
+                reader.reconnect()
+                return INTERVAL
+            step = self._watch.observe(_sighting(connection, info, current, state))
+            if not is_same:
+                self._findings = _Findings(current.connections, overdue_since=self._watch.overdue_since)
+                if step is Step.FOLLOW:
+                    logger.warning("%s now leads to %s instead of %s", current.endpoint, info.identity, identity)
+                    reader.reconnect(to=info.identity)
+                return _LOOK_AGAIN_AFTER if step is Step.LOOK_AGAIN else INTERVAL
+            semi_sync = read_semi_sync(connection)
+            missing = 0 if at_login.semi_sync else semi_sync.shortfall
+            self._findings = _Findings(current.connections, acknowledgers_missing=missing)
+            if semi_sync.needed and may_stop_acknowledging(self._settings):
+                self._look_for_other_replicas(reader, connection, at_login)
+            listing = list_globals(connection)
+            self._store_gtid_mode(reader, at_login, info.gtid_mode)
+            variables = self._read_variables(connection, listing)
+            # While commits wait, MariaDB may block the question, and keep the session even after it is closed.
+            may_block = info.flavor is Flavor.MARIADB and semi_sync.commits_wait and not at_login.semi_sync
+            if not may_block and _was_reset(connection, current):
+                logger.warning("the source's binlog ends before %s %s", current.file, current.position)
+                reader.reconnect()
+            else:
+                find_imports(connection)
+        self._store_variables(identity, variables)
+        marked = self._marks.changes(time.monotonic())
+        self._store(identity, lambda metadata: metadata.difference(marked))
+        return INTERVAL
+
+    def _look_for_other_replicas(
+        self, reader: SourceReader, connection: SourceConnection, at_login: SourceInfo
+    ) -> None:
+        """Record that the source has enough other semi-sync replicas, if it has, and stop acknowledging.
+        A dump that began before MariaDB's semi-sync was turned on does not acknowledge, but the next one would.
+        """
+        metadata = self._log.state.metadata
+        all_marked = (at_login.is_marked or not at_login.semi_sync) and self._marks.all_marked(metadata)
+        others = metadata.other_acknowledgers
+        if not others and (others := enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked)):
+            self._store(at_login.identity, lambda known: known.difference(Metadata.other_acknowledgers.to(others)))
+            if not at_login.semi_sync:
+                log_not_acknowledging(connection.endpoint, others)
+        if others and at_login.semi_sync:
+            reader.reconnect()
 
     def _sleep(self, seconds: float) -> bool:
         """Wait until the next poll is due. Return False once stopped."""
@@ -131,13 +246,12 @@ class SourcePoll:
         # Daylight saving time changes the offset without changing any variable of MariaDB.
         return replace(self._latest, utc_offset=utc_offset(connection))
 
-    def _store_gtid_mode(self, reader: SourceReader, identity: str, mode: str) -> None:
-        at_login = reader.tracker.info
-        is_checked = self._log.state.metadata.by_position or (at_login is not None and at_login.gtid_mode != GTIDS_ON)
+    def _store_gtid_mode(self, reader: SourceReader, at_login: SourceInfo, mode: str) -> None:
+        is_checked = self._log.state.metadata.by_position or at_login.gtid_mode != GTIDS_ON
         if mode != GTIDS_ON and not is_checked:
             reader.reconnect()  # which checks that all nodes can do without GTIDs, and records the mode
         else:
-            self._store(identity, lambda metadata: metadata.difference(Metadata.gtid_mode.to(mode)))
+            self._store(at_login.identity, lambda metadata: metadata.difference(Metadata.gtid_mode.to(mode)))
 
     def _store_variables(self, identity: str, variables: SourceVariables) -> None:
         self._store(
@@ -153,6 +267,22 @@ class SourcePoll:
 
         if change(self._log.state.metadata):
             self._propose(change, time.monotonic() + _TIMEOUT)
+
+
+def _sighting(connection: SourceConnection, info: SourceInfo, current: SourceStatus, state: LogState) -> Sighting:
+    """Describe the server `info`. `current` and `state` were read before it was asked."""
+    is_writable = not info.clusters and connection.query("SELECT @@GLOBAL.read_only")[0][0] in ("0", "OFF")
+    log_gtids = state.executed
+    return Sighting(
+        time=time.monotonic(),
+        identity=info.identity,
+        is_primary=is_writable and not info.replicates,
+        executed=info.executed,
+        has_log=log_gtids is None or not missing_gtids(log_gtids, info),
+        dump_identity=str(current.identity),
+        dump_is_idle=current.lag_seconds == 0,
+        log_gtids=log_gtids | unlogged_gtids(state) if isinstance(log_gtids, GtidSet) else log_gtids,
+    )
 
 
 def _was_reset(connection: SourceConnection, earlier: SourceStatus) -> bool:

@@ -79,14 +79,16 @@ class SourceProbe:
         """Wait up to `seconds` for the log to reach the source's current binlog end. Return that index, or None."""
         deadline = time.monotonic() + seconds
         tracker = self._tracker
-        status, connection = tracker.snapshot(), tracker.connections
+        dump, status = tracker.connection, tracker.snapshot()
+        if dump is None or dump.number != status.connections:
+            return None
         end = self._query(status, binlog_end, seconds)
         if end is None:
             return None
         received: FilePosition | None = None
-        while time.monotonic() < deadline and tracker.connections == connection:
-            if received is None and (batcher := tracker.batcher) is not None and batcher.skipped_to.reaches(end):
-                received = FilePosition(*batcher.position)
+        while time.monotonic() < deadline and tracker.connection is dump:
+            if received is None and dump.batcher.skipped_to.reaches(end):
+                received = FilePosition(*dump.batcher.position)
             state = self._log.state
             is_current = source_identity(state) == status.identity
             if (

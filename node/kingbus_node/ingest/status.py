@@ -36,6 +36,9 @@ class Source:
     commit_wait_seconds: float | None = None
     warnings: Sequence[str] = ()
     cause: str | None = None
+    doubt: str | None = None
+    other_acknowledgers: int = 0
+    acknowledgers_missing: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +73,9 @@ class SourceDetails:
 
 def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> Source:
     """Return the state of replication and the committed position. A non-leader omits values from its past terms."""
-    wanted = state.metadata.semi_sync and state.metadata.settings.configured.get("semi_sync") is True
+    is_allowed = state.metadata.settings.configured.get("semi_sync") is True
+    others = state.metadata.other_acknowledgers if is_allowed and not status.semi_sync else 0
+    wanted = state.metadata.semi_sync and is_allowed and not others
     connected = status.state is SourceState.CONNECTED
     return Source(
         endpoint=str(status.endpoint),
@@ -87,6 +92,9 @@ def source_view(status: SourceStatus, state: LogState, *, is_leader: bool) -> So
         clock_ahead=None if status.clock is None or not is_leader else round(time.time() - status.clock, 3),
         commit_wait_seconds=status.commit_wait_seconds,
         warnings=row_logging_warnings(stored_variables(state.metadata)),
+        doubt=status.doubt if is_leader else None,
+        other_acknowledgers=others,
+        acknowledgers_missing=status.acknowledgers_missing if others and is_leader else 0,
     )
 
 

@@ -621,14 +621,15 @@ class Batcher:
         self._discard_incomplete(f"{self._file} ends within a transaction")
         self._builder.close_whole()
         self._served = served_name(name, self._served, self._known_name)
+        # Other threads read the name and then the position. They must not get the new name with the old position.
+        self._pos, self._skip_to = head, None
         self._file = self._builder.source_name = self._known_name = name
         self._builder.file_id += 1
-        self._log_end, self._closed, self._repeated, self._skip_to = 0, False, None, None
+        self._log_end, self._closed, self._repeated = 0, False, None
         self._tracker.feed(block.buffer, block.slice(i, i + 1))
         pending = block.pending_entry(i, i + 1, np.array([head]))
         pending.flags, pending.file = Flag.FILE_START, SourceFile(self._served, name)
         self._builder.add_whole(pending)
-        self._pos = head
 
     def _check_rotation(self, name: str, created: int) -> None:
         """Raise UnexpectedFile for a file that was created during this dump, but not by a rotation of the previous one.

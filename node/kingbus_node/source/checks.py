@@ -64,6 +64,7 @@ class SourceInfo:
 
     `version`: as from SELECT VERSION(). `checksum`: the current binlog_checksum; older files may differ.
     `semi_sync`: negotiated, so events carry its prefix. `semi_sync_dormant`: negotiated, but disabled on the source.
+    `is_marked`: the connection holds a lock that identifies it as a dump of Kingbus (`source.other_replicas`).
     `clock_offset`: the source's time minus the local monotonic clock, which is immune to local clock changes.
     `executed`: the committed GTIDs (MariaDB: gtid_binlog_state).
     `committing`: GTIDs that are about to commit and may have been sent; with semi-sync they await an acknowledgement.
@@ -99,6 +100,7 @@ class SourceInfo:
     warnings: tuple[str, ...] = ()
     login_warnings: tuple[str, ...] = ()
     semi_sync_dormant: bool = False
+    is_marked: bool = False
     gtid_mode: str = GTIDS_ON
 
     @property
@@ -126,9 +128,12 @@ def check_and_register(
     replica: ReplicaIdentity,
     heartbeat: float,
     log_flavor: Flavor | None,
+    *,
+    register: bool = True,
 ) -> SourceInfo:
     """Check the source, register as its replica, and negotiate checksums, heartbeats and semi-sync.
     `heartbeat`: its period in seconds. `log_flavor`: the flavor of the log. Raises Refused or Disconnected.
+    `register`: false for a check beside a running dump, whose entry in SHOW REPLICAS would be replaced.
     """
     flavor, version = flavor_of(connection.server_version)
     for wanted, why in ((settings.flavor, "source.flavor is"), (log_flavor, "the log holds binlogs of")):
@@ -146,8 +151,10 @@ def check_and_register(
             tls=connection.tls,
             compression=connection.compression,
         )
-        register = _register_mysql if flavor is Flavor.MYSQL else _register_mariadb
-        return register(connection, settings, replica, int(heartbeat * 1e9), make_info)
+        registration = register_slave(replica.server_id, replica.host, replica.port) if register else None
+        if flavor is Flavor.MYSQL:
+            return _negotiate_mysql(connection, settings, replica, int(heartbeat * 1e9), registration, make_info)
+        return _negotiate_mariadb(connection, settings, int(heartbeat * 1e9), registration, make_info)
 
 
 @contextlib.contextmanager
@@ -231,11 +238,12 @@ def _check_cluster_chain(connection: SourceConnection, replica: ReplicaIdentity)
     return clusters
 
 
-def _register_mysql(
+def _negotiate_mysql(
     connection: SourceConnection,
     settings: SourceSettings,
     replica: ReplicaIdentity,
     heartbeat: int,
+    registration: bytes | None,
     make_info: partial[SourceInfo],
 ) -> SourceInfo:
     connection.query(f"SET @master_heartbeat_period = {heartbeat}, @source_heartbeat_period = {heartbeat}")
@@ -251,7 +259,8 @@ def _register_mysql(
             "Check that it is not a node of this cluster, and that no data directory was copied"
         )
     connection.query(f"SET @slave_uuid = '{replica.uuid}', @replica_uuid = '{replica.uuid}'")
-    connection.execute(register_slave(replica.server_id, replica.host, replica.port))
+    if registration is not None:
+        connection.execute(registration)
     warnings = connection.warnings + _format_warnings(_variable(connection, "binlog_format"))
     # Read gtid_owned before gtid_executed, so that a transaction that commits in between is not missed.
     owned = parse_gtid_owned(_value(connection, "SELECT @@GLOBAL.GTID_OWNED"))
@@ -279,11 +288,11 @@ def _register_mysql(
     )
 
 
-def _register_mariadb(
+def _negotiate_mariadb(
     connection: SourceConnection,
     settings: SourceSettings,
-    replica: ReplicaIdentity,
     heartbeat: int,
+    registration: bytes | None,
     make_info: partial[SourceInfo],
 ) -> SourceInfo:
     connection.query(f"SET @master_heartbeat_period= {heartbeat}")
@@ -292,7 +301,8 @@ def _register_mariadb(
     connection.query(f"SET @mariadb_slave_capability={MARIADB_CAPABILITY}")
     state = MariadbState.parse(_value(connection, "SELECT @@GLOBAL.gtid_binlog_state"))
     warnings = _format_warnings(_variable(connection, "binlog_format"))
-    connection.execute(register_slave(replica.server_id, replica.host, replica.port))
+    if registration is not None:
+        connection.execute(registration)
     semi_sync = settings.semi_sync and _show_variable(connection, "rpl_semi_sync_master_enabled") == "ON"
     if semi_sync:
         connection.query("SET @rpl_semi_sync_slave= 1")

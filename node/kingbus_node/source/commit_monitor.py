@@ -10,11 +10,12 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source.connection import Interrupter, SourceConnection
 from kingbus_node.source.errors import Refused, SourceError
+from kingbus_node.source.history import check_identity
 
 logger = logging.getLogger(__name__)
 
@@ -28,18 +29,30 @@ _STATUS: Final = (
     + ", ".join(
         f"'Rpl_semi_sync_{word}_{name}'"
         for word in ("source", "master")
-        for name in ("wait_sessions", "yes_tx", "no_tx")
+        for name in ("wait_sessions", "yes_tx", "no_tx", "clients")
     )
     + ")"
 )
 
 
+class Target(NamedTuple):
+    """The server to poll: the first endpoint of `settings`. `identity`: the server that it must lead to, if known."""
+
+    settings: SourceSettings
+    identity: str | None
+
+
 class CommitMonitor:
     """A thread that measures how long commits on the source wait for semi-sync. Call `start` and `stop` once each."""
 
-    def __init__(self, target: Callable[[], SourceSettings | None]) -> None:
-        """`target` returns the settings whose first endpoint is to be polled now, or None for no polling."""
+    def __init__(self, target: Callable[[], Target | None], on_replicas: Callable[[], None]) -> None:
+        """`target` returns the server to poll now, or None for no polling.
+        `on_replicas` is called when the number of its semi-sync replicas changes.
+        """
         self._target = target
+        self._on_replicas = on_replicas
+        self._identity: str | None = None  # of the connected server, if it was checked
+        self._replicas: int | None = None
         self._interrupter = Interrupter()
         self._connection: SourceConnection | None = None
         self._finished: tuple[int, int] | None = None  # the source's commit counters when a commit was last waiting
@@ -59,30 +72,36 @@ class CommitMonitor:
         while not self._interrupter.stopped.is_set():
             pause = _INTERVAL
             try:
-                settings = self._target()
-                if settings is None:
+                target = self._target()
+                if target is None:
                     self._reset()
                 else:
-                    self._poll(settings)
+                    self._poll(*target)
             except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
                 logger.debug("cannot check whether commits are waiting on the source: %s", error)
                 self._reset()
-                pause = _AFTER_REFUSAL if isinstance(error, Refused) else _INTERVAL
+                pause = _AFTER_REFUSAL if isinstance(error, Refused) and error.code else _INTERVAL
             self._interrupter.stopped.wait(pause)
         self._reset()
 
-    def _poll(self, settings: SourceSettings) -> None:
+    def _poll(self, settings: SourceSettings, identity: str | None) -> None:
         endpoint = settings.endpoints[0]
-        if self._connection is None or self._connection.endpoint != endpoint:
+        if self._connection is None or self._connection.endpoint != endpoint or identity not in (None, self._identity):
             self._disconnect()
             self._connection = SourceConnection.open(
                 endpoint, settings, self._interrupter.wakeup, self._interrupter.track, _TIMEOUT
             )
             self._connection.set_timeout(_TIMEOUT)
+            if identity is not None:
+                check_identity(self._connection, identity)
+            self._identity = identity
         rows = self._connection.query(_STATUS)
         status = {str(name).lower().replace("master", "source"): int(value or 0) for name, value in rows}
         if "threads_connected" not in status:
             raise SourceError("the source reports no status variables")
+        if (replicas := status.get("rpl_semi_sync_source_clients")) != self._replicas:
+            self._replicas = replicas
+            self._on_replicas()
         if not status.get("rpl_semi_sync_source_wait_sessions"):
             self._record(None)
             return

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import itertools
 import logging
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
@@ -20,18 +21,18 @@ from kingbus_node.source.checks import (
     check_and_register,
     flavor_of,
     gtid_position,
+    refusing_bad_replies,
     start_dump,
 )
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.dump import DumpContext, OpenedDump
-from kingbus_node.source.errors import (
-    Refused,
-)
+from kingbus_node.source.errors import OtherServer, Refused
 from kingbus_node.source.extra_dump import ExtraDumps, with_purged
 from kingbus_node.source.gtid_reuse import refuse_reused_gtid
-from kingbus_node.source.history import binlog_end
+from kingbus_node.source.history import binlog_end, server_identity
 from kingbus_node.source.metadata import source_identity, source_metadata
 from kingbus_node.source.metadata_changes import metadata_changes
+from kingbus_node.source.other_replicas import settle_semi_sync
 from kingbus_node.source.refusals import ANONYMOUS_WHILE_ON
 from kingbus_node.source.resume import Plan, make_plan, plan_by_position
 from kingbus_node.source.settings import Switch
@@ -47,6 +48,7 @@ STRIDE: Final = 1_000_000
 _STRIDES: Final = 4_000
 _IDS: Final = 1 << 32
 """The number of possible server_ids. With id 0, a dump stops at the binlog's end."""
+_TRIES_FOR_WANTED: Final = 16
 
 
 class Connector:
@@ -59,10 +61,13 @@ class Connector:
         replica: ReplicaIdentity,
         switch: Switch | None,
         check_members: Callable[[], None],
+        all_marked: Callable[[Metadata], bool],
     ) -> None:
         self.by_position = False
         """Whether the last dump was planned without GTIDs."""
         self._check_members = check_members
+        self._all_marked = all_marked
+        self._wanted: Iterator[str] = iter(())  # the server that each of the next connections must reach
         self._context = context
         self._log = context.log
         self._settings = settings
@@ -71,10 +76,17 @@ class Connector:
         self._purged_file: tuple[str, int] | None = None  # the source's identity, and the file's id in the log
         self._skip_variables = False
 
+    def prefer(self, identity: str) -> None:
+        """Try several connections to reach this server, before taking any that the address leads to. Thread-safe."""
+        self._wanted = itertools.repeat(identity, _TRIES_FOR_WANTED)
+
     def open(self, endpoint: Address) -> OpenedDump:
         """Request a dump. The log must have no open transaction and no uncommitted entry. Raises SourceError."""
         context, settings, log, interrupter = self._context, self._settings, self._log, self._context.interrupter
         with closing(SourceConnection.open(endpoint, settings, interrupter.wakeup, interrupter.track)) as connection:
+            if (wanted := next(self._wanted, None)) and wanted != server_identity(connection):
+                raise OtherServer(f"{endpoint} did not lead to {wanted}")
+            self._wanted = iter(())
             replica = self._replica_identity(flavor_of(connection.server_version)[0])
             info = check_and_register(connection, settings, replica, context.heartbeat, log.state.flavor)
             switch = None if self._switch is None or self._switch.is_committed(log.state.metadata) else self._switch
@@ -89,9 +101,14 @@ class Connector:
             if plan.last_file is not None and plan.position is None and not (switch is not None and switch.forced):
                 refuse_reused_gtid(log, plan.last_file.format, info, extra)  # a dump by GTID alone would not notice
             variables = self._new_variables(connection, info, same=same)
-            changes = metadata_changes(log.state, info, plan, switch)
+            state = log.state
+            with refusing_bad_replies(connection):
+                info, changes = settle_semi_sync(
+                    connection, info, settings, state.metadata, all_marked=self._all_marked(state.metadata)
+                )
+            changes |= metadata_changes(state, info, plan, switch)
             if variables is not None and (
-                Metadata.source.name in changes or variables != stored_variables(log.state.metadata)
+                Metadata.source.name in changes or variables != stored_variables(state.metadata)
             ):
                 changes |= variables.to_metadata(info.identity)
             link = start_dump(connection, plan.command, plan.connect_state, context.wakeup)

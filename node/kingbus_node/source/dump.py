@@ -172,7 +172,7 @@ class Dump:
         batcher.feed(frame)
         self._status.record_progress()
         if batcher.position[0]:
-            self._status.record_connected(self._info, batcher.position)
+            self._status.record_connected(self._info, batcher)
         if batcher.positioned or (batcher.position[0] and self._plan.connect_state is None):
             self._timeout = self._context.heartbeat * MISSED_HEARTBEATS
 

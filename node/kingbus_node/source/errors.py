@@ -58,6 +58,10 @@ class OwnReplica(Refused):
     """The server replicates from this cluster."""
 
 
+class OtherServer(SourceError):
+    """A balanced address that led to another server than the one wanted. Connect again at once."""
+
+
 class UnexpectedFile(SourceError):
     """A new binlog `file` that may belong to another history. Reconnect, which compares the source with the log."""
 

@@ -11,11 +11,11 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Final
 
-from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADER_LENGTH, EventType
+from kingbus_node.binlog.constants import CHECKSUM_LENGTH, FIRST_POSITION, HEADER_LENGTH, EventType, Flavor
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.config.schema import SourceSettings
 from kingbus_node.source import requests
-from kingbus_node.source.checks import IDENTITY_VARIABLES, MARIADB_CAPABILITY
+from kingbus_node.source.checks import IDENTITY_VARIABLES, MARIADB_CAPABILITY, flavor_of
 from kingbus_node.source.connection import QueryError, SourceConnection
 from kingbus_node.source.errors import Disconnected, Diverged, DumpError, Refused
 from kingbus_node.source.extra_dump import HEAD_EVENTS, read_events
@@ -96,10 +96,15 @@ def _stable_fields(event: bytes) -> bytes:
 
 def check_identity(connection: SourceConnection, identity: str) -> None:
     """Raise Refused unless `connection` leads to the server with this `SourceInfo.identity`."""
-    kind = identity.partition(":")[0]
-    found = connection.query(f"SELECT LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})")[0][0]
-    if identity != f"{kind}:{found}":
-        raise Refused(f"{connection.endpoint} leads to several servers: expected {identity}, found {kind}:{found}")
+    found = server_identity(connection)
+    if identity != found:
+        raise Refused(f"{connection.endpoint} leads to several servers: expected {identity}, found {found}")
+
+
+def server_identity(connection: SourceConnection) -> str:
+    """Return the `SourceInfo.identity` of the server that `connection` leads to."""
+    kind = "uuid" if flavor_of(connection.server_version)[0] is Flavor.MYSQL else "server_id"
+    return f"{kind}:{connection.query(f'SELECT LOWER(@@GLOBAL.{IDENTITY_VARIABLES[kind]})')[0][0]}"
 
 
 def binlog_end(connection: SourceConnection) -> FilePosition:

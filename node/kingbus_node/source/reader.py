@@ -24,8 +24,10 @@ from kingbus_node.source.connector import Connector
 from kingbus_node.source.dump import Dump, DumpContext
 from kingbus_node.source.errors import (
     Cause,
+    Disconnected,
     Diverged,
     LoginRefused,
+    OtherServer,
     PositionGone,
     Refused,
     SourceError,
@@ -39,6 +41,7 @@ from kingbus_node.source.settings import Switch
 from kingbus_node.source.status import SourceState, SourceStatus, StatusTracker
 from kingbus_node.store.entry import Entry, Kind
 from kingbus_node.store.errors import CorruptLogError
+from kingbus_node.store.metadata import Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.util.addresses import Address
 from kingbus_node.util.backoff import Backoff
@@ -78,6 +81,7 @@ class SourceReader:
         on_ack: Callable[[float], None] = lambda _seconds: None,
         on_file: Callable[[], None] = lambda: None,
         check_members: Callable[[], None] = lambda: None,
+        all_marked: Callable[[Metadata], bool] = lambda _metadata: False,
     ) -> None:
         """Create the reader. Nothing runs before `start`, which may be called once.
 
@@ -88,6 +92,7 @@ class SourceReader:
         on_ack: called after each acknowledgement with the seconds since the source's commit.
         on_file: called in the thread whenever a dump starts, or reaches another file.
         check_members: raises Refused unless all nodes support a source without GTIDs.
+        all_marked: returns whether every dump of this cluster on the source is marked (`other_replicas`).
         on_end: called in the thread when it ends, after `stop` or when nothing more can be proposed.
 
         The owner must pass only commits of this reader's own leader term to `committed`. Another leader may have
@@ -99,9 +104,10 @@ class SourceReader:
         self.tracker = StatusTracker(settings.endpoints, heartbeat, on_file)
         self._context = DumpContext(log, consensus, self.tracker, heartbeat, entry_bytes, lend, on_ack)
         self._stopped = self._context.interrupter.stopped
-        self._connector = Connector(self._context, settings, replica, switch, check_members)
+        self._connector = Connector(self._context, settings, replica, switch, check_members, all_marked)
         self._thread = threading.Thread(target=self._run, name="source-reader", daemon=True)
         self._rechecked = ""  # the file of the last `UnexpectedFile`
+        self._is_reconnecting = False  # `reconnect` has ended the connection, so its endpoint has not failed
         self._corrupt = False  # the last connection ended on corrupt data
         self._wasted_attempts = 0  # consecutive failed attempts that left part of a large transaction in the log
 
@@ -119,8 +125,13 @@ class SourceReader:
             self._thread.join(timeout)
         return not self._thread.is_alive()
 
-    def reconnect(self) -> None:
-        """End the current connection. The next one checks again that the source continues the log."""
+    def reconnect(self, to: str | None = None) -> None:
+        """End the current connection. The next one checks again that the source continues the log.
+        `to`: the identity of the server to prefer, if the address leads to several.
+        """
+        if to is not None:
+            self._connector.prefer(to)
+        self._is_reconnecting = True
         self._context.interrupter.interrupt()
 
     def committed(self, index: int) -> None:
@@ -167,6 +178,7 @@ class SourceReader:
 
     def _attempt(self, endpoint: Address) -> bool:
         """Run one connection until it ends. Return True to retry the endpoint. `ConsensusError` ends the thread."""
+        self._is_reconnecting = False
         try:
             self._context.consensus.check_free_space()
             self._commit_pending()
@@ -176,6 +188,9 @@ class SourceReader:
         except PositionGone as error:
             logger.info("%s; resuming by GTID if the transactions have them", error)
             self._connector.record_purged_file()
+            return True
+        except OtherServer as error:
+            logger.debug("%s", error)
             return True
         except UnexpectedFile as error:
             logger.info("%s; reconnecting to compare it with the log", error)
@@ -190,6 +205,10 @@ class SourceReader:
             self._fail(SourceState.REFUSED, f"{error}{advice}", error.missing, error.cause)
         except (SourceError, CorruptLogError) as error:  # another node may have an intact copy of the log
             self._corrupt = isinstance(error, StreamError)
+            if self._is_reconnecting and isinstance(error, Disconnected):
+                self.tracker.set_state(SourceState.CONNECTING)
+                self._stopped.wait(self._settings.retry.initial)
+                return True
             self._fail(SourceState.CONNECTING, error)
         except ConsensusError:
             raise

@@ -63,6 +63,20 @@ class SourceStatus:
     source_waits: bool = True
     """Whether the source requests acknowledgements. False once transactions have come without any for a while."""
     commit_wait_seconds: float | None = None
+    connections: int = 0  # how many dumps have reached a file. While connected, it identifies the current one
+    quiet_seconds: float = 0.0  # since the dump began or brought a transaction
+    doubt: str | None = None  # why a dump that is connected may not bring the source's transactions
+    acknowledgers_missing: int = 0  # how many more semi-sync replicas the source needs, if Kingbus is none of them
+
+
+@dataclass(frozen=True, slots=True)
+class Connection:
+    """A dump that has reached a binlog file."""
+
+    number: int
+    endpoint: Address
+    info: SourceInfo
+    batcher: Batcher
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +87,7 @@ class _Health:
     error: str | None = None
     missing: str | None = None
     cause: Cause | None = None
+    connection: Connection | None = None  # while CONNECTED
 
 
 class StatusTracker:
@@ -98,6 +113,11 @@ class StatusTracker:
         """Whether the last read found nothing more to receive."""
         self.last_contact = self._started_at = self._last_event_at = self._last_commit_at = 0.0
         self._async_since: float | None = None
+
+    @property
+    def connection(self) -> Connection | None:
+        """The current dump; None unless connected."""
+        return self._health.connection
 
     def set_state(self, state: SourceState, error: str | None = None) -> None:
         self._health = _Health(state, error)
@@ -127,9 +147,12 @@ class StatusTracker:
     def record_dump(self, batcher: Batcher) -> None:
         self.last_contact = self._started_at = time.monotonic()
         self.batcher, self._at_start = batcher, replace(self.counters)
+        if self._health.state is SourceState.CONNECTED:  # the previous dump ended without a failure
+            self._health = _Health(SourceState.CONNECTING)
 
-    def record_connected(self, info: SourceInfo, position: tuple[str, int]) -> None:
+    def record_connected(self, info: SourceInfo, batcher: Batcher) -> None:
         """Record that the dump has reached a binlog file. A further call for the same file has no effect."""
+        position = batcher.position
         previous, self._file = self._file, position[0]
         if self._health.state is SourceState.CONNECTED:
             if previous != self._file:
@@ -137,7 +160,9 @@ class StatusTracker:
             return
         self.connections += 1
         self._failures.clear()
-        self._health = _Health(SourceState.CONNECTED)
+        self._health = _Health(
+            SourceState.CONNECTED, connection=Connection(self.connections, self.endpoint, info, batcher)
+        )
         self._on_file()
         logger.info(
             "source %s: connected to %s, %s, %s, semi-sync %s, reading %s from %d",
@@ -163,7 +188,12 @@ class StatusTracker:
         self._seen = counters.transactions, counters.timestamp, counters.ack_requests
 
     def snapshot(self) -> SourceStatus:
-        health, info, batcher, counters = self._health, self.info, self.batcher, self.counters
+        """Return the status. While connected, all that it says about the server is from one connection."""
+        health, counters, async_since = self._health, self.counters, self._async_since
+        if (dump := health.connection) is None:
+            connections, endpoint, info, batcher = self.connections, self.endpoint, self.info, self.batcher
+        else:
+            connections, endpoint, info, batcher = dump.number, dump.endpoint, dump.info, dump.batcher
         file, position = batcher.position if batcher is not None else (None, None)
         connected = health.state is SourceState.CONNECTED
         return SourceStatus(
@@ -171,23 +201,25 @@ class StatusTracker:
             error=health.error,
             missing=health.missing,
             cause=health.cause,
-            endpoint=self.endpoint,
+            endpoint=endpoint,
             version=None if info is None else info.version,
             identity=None if info is None else info.identity,
             tls=info.tls if info is not None and connected else None,
             compression=info.compression if info is not None and connected else None,
             semi_sync=info is not None and connected and self._uses_semi_sync(info),
-            source_waits=self._async_since is None or self._last_commit_at - self._async_since < _ASYNC_AFTER,
+            source_waits=async_since is None or self._last_commit_at - async_since < _ASYNC_AFTER,
             warnings=() if info is None else info.warnings,
             login_warnings=() if info is None else info.login_warnings,
             file=file or None,
             position=position if file else None,
-            lag_seconds=self._lag(connected),
+            lag_seconds=self._lag(batcher, connected),
             clock=None if info is None else time.monotonic() + self.clock_offset,
             events=counters.events,
             bytes=counters.bytes,
             transactions=counters.transactions,
-            reconnects=max(0, self.connections - 1),
+            reconnects=max(0, connections - 1),
+            connections=connections,
+            quiet_seconds=time.monotonic() - max(self._started_at, self._last_commit_at),
             acks=counters.acks,
         )
 
@@ -197,12 +229,12 @@ class StatusTracker:
             not info.semi_sync_dormant or self.counters.ack_requests > self._at_start.ack_requests
         )
 
-    def _lag(self, connected: bool) -> float | None:
-        if self.batcher is None:
+    def _lag(self, batcher: Batcher | None, connected: bool) -> float | None:
+        if batcher is None:
             return None
         if not connected:
             return time.monotonic() - self.last_contact
-        if not self.batcher.positioned:
+        if not batcher.positioned:
             return None  # the source is still searching for the start position, and the backlog may be hours
         if not self.counters.timestamp:
             return 0.0

@@ -224,6 +224,9 @@ class Metadata(Mapping[str, Json]):
     settings: Key[Settings] = Key("source_settings", Settings())
     variables: Key[Variables | None] = Key("source_variables", None)
     semi_sync: Key[bool] = Key("semi_sync", False)  # a source has used it with this cluster
+    # How many other semi-sync replicas were seen, if Kingbus leaves acknowledging to them: see `source.other_replicas`.
+    other_acknowledgers: Key[int] = Key("other_acknowledgers", 0)
+    marked_dumps: Key[bool] = Key("marked_dumps", False)  # no dump of an earlier release is left on the source
     gtid_mode: Key[str] = Key("gtid_mode", GTIDS_ON)  # as the leader last read it
     # The first GTIDs after the log's last anonymous transaction: "" until one follows, None if it never had any.
     gtids_after_anonymous: Key[str | None] = Key("gtids_after_anonymous", None)

@@ -12,6 +12,7 @@ from kingbus_node.admin.health import WITH_FINDINGS, assess, combine, from_rpc, 
 from kingbus_node.admin.peers import merge_status
 from kingbus_node.admin.views import Member, Status
 from kingbus_node.cluster.log_transfer import CopyProgress
+from kingbus_node.failover.outlook import BEHIND, ServerHealth
 from kingbus_node.failover.protection import Protection, Reason
 from kingbus_node.ingest.status import Source
 from kingbus_node.raft.errors import NO_SPACE
@@ -38,6 +39,17 @@ CASES: list[tuple[Status, str, str]] = [
         replace(HEALTHY, source=WAITING),
         "degraded",
         f"{Reason.COMMITS_WAIT}. See docs/operations.md#kingbussourcecommitswaiting",
+    ),
+    (replace(HEALTHY, source=replace(STATUS.source, semi_sync=False, other_acknowledgers=1)), "healthy", "all is well"),
+    (
+        replace(HEALTHY, source=replace(STATUS.source, endpoint="db:3306", doubt="its address has moved")),
+        "degraded",
+        "replication from the source db:3306 may have stopped: its address has moved",
+    ),
+    (
+        replace(HEALTHY, servers=[ServerHealth("db2:3306", "candidate", "up", behind=True)]),
+        "degraded",
+        f"the candidate db2:3306 is more than 10 s behind: {BEHIND}. Find what slows or blocks its applier",
     ),
     (replace(STATUS, members=STATUS.members), "healthy", "all is well"),
     (

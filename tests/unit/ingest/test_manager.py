@@ -64,6 +64,9 @@ class MemoryCluster(MemoryLog):
     def has_quorum_contact(self) -> bool:
         return True
 
+    def members_without(self, _feature: str, /) -> list[str]:
+        return []
+
     def leader_term(self) -> FakeLeaderTerm:
         if self.current is None:
             raise NotLeaderError(None)
@@ -420,7 +423,7 @@ def test_second_reader_starts_only_after_first_has_exited(setup: Setup, monkeypa
     wait_until(lambda: len(stops) > 1 or readers() > 1, 60, "another attempt to end it", interval=0.002)
     assert readers() == 1
     setup.cluster.writable.set()
-    wait_until(lambda: stops[0] is not setup.manager._reader, 60, "the next reader", interval=0.002)
+    wait_until(lambda: stops[0] is not setup.manager._reading.reader, 60, "the next reader", interval=0.002)
     wait_until(setup.caught_up, 60, "the second transaction", interval=0.002)
 
 
@@ -480,7 +483,7 @@ def test_reader_is_notified_only_of_commits_in_its_leader_term(setup: Setup) -> 
     manager, notified = IngestManager(setup.config, setup.cluster, setup.cluster), list[int]()
     reader: Any = SimpleNamespace(committed=notified.append)
     first, second = FakeLeaderTerm(setup.cluster), FakeLeaderTerm(setup.cluster)
-    manager._reader, manager._reader_term = reader, first
+    manager._reading = SimpleNamespace(reader=reader, leader_term=first)
     for index, leader_term in enumerate((first, None, second)):
         manager.set_leader_term(leader_term)
         manager.committed(index)

@@ -22,6 +22,8 @@ STORED: list[tuple[str, str, Json]] = [
     ("settings", "source_settings", SETTINGS | {"stopped": True, "given_up": [["0-1-7", "0-1-7,1-1-2"]]}),
     ("variables", "source_variables", {"identity": "uuid:a", "zlib": "eNqd"}),
     ("semi_sync", "semi_sync", True),
+    ("other_acknowledgers", "other_acknowledgers", 2),
+    ("marked_dumps", "marked_dumps", True),
     ("gtid_mode", "gtid_mode", "OFF"),
     ("gtids_after_anonymous", "gtids_after_anonymous", ""),
     ("reset_file", "anew", 3),
