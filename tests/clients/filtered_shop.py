@@ -5,13 +5,15 @@ from __future__ import annotations
 import re
 import threading
 
+import yaml
+from support.servers.documents import blocks, statements
 from support.tools import percona
 
-from clients.recipes import SOURCE_PASSWORD, USER
+from clients.recipes import PAGE, SOURCE_PASSWORD, USER
 from clients.shop import Shop, assert_same_rows, read_rows
 from kingbus_node.binlog.constants import Flavor
 
-FILTER = {"include": ["shop.*"], "exclude": ["shop.card_*"]}
+FILTER = yaml.safe_load(*blocks(PAGE, "## Table filters", "yaml"))["tables"]
 SECRET = "s3cret"
 """Is in every value of the hidden tables, and in every statement about them."""
 HIDDEN_WORDS = (SECRET, "card_numbers", "payroll", "salaries")
@@ -34,13 +36,10 @@ class FilteredShop(Shop):
 
     @staticmethod
     def create_account(source):
-        """Create the account for `query_as`. The filter does not apply to queries, so it may read only `orders`."""
-        source.sql(
-            f"CREATE USER {USER}@'%' IDENTIFIED BY '{SOURCE_PASSWORD}'",
-            f"GRANT SELECT ON shop.orders TO {USER}@'%'",
-            f"GRANT LOCK TABLES ON shop.* TO {USER}@'%'",
-            f"GRANT REPLICATION CLIENT, RELOAD ON *.* TO {USER}@'%'",
-        )
+        """Create the manual's account for `query_as`, which may read only `orders`."""
+        source.sql(f"CREATE USER {USER}@'%' IDENTIFIED BY '{SOURCE_PASSWORD}'")
+        both, only_mysql = statements(PAGE, "## Table filters")
+        source.sql(*both, *(only_mysql if source.flavor is Flavor.MYSQL else ()))
 
     def insert(self, table, rows=1):
         """Return a statement that inserts new rows. MariaDB compresses an event with 20 of them."""

@@ -228,6 +228,8 @@ def test_debezium_resumes_inside_transaction_after_filter_was_narrowed(release, 
     chain = Chain(pool, Workload(source).create(), pool.node(source, ONE_WORKER))
     create_source_account(source)
     source.sql(f"GRANT SELECT ON w.* TO {USER}@'%'")
+    if source.flavor is Flavor.MARIADB:
+        source.sql(f"REVOKE BINLOG MONITOR ON *.* FROM {USER}@'%'")
     add_user([chain.node], **({"tables": before} if before else {}))
     login = {"database_user": USER, "database_password": NODE_PASSWORD}
     if source.flavor is Flavor.MARIADB:

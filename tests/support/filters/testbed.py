@@ -88,7 +88,9 @@ class FilterTestbed:
         self.set_users(users)
         texts = "binlog-annotate-row-events" if release.startswith("mariadb") else "binlog-rows-query-log-events"
         self.source = pool.server(release, {**_LOAD_DATA, texts: "ON", **(options or {})})
-        self.node = pool.node(self.source, {"serve": {"users_file": str(self._users_file)}, **(settings or {})})
+        settings = settings or {}
+        serve = {"users_file": str(self._users_file), **settings.get("serve", {})}
+        self.node = pool.node(self.source, {**settings, "serve": serve})
 
     def close(self) -> None:
         for proxy in self._proxies:

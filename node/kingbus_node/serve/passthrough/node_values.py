@@ -12,7 +12,7 @@ from kingbus_node.serve.passthrough.statements import Kind
 from kingbus_node.serve.passthrough.upstream import Result, Upstream
 from kingbus_node.serve.sql.executor import SqlSession
 from kingbus_node.serve.sql.lexer import Dialect, TokenKind, tokenize
-from kingbus_node.serve.sql.privileges import Privilege, filter_grants, grants
+from kingbus_node.serve.sql.privileges import Privilege, check, filter_grants, grants
 from kingbus_node.store.reader import LogReader
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 from kingbus_node.wire.resultset import ColumnType, ResultSet, Value
@@ -57,6 +57,22 @@ class NodeValues:
         if value is not None and result.columns[0].type in (ColumnType.LONG, ColumnType.LONGLONG):
             return f"CAST({int(value)} AS UNSIGNED)"
         return _literal(value)
+
+    def position_query(self, statement: bytes) -> bytes:
+        """Return the statement to run at the source for the client's SHOW MASTER STATUS. Raises `MySQLError`.
+
+        On MariaDB, the privilege for it also reads the binlog, so a filtered user's account lacks it. The node then
+        asks with its own account, and the session selects the answer, which so gets its character set and status flags.
+        """
+        info = self._sql.info
+        if info.tables is None or not self._dialect.mariadb:
+            return statement
+        check(info.privileges, "BINARY LOG STATUS", mariadb=True)
+        columns = []
+        for name, value in self.positions.source_status().items():
+            literal = f"CAST({int(value or 0)} AS UNSIGNED)" if name == "Position" else _literal((value or "").encode())
+            columns.append(f"{literal} AS `{name}`")
+        return f"SELECT {', '.join(columns)} LIMIT 1".encode()
 
     def edit(self, kind: Kind, result: Result, statement: bytes | None) -> None:
         """Put the node's values into the source's `result` of a SHOW. `statement` is its text, or None if prepared."""

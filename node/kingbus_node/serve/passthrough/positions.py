@@ -15,7 +15,7 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from kingbus_node.binlog.gtid import GtidSet
@@ -23,18 +23,21 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.passthrough.upstream import Upstream
+from kingbus_node.source.connection import SourceConnection
 from kingbus_node.source.errors import Diverged, SourceError
-from kingbus_node.source.history import Fingerprint, check_fingerprint
+from kingbus_node.source.history import Fingerprint, check_fingerprint, check_identity
 from kingbus_node.source.metadata import source_identity
 from kingbus_node.source.names import follows_closely, served_name
 from kingbus_node.store.errors import NoEventError, PositionInsideEventError, PositionPastEndError, PurgedError
 from kingbus_node.store.reader import LogReader
 from kingbus_node.store.state import CurrentFile, LogState
+from kingbus_node.util.wakeup import Wakeup
 from kingbus_node.wire.errors import ErrorCode, MySQLError, error
 
 _CATCH_UP_SECONDS: Final = 0.5
 """The longest wait for the log to reach a position. Short, because the client may hold a global read lock."""
 _POLL_SECONDS: Final = 0.002
+_STATUS_SECONDS: Final = 10.0
 _BLOCK: Final = 65536
 _GTID_VARIABLE: Final = re.compile(rb"(?i)gtid_(?:executed|binlog_pos|binlog_state|current_pos)\b")
 
@@ -71,6 +74,23 @@ class Positions:
             raise _no_position(f"the source's {name} does not follow the log's last file")
         self.source_names = {served: name}
         return served, position
+
+    def source_status(self) -> Mapping[str, str | None]:
+        """Return the source's row of SHOW MASTER STATUS, read with Kingbus's own account. Raises `MySQLError`."""
+        endpoint, route = self._upstream.endpoint, self._upstream.route
+        try:
+            with (
+                contextlib.closing(Wakeup()) as wakeup,
+                contextlib.closing(SourceConnection.open(endpoint, route.settings, wakeup)) as connection,
+            ):
+                connection.set_timeout(_STATUS_SECONDS)
+                check_identity(connection, route.identity)
+                rows = connection.table("SHOW MASTER STATUS")
+        except SourceError as exc:
+            raise _no_position(f"source.user cannot read the source's: {exc}") from exc
+        if not rows:
+            raise _no_position("the source has binary logging disabled")
+        return rows[0]
 
     def check_statement(self, statement: bytes) -> None:
         """Raise `MySQLError` if `statement` may read the source's GTIDs, and those may not be the log's."""

@@ -3,6 +3,8 @@
 The session connects to the source at login. If that fails, it is offline: it can still prepare and start a dump, and
 any other query gets an error and ends the connection. It never connects later, because the source would lack the
 settings that the client has made since.
+
+A filtered user's session is offline too if its account can read the binlog at the source. Its queries are denied.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from typing import Final
 
 from kingbus_node.serve.channel import Channel
 from kingbus_node.serve.charsets import UTF8MB4_GENERAL_CI
+from kingbus_node.serve.passthrough.binlog_access import ReadsBinlogError, check_account
 from kingbus_node.serve.passthrough.node_values import NodeValues
 from kingbus_node.serve.passthrough.route import Route, UnavailableError
 from kingbus_node.serve.passthrough.scan import Syntax
@@ -99,6 +102,8 @@ class PassThrough:
         self._prepared: dict[bytes, Plan] = {}  # by statement id: those that need more than relaying
         self._has_slot = False
         self._offline_reason = ""
+        self._account_checked = False  # for a filtered user
+        self._denied = False  # it is offline because the account failed that check
         self._node_answered_last = False
 
     def connect(
@@ -122,9 +127,9 @@ class PassThrough:
             at_login = UTF8MB4_GENERAL_CI
         login = ClientLogin(account.user, account.password, flags, at_login)
         try:
-            self._upstream = upstream = Upstream.connect(self._services.admit(), login)
-        except (CallError, UnavailableError, MySQLError) as problem:
-            self._offline_reason = str(problem)
+            self._upstream = upstream = self._log_in(self._services.admit(), login)
+        except (CallError, UnavailableError, MySQLError, SourceError, ReadsBinlogError) as problem:
+            self._offline_reason, self._denied = str(problem), isinstance(problem, ReadsBinlogError)
             self._release()
             info = self._sql.info
             logger.warning("connection %d of %s cannot query the source: %s", info.connection_id, info.user, problem)
@@ -138,6 +143,16 @@ class PassThrough:
                 self._settings.keep_greeted_modes(greeted)
             if database is not None:
                 upstream.collect(bytes((Command.INIT_DB,)) + database, self._check_client)
+
+    def _log_in(self, route: Route, login: ClientLogin) -> Upstream:
+        if self._sql.info.tables is None:
+            return Upstream.connect(route, login)
+        # The check needs a session of its own, and must come first: a session keeps the global privileges of its login.
+        plain = ClientLogin(login.user, login.password, 0, UTF8MB4_GENERAL_CI)
+        with contextlib.closing(Upstream.connect(route, plain)) as first:
+            check_account(first, self._dialect)
+        self._account_checked = True
+        return Upstream(route, first.endpoint, login)
 
     def reset(self) -> None:
         """Finish COM_RESET_CONNECTION, after the source and the node have executed it."""
@@ -181,11 +196,13 @@ class PassThrough:
         """Answer a command and return True, or return False if the caller must execute it on the node."""
         command, upstream = payload[0], self._upstream
         if upstream is None:
-            if command in _SOURCE_COMMANDS or command == Command.PING:
+            if command in _SOURCE_COMMANDS or (command == Command.PING and not self._denied):
                 raise self._offline_error()
             if command == Command.QUERY:
                 self._check_offline(parse_query(payload[1:], attributes=self._attributes))
             return False
+        if self._sql.info.tables is not None and not self._account_checked:
+            raise _fatal_error("This user has been given a table filter since it logged in; reconnect")
         if command == Command.REFRESH and int.from_bytes(payload[1:2], "little") & _REFRESH_MASTER:
             return False
         with self._fatal_on_source_error():
@@ -218,7 +235,10 @@ class PassThrough:
         ):
             raise self._offline_error()
 
-    def _offline_error(self) -> MalformedError:
+    def _offline_error(self) -> MySQLError:
+        if self._denied:
+            text = f"Query denied to user '{self._sql.info.user}', which has a table filter: {self._offline_reason}"
+            return error(ErrorCode.TABLEACCESS_DENIED, text)
         return _fatal_error(f"Kingbus could not connect this session to the source at login: {self._offline_reason}")
 
     @contextlib.contextmanager
@@ -248,6 +268,8 @@ class PassThrough:
             if _NEEDS_TIME_ZONE.search(statement):
                 self._settings.copy_time_zone()
             return False
+        if planned.kind is Kind.POSITION:
+            planned = replace(planned, statement=self._node_values.position_query(planned.statement))
         self._run(upstream, payload[: len(payload) - len(statement)] + planned.statement, planned)
         return True
 
