@@ -209,7 +209,8 @@ def _load_list(path: Path, missing: list[_NoPasswordError] | None = None) -> tup
             if missing is None:
                 raise
             missing.append(problem)
-            account, extra = User(problem.user, _ALL_PLUGINS), _password_files(item, path.parent)
+            account = User(problem.user, _ALL_PLUGINS, privileges=frozenset())
+            extra = _password_files(item, path.parent)
         # Also without a password: the user's open sessions take their filter from here.
         account.tables = _parse_tables(where("tables"), account.user, item["tables"]) if "tables" in item else None
         uncompress = item.get("uncompress_events", False)
