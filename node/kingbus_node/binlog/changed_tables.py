@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from kingbus_node.binlog.collations import codec_of
 from kingbus_node.binlog.constants import HEADER_LENGTH, EventFlag, EventType
-from kingbus_node.binlog.statements import QUERY_HEADER, status_variables
+from kingbus_node.binlog.statements import DATABASES, QUERY_HEADER, status_variables
 from kingbus_node.binlog.stream import Reader, unpack_zlib
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError, Tokens
@@ -48,6 +48,8 @@ class Statement(NamedTuple):
     sql_mode: int = 0
     truncated: bool = False
     schema: str = ""  # the event's database, which for ALTER DATABASE is not the default one
+    error: int = 0  # with which it ended on the source
+    databases: tuple[str, ...] = ()  # all that it used, also through triggers, views and functions; or none if unknown
 
     @classmethod
     def read(cls, event: Reader) -> Statement:
@@ -55,7 +57,7 @@ class Statement(NamedTuple):
         header, post = event.read(HEADER_LENGTH), event.read(QUERY_HEADER)
         if header[4] == EventType.EXECUTE_LOAD_QUERY:
             event.read(_LOAD_HEADER)
-        variables = status_variables(event.read(int.from_bytes(post[11:], "little")), until=_CHARSETS)
+        variables = status_variables(event.read(int.from_bytes(post[11:], "little")), until=DATABASES)
         database = event.read(post[8] + 1)[:-1].decode("utf-8", "replace")
         text = Reader(unpack_zlib(event)) if header[4] == EventType.QUERY_COMPRESSED else event
         data = text.read_up_to(MAX_STATEMENT)
@@ -66,6 +68,8 @@ class Statement(NamedTuple):
             int.from_bytes(variables.get(_SQL_MODE, b""), "little"),
             not text.at_end(),
             database,
+            int.from_bytes(post[9:11], "little"),
+            tuple(variables.get(DATABASES, b"").decode("utf-8", "replace").split("\0")[:-1]),
         )
 
     @property
@@ -109,7 +113,7 @@ class ChangeParser(Tokens):
         self.kind = ""  # of the object that CREATE, ALTER, DROP or RENAME names, such as TABLE or USER
         self.subject = ANY_TABLE  # that database or trigger
         self.like: TableName | None = None  # in CREATE TABLE … LIKE
-        self.temporary = self.if_exists = False
+        self.temporary = self.if_exists = self.replaces = False
 
     def changes(self) -> list[TableChange]:
         verb = self.verb = self.advance()
@@ -151,7 +155,7 @@ class ChangeParser(Tokens):
         raise NotUnderstoodError  # such as the SELECT that the server logs for a stored function that changes data
 
     def _definition(self, verb: str) -> list[TableChange]:
-        replaces = self.skip("OR", "REPLACE")
+        self.replaces = self.skip("OR", "REPLACE")
         self.temporary = self.skip("TEMPORARY")
         kind = self.kind = self.find(*_TABLES, "DATABASE", "SCHEMA", "INDEX", "TRIGGER", *_OTHER_OBJECTS)
         if not kind:
@@ -161,7 +165,7 @@ class ChangeParser(Tokens):
         if kind in ("DATABASE", "SCHEMA"):
             unnamed = verb == "ALTER" and self.token in _DATABASE_OPTIONS
             self.subject = TableName(self._statement.schema if unnamed else self.identifier(), None)
-            tables = [self.subject] if verb == "DROP" or replaces else []
+            tables = [self.subject] if verb == "DROP" or self.replaces else []
         elif kind in ("INDEX", "TRIGGER"):
             self.subject = self.name() if kind == "TRIGGER" else ANY_TABLE
             tables = [self.name(self.subject.database)] if self.find("ON") else []

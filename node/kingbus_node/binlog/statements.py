@@ -47,12 +47,16 @@ _VARIABLE_SIZES: Final = {0: 4, 1: 8, 3: 4, 4: 6, 7: 2, 8: 2, 9: 8, 10: 4, 13: 3
 """The sizes in bytes of a QUERY event's fixed-length status variables ("Query_event" in MySQL's documentation)."""
 _STRINGS: Final = {2: (1, 1), 5: (1, 0), 6: (1, 0), 11: (2, 0)}
 """For status variables that hold strings: the number of length-prefixed strings, and of trailing bytes."""
-_DATABASES: Final = 12
+DATABASES: Final = 12
+"""MySQL's status variable with the databases that a statement has used, each name followed by a NUL."""
 _TOO_MANY_DATABASES: Final = 254
 
 
 def status_variables(variables: bytes, until: int) -> dict[int, bytes]:
-    """Return a QUERY event's fixed-length status variables by code, up to the code `until` or an unknown one."""
+    """Return a QUERY event's status variables by code, up to the code `until` or an unknown one.
+
+    It returns those of a fixed length, and `DATABASES` if that lists any.
+    """
     found: dict[int, bytes] = {}
     at = 0
     while at < len(variables) and until not in found:
@@ -67,12 +71,14 @@ def status_variables(variables: bytes, until: int) -> dict[int, bytes]:
             for _ in range(count):
                 at += 1 + (variables[at] if at < len(variables) else 0)
             at += trailing
-        elif code == _DATABASES:
+        elif code == DATABASES:
             count = variables[at] if at < len(variables) else 0
-            at += 1
+            start = at = at + 1
             for _ in range(0 if count == _TOO_MANY_DATABASES else count):
                 end = variables.find(b"\0", at)
                 at = len(variables) if end < 0 else end + 1
+            if at > start:
+                found[code] = variables[start:at]
         else:
             break
     return found

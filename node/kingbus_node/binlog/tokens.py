@@ -58,6 +58,11 @@ class Tokens:
     def text_so_far(self) -> str:
         return self._text[: self._end]
 
+    @property
+    def span(self) -> tuple[int, int]:
+        """The start and the end of the current token in the text."""
+        return self._end - len(self._raw), self._end
+
     def names(self) -> list[TableName]:
         tables = [self.name()]
         while self.skip(","):
@@ -77,6 +82,12 @@ class Tokens:
             raise NotUnderstoodError
         self.advance()
         return raw if group == "word" else raw[1:-1].replace(raw[0] * 2, raw[0])
+
+    def identifier_or_string(self) -> str:
+        """Read a name that may also be written as a string, such as a user's."""
+        if self.token.startswith("'"):
+            return self.advance()[1:-1].replace("''", "'")
+        return self.identifier()
 
     def advance(self) -> str:
         """Move to the next token, and return the one that was current."""

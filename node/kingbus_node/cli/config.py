@@ -72,7 +72,8 @@ def _report(response: object) -> Report:
         ],
     )
     of_filter = [("tables", key) for key in ("include", "exclude", "skip_gtids")]
-    keys = [("user",), *of_filter, ("uncompress_events",), ("tables", "views_and_triggers")]
+    switches = [("tables", key) for key in ("views_and_triggers", "trust_statements")]
+    keys = [("user",), *of_filter, ("uncompress_events",), *switches]
     if changed := [user for user in users if field(user, "tables") or field(user, "uncompress_events")]:
         columns = [key[-1].replace("_", " ") for key in keys]
         report.table(columns, [[_format_value(field(user, *key)) for key in keys] for user in changed])

@@ -21,7 +21,8 @@ from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, connect
 from kingbus_node.demo.servers.replication import executed_gtids
 
 FILTER = random_filter(Random(0))
-USERS = {"some": {"tables": FILTER.setting()}, "plain": {"tables": FILTER.setting(), "uncompress_events": True}}
+TABLES = {**FILTER.setting(), "trust_statements": True}
+USERS = {"some": {"tables": TABLES}, "plain": {"tables": TABLES, "uncompress_events": True}}
 
 
 @pytest.fixture(scope="module", params=[Flavor.MARIADB, pytest.param(Flavor.MYSQL, marks=pytest.mark.long)], ids=str)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from random import Random
 
 import pytest
+from support.filters.markers import occurring
 from support.filters.model import random_filter
 from support.filters.recording import ZLIB_EVENTS, event_type
 from support.filters.testbed import parallel_options, semi_sync_options
@@ -26,7 +27,8 @@ def test_replicas_get_exactly_the_allowed_tables_and_all_gtids(start, release, s
     """Every third seed has no checksums. With an even seed, the semi-sync replica connects by position."""
     random = Random(seed)
     filters = {user: random_filter(random) for user in ("by_gtid", "by_position", "semi_sync")}
-    users = {user: {"tables": one.setting()} for user, one in filters.items()}
+    users = {user: {"tables": {**one.setting(), "trust_statements": True}} for user, one in filters.items()}
+    users["semi_sync"]["tables"]["views_and_triggers"] = False
     users["by_gtid"]["uncompress_events"] = True
     print(users)
     testbed = start(release, users, {"binlog-checksum": "CRC32" if seed % 3 else "NONE"})
@@ -83,6 +85,9 @@ def test_replicas_get_exactly_the_allowed_tables_and_all_gtids(start, release, s
         assert replica.proxy.errors == []
         assert replica.proxy.cuts >= 10
         assert not replica.proxy.event_types() & {EventType.ROWS_QUERY, EventType.ANNOTATE_ROWS}
+    for user, replica in replicas.items():
+        definitions = occurring([b"SQL SECURITY DEFINER VIEW", b"FOR EACH ROW"], replica.proxy.received())
+        assert bool(definitions) == (user != "semi_sync")
     assert max(map(len, replicas["by_gtid"].proxy.events)) > MAX_PACKET
     compressed = {EventType.TRANSACTION_PAYLOAD, *ZLIB_EVENTS}
     assert not replicas["by_gtid"].proxy.event_types() & compressed

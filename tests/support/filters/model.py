@@ -59,6 +59,10 @@ def _written(part: str) -> str:
     return quoted(part) if "." in part or "`" in part else part
 
 
+LEFTOVERS = (Table("*", "*_old"), Table("*", "*é"))
+"""Patterns to exclude: what an online schema change leaves behind, and names that depend on the character set."""
+
+
 def random_filter(random: Random) -> Filter:
     """Return a filter that allows some tables of each kind, and hides some."""
 
@@ -68,7 +72,7 @@ def random_filter(random: Random) -> Filter:
         return tuple(Table(random.choice(databases), random.choice(names)) for _ in range(count))
 
     while True:
-        found = Filter(patterns(random.randint(0, 4)), patterns(random.randint(0, 3)))
+        found = Filter(patterns(random.randint(0, 4)), patterns(random.randint(0, 3)) + LEFTOVERS)
         kinds = (INNODB, MYISAM, scratch_tables(0))
         if all(2 <= sum(map(found.allows, tables)) <= len(tables) - 2 for tables in kinds):
             return found

@@ -19,13 +19,17 @@ Step = Callable[[Filter], None]
 
 _COLUMNS = "(id BIGINT PRIMARY KEY AUTO_INCREMENT, n BIGINT, v LONGTEXT)"
 _AS_STATEMENTS = "SET SESSION binlog_format = STATEMENT"
+_WGS_84 = (
+    'GEOGCS["g",DATUM["d",SPHEROID["s",6378137,298.257223563]],PRIMEM["Greenwich",0],'
+    'UNIT["degree",0.017453292519943278],AXIS["Lat",NORTH],AXIS["Lon",EAST]]'
+)
 
 
 class MarkedWorkload:
     """Writes to `source`, with each table's marker in all of its values.
 
     A step takes one of `filters`, and combines tables that it allows with tables that it hides. No step writes what
-    would stop the dump of any of `filters`.
+    would stop the dump of any of `filters`, provided that they have `trust_statements`.
     """
 
     def __init__(self, source: Server, filters: Sequence[Filter], seed: int) -> None:
@@ -67,10 +71,15 @@ class MarkedWorkload:
             self.create_select,
             self.ddl,
             self.views,
+            self.dependent_views,
+            self.ordered_triggers,
             self.online_schema_change,
+            self.repeated_schema_change,
+            self.checksums,
+            self.latin1_session,
             self.databases,
             self.accounts_and_routines,
-            *([] if self._mysql else [self.two_phase_alter]),
+            self.tablespaces_and_reference_systems if self._mysql else self.two_phase_alter,
         ]
         self._random.shuffle(steps)
         for step in steps:
@@ -223,6 +232,106 @@ class MarkedWorkload:
                 body = f"SELECT id FROM {self._name(table)} WHERE v <> '{marker(table)}'"
                 self._run(f"CREATE VIEW {self._name(view)} AS {body}", f"DROP VIEW {self._name(view)}")
 
+    def dependent_views(self, focus: Filter) -> None:
+        """Define views that need a function, an account or another view, and alter, rename and drop them."""
+        allowed, hidden = self._pair(focus)
+        first = self._new_pair(focus)[0]
+        inner, outer, moved, gone = (Table(first.database, f"{first.name}_{number}") for number in range(4))
+        name = f"secret_{self._key()}"
+        self._run(
+            f"CREATE FUNCTION shop.{name}() RETURNS TEXT DETERMINISTIC RETURN '{SECRET}'",
+            f"CREATE USER {name}",
+            f"GRANT SELECT ON *.* TO {name}",
+        )
+        for definer, query in (
+            ("CURRENT_USER", f"SELECT id FROM {hidden} WHERE v <> '{marker(hidden)}'"),
+            ("CURRENT_USER", f"SELECT id, shop.{name}() AS v FROM {allowed}"),
+            (name, f"SELECT id FROM {allowed}"),
+        ):
+            self._run(
+                f"CREATE DEFINER = {definer} VIEW {inner} AS {query}",
+                f"CREATE VIEW {outer} AS SELECT id FROM {inner}",
+                f"RENAME TABLE {outer} TO {moved}",
+                f"ALTER DEFINER = CURRENT_USER VIEW {inner} AS SELECT id, n FROM {allowed}",
+                f"CREATE VIEW {outer} AS SELECT n FROM {inner}",
+                f"ALTER DEFINER = {definer} VIEW {inner} AS {query}",
+                f"DROP VIEW {outer}, {moved}",
+            )
+            with pytest.raises(pymysql.Error):  # MariaDB and MySQL 5 drop the others, and log the error
+                self._run(f"DROP VIEW {inner}, {gone}")
+            self._run(f"DROP VIEW IF EXISTS {inner}")
+
+    def ordered_triggers(self, focus: Filter) -> None:
+        table, hidden = self._pair(focus)
+        name = Table(table.database, f"trigger_{self._key()}")
+        with self._trigger(table, hidden, "AFTER") as first:
+            order = f"{self._random.choice(('FOLLOWS', 'PRECEDES'))} {first.name}"
+            self._run(f"CREATE TRIGGER {name} AFTER INSERT ON {table} FOR EACH ROW {order} SET @n = 1")
+        self._run(f"DROP TRIGGER {name}")
+
+    def tablespaces_and_reference_systems(self, focus: Filter) -> None:
+        """Create tables that need a new general tablespace or spatial reference system (MySQL)."""
+        for table in self._new_pair(focus):
+            key = self._key()
+            self._run(
+                f"CREATE TABLESPACE space_{key} ADD DATAFILE 'space_{key}.ibd'",
+                f"{self._create(table)} TABLESPACE = space_{key}",
+                self._insert(table),
+                f"ALTER TABLE {table} TABLESPACE innodb_file_per_table",
+                f"ALTER TABLE {table} ADD COLUMN tablespace INT, TABLESPACE `space_{key}`",
+                f"ALTER TABLE {table} TABLESPACE innodb_file_per_table",
+                f"DROP TABLESPACE space_{key}",
+            )
+            if not self._mysql_5:
+                srid = 2_000_000 + key
+                self._run(
+                    f"CREATE SPATIAL REFERENCE SYSTEM {srid} NAME 'site {key}' DEFINITION '{_WGS_84}'",
+                    f"ALTER TABLE {table} ADD COLUMN place POINT SRID {srid}",
+                    f"ALTER TABLE {table} DROP COLUMN place",
+                    f"DROP SPATIAL REFERENCE SYSTEM {srid}",
+                )
+
+    def checksums(self, focus: Filter) -> None:
+        """Write the statements of pt-table-checksum, also for a table of the database mysql."""
+        self._run(
+            "CREATE DATABASE percona",
+            "CREATE TABLE percona.checksums (db CHAR(64), tbl CHAR(64), this_cnt INT, source_crc TEXT)",
+        )
+        system = Table("mysql", "time_zone")
+        for table in (*self._pair(focus), system):
+            value = SECRET if table == system else marker(table)
+            self._run(
+                _AS_STATEMENTS,
+                f"REPLACE INTO percona.checksums SELECT '{table.database}', '{table.name}', COUNT(*), '{value}'"
+                f" FROM {table}",
+                f"UPDATE percona.checksums SET source_crc = '{value}'"
+                f" WHERE db = '{table.database}' AND tbl = '{table.name}'",
+            )
+        self._run("DROP DATABASE percona")
+
+    def latin1_session(self, focus: Filter) -> None:
+        """Copy a table to one of the `LEFTOVERS`. The server logs that in UTF-8, but with the session's charset."""
+        if self._mysql_5:  # it refuses the statement while GTIDs are on
+            return
+        table = Table(self._database, f"order_{self._key()}é")
+        create = f"CREATE TABLE {table} AS SELECT id, '{marker(table)}' AS v FROM {self._pair(focus)[0]} LIMIT 1"
+        with closing(self.source.connect()) as connection, connection.cursor() as cursor:
+            connection.set_character_set("latin1")
+            cursor.execute(create)
+
+    def repeated_schema_change(self, focus: Filter) -> None:
+        """Change a table twice with the statements of pt-online-schema-change. Its old copy is one of `LEFTOVERS`."""
+        for table in self._new_pair(focus):
+            new, old = (Table(table.database, f"_{table.name}_{end}") for end in ("new", "old"))
+            self._run(self._create(table), self._insert(table, rows=3))
+            for _ in range(2):
+                self._run(
+                    f"CREATE TABLE {new} {_COLUMNS}",
+                    f"INSERT INTO {new} SELECT * FROM {table}",
+                    f"RENAME TABLE {table} TO {old}, {new} TO {table}",
+                    f"DROP TABLE {old}",
+                )
+
     def online_schema_change(self, focus: Filter) -> None:
         """Copy a table and swap it with the copy, with the statements of gh-ost."""
         for table in self._new_pair(focus):
@@ -319,11 +428,11 @@ class MarkedWorkload:
         return f"INSERT INTO {self._name(target)} (id, n, v) SELECT {selected}"
 
     @contextmanager
-    def _trigger(self, table: Table, target: Table, timing: str) -> Iterator[None]:
+    def _trigger(self, table: Table, target: Table, timing: str) -> Iterator[Table]:
         name = Table(table.database, f"trigger_{self._key()}")
         body = f"INSERT INTO {target} (id, v) VALUES (NEW.id, '{marker(target)}')"
         self._run(f"CREATE TRIGGER {name} {timing} INSERT ON {table} FOR EACH ROW {body}")
-        yield
+        yield name
         self._run(f"DROP TRIGGER {name}")
 
     def _xa_work(self, tables: Sequence[Table]) -> tuple[str, list[str]]:

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from kingbus_node.binlog.changed_tables import Statement
-from kingbus_node.binlog.filtering.statements import UnfilterableError, judge_statement
+from kingbus_node.binlog.filtering.errors import UnfilterableError
+from kingbus_node.binlog.filtering.statements import judge_statement
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
 from kingbus_node.binlog.table_names import TableName
 
@@ -14,7 +15,7 @@ def allowed(**given):
     return AllowedTables(TableFilter.parse(given), ignore_case=False)
 
 
-SHOP = allowed(include=["shop.*", "crm.leads"], exclude=["shop.card_*"])
+SHOP = allowed(include=["shop.*", "crm.leads"], exclude=["shop.card_*"], trust_statements=True)
 
 
 @pytest.mark.parametrize(
@@ -49,7 +50,7 @@ def test_patterns(given, name, expected):
         {"exclude": ["a.b c"]}, {"exclude": ["a.b,c"]}, {"exclude": ["'a.b'"]}, {"include": [1.5]},
         {"include": ["a.b"], "skip_gtids": ["5"]}, {"skip_gtids": ["0-1-2"]}, {"include": ["a.b"] * 1001},
         {"views_and_triggers": False}, {"include": ["a.b"], "views_and_triggers": None},
-        {"include": ["a.b"], "views_and_triggers": "false"}, {"include": ["a.b"], "views_and_triggers": 0},
+        {"include": ["a.b"], "views_and_triggers": "false"}, {"include": ["a.b"], "trust_statements": 1},
     ],
 )  # fmt: skip
 def test_empty_or_misspelt_filter_is_an_error(given):

@@ -188,9 +188,9 @@ def test_lists_filters_and_their_warnings(folder):
         "Warning: user 'cdc': 'hr.%' excludes nothing, because no table of hr is included",
     ]
     assert [" ".join(line.split()) for line in result.stdout.splitlines()[-4:]] == [
-        "USER INCLUDE EXCLUDE SKIP GTIDS UNCOMPRESS EVENTS VIEWS AND TRIGGERS",
-        "repl - - - yes -",
-        "cdc shop.*, `a.b`.c shop.card_*, hr.% 0-1-5 no yes",
+        "USER INCLUDE EXCLUDE SKIP GTIDS UNCOMPRESS EVENTS VIEWS AND TRIGGERS TRUST STATEMENTS",
+        "repl - - - yes - -",
+        "cdc shop.*, `a.b`.c shop.card_*, hr.% 0-1-5 no yes no",
         NOTE,
     ]
 

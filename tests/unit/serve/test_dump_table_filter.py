@@ -40,6 +40,7 @@ from kingbus_node.wire.errors import ErrorCode
 
 EMPTY = ["GTID", "BEGIN", "XID"]
 ORDER = ["GTID", "BEGIN", "map shop.orders", "rows shop.orders end", "XID"]
+TRUSTING = replace(SHOP, trust_statements=True)
 
 
 @pytest.fixture
@@ -171,12 +172,13 @@ def test_user_variables_and_load_data_blocks_go_only_with_their_statement(log):
         query("COMMIT"),
     )
     load_events = ["BEGIN_LOAD_QUERY", "APPEND_BLOCK", "EXECUTE_LOAD_QUERY"]
-    assert received(log) == ["GTID", "BEGIN", "INTVAR", "INSERT INTO orders VALUES (NULL)", *load_events, "COMMIT"]
+    words = received(log, tables=TRUSTING)
+    assert words == ["GTID", "BEGIN", "INTVAR", "INSERT INTO orders VALUES (NULL)", *load_events, "COMMIT"]
 
 
 def test_statement_that_ends_like_begin_is_not_taken_for_one(log):
     log.commit(query("BEGIN"), query("INSERT INTO cards VALUES ('SECRET') #\0BEGIN"), MAKER.xid())
-    assert received(log) == EMPTY
+    assert received(log, tables=TRUSTING) == EMPTY
 
 
 @pytest.mark.parametrize("executed", [0, 2, 3])
@@ -202,6 +204,7 @@ def unknown_event(flags=0):
     ("event", "reason"),
     [
         (query("INSERT INTO orders SELECT 'SECRET' FROM cards"), "uses both allowed and hidden tables"),
+        (query("INSERT INTO cards VALUES ('SECRET')"), "binlog_format=ROW"),
         (query("SELECT `shop`.`f`('SECRET')"), "is not understood"),
         (unknown_event(), "unknown type 99"),
         (rows("hr.pay", end=True), "rows of a table that it does not name"),
@@ -299,3 +302,51 @@ def test_show_binlog_events_describes_only_what_the_user_may_see(log):
     shown = [event.info for event in events if event[2] in ("Query", "Table_map")]
     assert shown == ["use `shop`; BEGIN", "", "table_id: 0 (shop.orders)", "", "", "", "use `shop`; TRUNCATE orders"]
     assert len(events) == len(list(view.events(None, 4)))
+
+
+def merged_rows(log, end):
+    """Append rows of the hidden shop.cards, in a statement that also maps the allowed shop.orders."""
+    log.commit(query("BEGIN"), *statement("shop.cards", unchanged=["shop.orders"]), end)
+
+
+def test_dump_stops_at_rows_of_a_hidden_merge_table_with_an_allowed_part(log):
+    log.rows(["shop.orders"])
+    merged_rows(log, query("COMMIT"))
+    result = log.served.run(by_gtid(""), **FILTERED)
+    assert (notation(result.events), "hidden MERGE table" in result.message) == (ORDER, True)
+
+
+def test_transactional_table_is_not_taken_for_a_merge_table(log):
+    merged_rows(log, MAKER.xid())
+    log.commit(query("BEGIN"), *statement("shop.cards", "shop.orders"), query("COMMIT"))
+    assert received(log) == [*EMPTY, *ORDER[:-1], "COMMIT"]
+
+
+@pytest.mark.parametrize("target", [1 << 20, 100])
+@pytest.mark.parametrize("executed", [0, 3])
+def test_view_of_a_withheld_view_is_withheld_even_if_the_dump_starts_between_them(tmp_path, target, executed):
+    with served_log(tmp_path, target=target) as served:
+        log = RowLog(served)
+        log.commit(query("CREATE VIEW v AS SELECT 'SECRET' FROM cards"))
+        log.rows(["hr.pay"], size=3 << 20)
+        log.file()
+        log.commit(query("CREATE VIEW w AS SELECT * FROM v"))
+        log.commit(query("CREATE VIEW x AS SELECT * FROM w"))
+        log.commit(query("CREATE OR REPLACE VIEW v AS SELECT 1"))
+        log.commit(query("CREATE VIEW y AS SELECT * FROM v"))
+        words = received(log, gtid_range(1, executed) if executed else "")
+    sent = ["GTID", "CREATE OR REPLACE VIEW v AS SELECT 1", "GTID", "CREATE VIEW y AS SELECT * FROM v"]
+    assert words == [*EMPTY * (4 - executed), *sent]
+
+
+def test_live_view_is_judged_with_the_earlier_ones(log):
+    log.commit(query("CREATE VIEW v AS SELECT 'SECRET' FROM cards"))
+    with log.served.start(by_gtid(gtid_range(1, 1), flags=0), **FILTERED) as client:
+        client.events(3)
+        wait_until(lambda: client.dump.live, TIMEOUT, "the dump to join the shared loop")
+        log.commit(query("CREATE VIEW w AS SELECT * FROM v"))
+        log.rows(["shop.orders"])
+        events = []
+        while len(body(events)) < len(EMPTY + ORDER):
+            events += client.events(1)
+    assert notation(events) == EMPTY + ORDER

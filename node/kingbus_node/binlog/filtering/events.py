@@ -58,6 +58,8 @@ UNCOMPRESSED_TYPES: Final[dict[int, EventType]] = {
 _FLAGS2, _CHARSETS = 0, 4  # status variables
 _UTF8: Final = b"\x04\x21\0\x21\0\x21\0"  # the status variable for utf8_general_ci, in which names are stored
 _ANY_DATABASE: Final = b"\x0c\xfe"  # the status variable that makes a parallel MySQL replica run a statement alone
+_STILL_REFERENCED: Final = (1217, 1451)
+"""The errors of DROP TABLE for a foreign key's parent. The others are for a missing object: IF EXISTS ends them."""
 _XID: Final = bytes(8)
 _MARIADB_GTID_NUMBER: Final = slice(HEADER_LENGTH, HEADER_LENGTH + 12)  # sequence number and domain
 _MARIADB_GTID_REST: Final = bytes(7)  # no flags
@@ -96,6 +98,12 @@ def prepared_xa_id(event: bytes) -> bytes | None:
     return f"X'{body.read(gtrid).hex()}',X'{body.read(bqual).hex()}',{format_id}".encode()
 
 
+def is_standalone(gtid: bytes) -> bool:
+    """Return whether a GTID event begins no transaction by itself: only MariaDB's can stand for BEGIN."""
+    at = _MARIADB_GTID_NUMBER.stop
+    return gtid[4] != _E.MARIADB_GTID or len(gtid) <= at or bool(gtid[at] & MariadbGtidFlag.STANDALONE.value)
+
+
 def filler(like: Event, size: int, end: int, checksum: bool) -> Event:
     """Return an IGNORABLE event of `size` bytes that ends at position `end`, with the time and server of `like`."""
     count = size - HEADER_LENGTH - CHECKSUM_LENGTH * checksum
@@ -118,19 +126,24 @@ def with_end_position(event: Event, start: int, checksum: bool) -> Event:
     return _with_head(event, head[:13] + end.to_bytes(4, "little"), checksum, checksum)
 
 
-def with_text(event: Event, text: str, flavor: Flavor, checksum: bool) -> Event:
+def with_text(event: Event, text: str | bytes, flavor: Flavor, checksum: bool) -> Event:
     """Return a QUERY event with another statement, padded to the same size unless that is longer.
 
-    To make room, it keeps only the status variable with foreign_key_checks and the like.
+    Bytes are in the session's character set, and keep all its settings. To make room for a string, it keeps only the
+    status variable with foreign_key_checks and the like.
     """
     content = content_of(event, checksum)
     header = content.read(HEADER_LENGTH)
     thread, seconds, schema_length, error, length = QUERY_POST_HEADER.unpack(content.read(QUERY_HEADER))
-    flags = status_variables(content.read(length), until=_CHARSETS).get(_FLAGS2)
-    variables = (b"\0" + flags if flags else b"") + _UTF8 + _ANY_DATABASE * (flavor is Flavor.MYSQL)
+    variables = content.read(length)
+    if isinstance(text, str):
+        flags = status_variables(variables, until=_CHARSETS).get(_FLAGS2)
+        variables = (b"\0" + flags if flags else b"") + _UTF8 + (_ANY_DATABASE if flavor is Flavor.MYSQL else b"")
+        error = error if error in _STILL_REFERENCED else 0  # a replica stops unless it gets the same error
+        text = text.encode()
     head = _with_type(header, _E.QUERY) + QUERY_POST_HEADER.pack(thread, seconds, schema_length, error, len(variables))
     head += variables + content.read(schema_length + 1)
-    statement = text.encode().ljust(size_of(event) - len(head) - CHECKSUM_LENGTH * checksum)
+    statement = text.ljust(size_of(event) - len(head) - CHECKSUM_LENGTH * checksum)
     return _assemble(head, [statement], len(statement), checksum)
 
 

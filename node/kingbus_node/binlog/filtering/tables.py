@@ -21,7 +21,8 @@ from kingbus_node.binlog.table_names import TableName, TablePattern, split_patte
 from kingbus_node.util.gtid_text import normalize_gtids
 
 _LISTS: Final = ("include", "exclude", "skip_gtids")
-_KEYS: Final = (*_LISTS, "views_and_triggers")
+_SWITCHES: Final = {"views_and_triggers": True, "trust_statements": False}  # with their defaults
+_KEYS: Final = (*_LISTS, *_SWITCHES)
 _MAX_ITEMS: Final = 1000  # of each list
 _MAX_PATTERN: Final = 300  # characters: two quoted names of 64
 _SYSTEM_DATABASE: Final = "mysql"
@@ -40,6 +41,7 @@ class TableFilter:
     exclude: tuple[str, ...] = ()
     skip_gtids: tuple[str, ...] = ()  # transactions to send empty, because they cannot be filtered
     views_and_triggers: bool = True  # False withholds them all
+    trust_statements: bool = False  # a change in statement format affects only the tables that it names
 
     @classmethod
     def parse(cls, given: object) -> TableFilter:
@@ -55,10 +57,11 @@ class TableFilter:
         for pattern in (*include, *exclude):
             _check_pattern(pattern)
         _parse_gtids(skip_gtids)
-        views_and_triggers = given.get("views_and_triggers", True)
-        if not isinstance(views_and_triggers, bool):
-            raise ValueError("views_and_triggers: expected true or false, without quotes")
-        return cls(include or ("*.*",), exclude, skip_gtids, views_and_triggers)
+        switches = {key: given.get(key, default) for key, default in _SWITCHES.items()}
+        for key, value in switches.items():
+            if not isinstance(value, bool):
+                raise ValueError(f"{key}: expected true or false, without quotes")
+        return cls(include or ("*.*",), exclude, skip_gtids, **switches)
 
     def __str__(self) -> str:
         text = ", ".join(self.include) + (f" except {', '.join(self.exclude)}" if self.exclude else "")
@@ -132,6 +135,8 @@ class AllowedTables:
         self._skipped_mysql, self._skipped_mariadb = _parse_gtids(table_filter.skip_gtids)
         self.has_skips = bool(table_filter.skip_gtids)
         self.views_and_triggers = table_filter.views_and_triggers
+        self.trusts_statements = table_filter.trust_statements
+        self.hides_no_user_table = "*.*" in table_filter.include and not table_filter.exclude
         self.allows = functools.lru_cache(_CACHED_NAMES)(self._allows)
 
     def matches(self, name: TableName) -> tuple[list[str], list[str]]:
@@ -158,12 +163,31 @@ class AllowedTables:
             for text, pattern in self._includes_for(database).items()
         )
 
+    def allows_all_of(self, database: str) -> bool:
+        """Return whether every table of a database is allowed, whatever its name."""
+        whole = TableName(database, None)
+        return not any(pattern.may_match(whole) for pattern in self._exclude.values()) and any(
+            pattern.may_match(whole) and split_pattern(text)[1] == "*"
+            for text, pattern in self._includes_for(database).items()
+        )
+
+    def allows_or_shadows(self, name: TableName) -> bool:
+        """Return whether a table is allowed, or may be the shadow table of an allowed one."""
+        return any(map(self.allows, (name, *shadowed_tables(name))))
+
+    def is_system(self, database: str | None) -> bool:
+        return self.fold(TableName(database, None)).database == _SYSTEM_DATABASE
+
+    def fold(self, name: TableName) -> TableName:
+        """Return a name in the form in which the source compares it."""
+        return TableName(*(part and part.lower() for part in name)) if self._ignore_case else name
+
     def skips(self, gtid: str) -> bool:
         """Return whether `skip_gtids` lists a GTID, given as `gtid_text` prints it."""
         return self._skipped_mysql >= GtidSet.parse(gtid) if ":" in gtid else gtid in self._skipped_mariadb
 
     def _includes_for(self, database: str) -> Mapping[str, TablePattern]:
-        if (database.lower() if self._ignore_case else database) != _SYSTEM_DATABASE:
+        if not self.is_system(database):
             return self._include
         return {text: pattern for text, pattern in self._include.items() if "*" not in (split_pattern(text)[0] or "")}
 

@@ -1,8 +1,8 @@
 """Rewrite a transaction for a user with a table filter or `uncompress_events`.
 
 A transaction is read twice. `Rewriter.plan` judges all its events, so that a dump stops before it and never within it.
-`Rewriter.events` then yields what to send. The result depends only on the transaction and the `Options`, so every node
-sends the same, and a client can resume in the middle.
+`Rewriter.events` then yields what to send. The result depends only on the log and the `Options`, so every node sends
+the same, and a client can resume in the middle.
 
 With a filter:
 
@@ -15,6 +15,7 @@ With a filter:
 6. An XA transaction without changes becomes an empty transaction too: MySQL refuses to prepare it, and MariaDB rolls it
    back. The caller must then do the same to its XA COMMIT or XA ROLLBACK.
 7. An unknown event is hidden if it is marked as ignorable. Otherwise the transaction cannot be filtered.
+8. Nor can it be if it may have written to an allowed table through a hidden MERGE table: see `merge_tables`.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventFlag, EventType, Flavor
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import gtid_text
+from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import (
     FLAGS_AT,
     UNCOMPRESSED_TYPES,
@@ -40,6 +42,7 @@ from kingbus_node.binlog.filtering.events import (
     empty_transaction,
     filler,
     head_of,
+    is_standalone,
     payload_events,
     prepared_xa_id,
     size_of,
@@ -48,8 +51,10 @@ from kingbus_node.binlog.filtering.events import (
     with_statement_end,
     with_text,
 )
-from kingbus_node.binlog.filtering.statements import UnfilterableError, judge_statement
+from kingbus_node.binlog.filtering.merge_tables import MergeWatch
+from kingbus_node.binlog.filtering.statements import judge_statement
 from kingbus_node.binlog.filtering.tables import AllowedTables, TableFilter
+from kingbus_node.binlog.filtering.withheld import Earlier, Withheld
 from kingbus_node.binlog.rows import ROW_EVENTS, STATEMENT_END
 from kingbus_node.binlog.statements import QUERY_HEADER
 from kingbus_node.binlog.stream import MAX_BUFFERED
@@ -99,6 +104,8 @@ _CONTROL: Final = re.compile(
     rb"|XA (START|END|COMMIT|ROLLBACK) (X'\w*',X'\w*',-?\d+)(?: ONE PHASE)?",
     re.DOTALL,
 )
+_GENERATED_CREATE: Final = re.compile(rb"CREATE (?:OR REPLACE )?TABLE [^\n]+ \(\n  ")
+_UTF8MB4: Final = 45  # a collation
 _HIDE, _SEND, _END_STATEMENT, _REPLACE = range(4)
 _QUERY, _PAYLOAD, _ANNOTATE = map(int, (_E.QUERY, _E.TRANSACTION_PAYLOAD, _E.ANNOTATE_ROWS))
 _TEXT_AT: Final = HEADER_LENGTH + QUERY_HEADER + 1  # after the status variables and the schema
@@ -153,7 +160,7 @@ class Plan:
     has_longer_event: bool = False  # than the stored one, with the same end
     verdicts: bytearray = field(default_factory=bytearray)
     last_change: int = -1  # the number of the last row event or statement to send
-    texts: dict[int, str] = field(default_factory=dict)  # for the events that get another statement, by number
+    texts: dict[int, str | bytes] = field(default_factory=dict)  # for the events that get another statement, by number
     cached: list[Placed] | None = None  # the events, if they are small enough to keep for the second reading
 
     @property
@@ -172,6 +179,10 @@ def control_statement(event: Event, checksum: bool) -> re.Match[bytes] | None:
         return None
     at = _TEXT_AT + event[HEADER_LENGTH + 8] + int.from_bytes(event[_TEXT_AT - 3 : _TEXT_AT - 1], "little")
     return _CONTROL.fullmatch(event, at, len(event) - CHECKSUM_LENGTH * checksum)
+
+
+def _log_not_at_hand() -> Withheld:
+    raise UnfilterableError("depends on earlier transactions")
 
 
 class Rewriter:
@@ -206,13 +217,15 @@ class Rewriter:
         except (UnfilterableError, BinlogError):
             return False
 
-    def plan(self, source: Source, start: int, checksum: bool, limit: float = math.inf) -> Plan:
-        """Judge the transaction at position `start`.
+    def plan(
+        self, source: Source, start: int, checksum: bool, limit: float = math.inf, earlier: Earlier = _log_not_at_hand
+    ) -> Plan:
+        """Judge the transaction at position `start`. Only one with a view, a trigger or a rename calls `earlier`.
 
         Raises `UnfilterableError`, also as soon as it expands to more than `limit` bytes, or BinlogError.
         """
         plan = Plan(source, start, checksum)
-        judge = None if self.allowed is None else _Judge(self, self.allowed, plan)
+        judge = None if self.allowed is None else _Judge(self, self.allowed, plan, earlier)
         cached: list[Placed] | None = []
         for placed in self._ordinary_events(plan):
             event = placed[1]
@@ -310,12 +323,15 @@ def rewriter_for(options: Options) -> Rewriter:
 class _Judge:
     """Fills in a `Plan`, one event at a time. An event is hidden until a later one shows that it is needed."""
 
-    def __init__(self, rewriter: Rewriter, allowed: AllowedTables, plan: Plan) -> None:
+    def __init__(self, rewriter: Rewriter, allowed: AllowedTables, plan: Plan, earlier: Earlier) -> None:
         self._rewriter = rewriter
         self._allowed = allowed
         self._plan = plan
+        self._earlier = earlier
+        self._merges = MergeWatch()
         self._skipped = False  # by skip_gtids
         self._delimited = False  # it has a BEGIN, a COMMIT or the like
+        self._transactional = False  # it ends with an XID or an XA PREPARE
         self._tables: dict[bytes, bool] = {}  # of the current statement: whether each is allowed, by id
         self._waiting: list[int] = []  # allowed table maps, or the context of the next statement
         self._last_rows = -1  # the statement's last row event that is sent
@@ -329,13 +345,14 @@ class _Judge:
             plan.gtid, plan.prepares = placed, prepared_xa_id(head)
             self._skipped = self._allowed.has_skips and self._allowed.skips(plan.gtid_text or "")
         elif role is Role.COMMIT:
-            self._delimited = True
+            self._delimited = self._transactional = True
         elif role is Role.STATEMENT:
             self._add_statement(number, event)
         elif self._skipped:
             pass
         elif role is Role.MAP:
             allowed = self._tables[head[TABLE_ID]] = self._rewriter.allows_map(head)
+            self._merges.add_map(head, allowed=allowed)
             if allowed:
                 self._waiting.append(number)
         elif role is Role.ROWS:
@@ -349,6 +366,8 @@ class _Judge:
 
     def finish(self) -> None:
         plan = self._plan
+        if self._merges.found and not self._transactional:
+            raise UnfilterableError("may change an allowed table through a hidden MERGE table. Allow both or neither")
         if plan.last_change < 0 and len(plan.verdicts) > 1:
             plan.empty = not self._delimited or plan.prepares is not None or bool(plan.completes and self._skipped)
 
@@ -356,6 +375,7 @@ class _Judge:
         allowed = self._tables.get(head[TABLE_ID])
         if allowed is None or len(head) <= FLAGS_AT:
             raise UnfilterableError("has rows of a table that it does not name")
+        self._merges.add_rows(head)
         if allowed:
             self._send(number)
             self._last_rows = number
@@ -364,6 +384,7 @@ class _Judge:
                 self._plan.verdicts[self._last_rows] = _END_STATEMENT
             self._last_rows = -1
             self._tables.clear()
+            self._merges.end_statement()
             self._waiting.clear()
 
     def _add_statement(self, number: int, event: Event) -> None:
@@ -372,18 +393,25 @@ class _Judge:
             plan.verdicts[number], self._delimited = _SEND, True
             if control[1] not in (None, b"END") and plan.prepares is None:
                 plan.prepares, plan.completes = (control[2], None) if control[1] == b"START" else (None, control[2])
-        elif not self._skipped and (
-            verdict := judge_statement(Statement.read(content_of(event, plan.checksum)), self._allowed)
-        ):
+        elif not self._skipped and (verdict := judge_statement(self._read(event), self._allowed, self._earlier)):
             self._send(number)
-            if isinstance(verdict, str):
+            if not isinstance(verdict, bool):
                 plan.verdicts[number], plan.texts[number] = _REPLACE, verdict
                 plan.has_longer_event |= not self._fits(event, verdict)
                 if plan.has_longer_event and not options.may_grow:
                     raise UnfilterableError("has a statement that a replica can get filtered only by GTID")
         self._waiting.clear()
 
-    def _fits(self, event: Event, text: str) -> bool:
+    def _read(self, event: Event) -> Statement:
+        """Read a statement. The server writes the CREATE TABLE before a SELECT's rows in UTF-8, in any session."""
+        plan = self._plan
+        statement = Statement.read(content_of(event, plan.checksum))
+        has_rows = self._delimited or (plan.gtid is not None and not is_standalone(head_of(plan.gtid[1])))
+        if has_rows and _GENERATED_CREATE.match(statement.data):
+            return statement._replace(collation=_UTF8MB4)
+        return statement
+
+    def _fits(self, event: Event, text: str | bytes) -> bool:
         flavor, checksum = self._rewriter.options.flavor, self._plan.checksum
         return isinstance(event, bytes) and size_of(with_text(event, text, flavor, checksum)) == len(event)
 

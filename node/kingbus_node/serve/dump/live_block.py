@@ -12,8 +12,8 @@ import numpy as np
 from kingbus_node.binlog.constants import CHECKSUM_LENGTH, EventType
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import MariadbGtidEvent, commit_time, mysql_gtid
+from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import head_of
-from kingbus_node.binlog.filtering.statements import UnfilterableError
 from kingbus_node.binlog.filtering.transactions import Rewriter, starts_transaction
 from kingbus_node.binlog.mariadb import MariadbGtid
 from kingbus_node.binlog.scan import EVENT_AT
@@ -109,7 +109,7 @@ class LiveBlock:
     def _rewritten(self, rewriter: Rewriter) -> tuple[list[bytes], bool]:
         """Return the rewritten events, and whether one is longer than the stored one.
 
-        There are none if they are large, depend on earlier XA transactions, or stop a dump.
+        There are none if they are large, depend on earlier transactions, or stop a dump.
         """
         events: list[bytes] = []
         position, room, has_longer_event = self.start_pos, MAX_BYTES, False

@@ -64,6 +64,9 @@ def plain_rows(view: BlockView, first: int, stop: int, rewriter: Rewriter, check
     if (ends[rows] - starts[rows] < DEFINITION_AT + 2).any():
         return None
     is_map = roles[rows] == Role.MAP
+    # A MERGE table is mapped with its parts, in a transaction that ends with the statement COMMIT.
+    if (is_map[1:] & is_map[:-1]).any() and (view.data[ends[queries] - 1] == b"COMMIT"[-1]).any():
+        return None
     ends_statement = ~is_map & (view.data[starts[rows] + FLAGS_AT] & STATEMENT_END != 0)
     allowed = _allowed(view, first + rows, starts[rows], is_map, rewriter)
     if allowed is None or not ends_statement[-1] or (np.diff(rows)[~ends_statement[:-1]] != 1).any():

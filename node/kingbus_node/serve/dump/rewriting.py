@@ -16,14 +16,15 @@ import numpy as np
 
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import gtid_text
+from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.events import Event, head_of, size_of
-from kingbus_node.binlog.filtering.statements import UnfilterableError
 from kingbus_node.binlog.filtering.transactions import ROLES, Fill, Plan, Rewriter, Role, Source
 from kingbus_node.binlog.scan import EVENT_AT
 from kingbus_node.binlog.stream import MAX_BUFFERED, LargeEvent
 from kingbus_node.serve.dump.artificial import ArtificialEvents
 from kingbus_node.serve.dump.blockview import BlockView
 from kingbus_node.serve.dump.dump import Dump, StopReason
+from kingbus_node.serve.dump.earlier_definitions import EarlierDefinitions
 from kingbus_node.serve.dump.filters import BlockPlan
 from kingbus_node.serve.dump.outgoing import Outgoing
 from kingbus_node.serve.dump.plain_rows import ROLE_OF_TYPE, plain_rows
@@ -63,6 +64,7 @@ class Rewriting:
         self._artificial = artificial
         self._pause = pause
         self._prepared = PreparedXa(reader, rewriter, self._on_block)
+        self._definitions = EarlierDefinitions(reader, rewriter, self._on_block)
         self._is_first = True  # no transaction has been sent
         self._judging = False  # nothing of the current transaction has been sent
         self._position: int | None = None  # of the client meanwhile, if it is between two transactions
@@ -138,7 +140,8 @@ class Rewriting:
         """Send a transaction, or its part from a position that is a stored one or not. Return where it ends."""
         try:
             self._judging, self._position = True, None if resume else start
-            plan = self.rewriter.plan(source, start, self._artificial.checksum)
+            earlier = partial(self._definitions.withheld_before, file_id, start)
+            plan = self.rewriter.plan(source, start, self._artificial.checksum, earlier=earlier)
             self._prepared.match(plan, file_id)
             self._judging = False
             if resume is None:
