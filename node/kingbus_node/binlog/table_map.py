@@ -101,6 +101,7 @@ class Column:
     collation: int | None = None
     name: str | None = None
     members: tuple[bytes, ...] = ()  # of an ENUM or a SET, in the column's character set
+    width: int = 0  # the bytes of a CHAR or BINARY, whose values are logged without trailing spaces or zeros
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -170,7 +171,8 @@ def _column(code: int, metadata: Reader) -> Column:
     if kind is _T.STRING and first in (_T.ENUM, _T.SET):
         return Column(ColumnType(first), size=second)
     if kind is _T.STRING:  # two inverted bits of the first byte extend the length beyond 255
-        return Column(kind, prefix=1 if first & 0x30 == 0x30 else 2)
+        width = (~first & 0x30) << 4 | second
+        return Column(kind, prefix=1 if width < 256 else 2, width=width)
     raise BinlogError(f"TABLE_MAP: expected the metadata of a {kind.name} column, found {first} and {second}")
 
 

@@ -12,13 +12,14 @@ import base64
 import codecs
 import json
 import math
+import re
 import struct
 from collections.abc import Sequence
 from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Final, TypeAlias
 
-from kingbus_node.binlog.collations import codec_of
+from kingbus_node.binlog.collations import BINARY, codec_of
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.rows import Cell, Row
 from kingbus_node.binlog.stream import MAX_BUFFERED, Reader, unpack_zlib
@@ -31,6 +32,8 @@ _OPERATIONS: Final = ("replace", "insert", "remove")
 _LITERALS: Final = (None, True, False)
 _LITERAL, _STRING, _OPAQUE = 0x04, 0x0C, 0x0F  # types in binary JSON; 0 to 3 are small and large objects and arrays
 _NUMBERS: Final = {5: "<h", 6: "<H", 7: "<i", 8: "<I", 9: "<q", 10: "<Q", 11: "<d"}
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
+_ADDRESS_WIDTHS: Final = (4, 16)  # INET4; INET6 and UUID
 
 
 def decode_row(table: TableMap, row: Row) -> dict[str, Value]:
@@ -80,6 +83,8 @@ def decode_value(column: Column, data: bytes) -> Value:
     if kind in INTEGERS:
         return int.from_bytes(data, "little", signed=not column.unsigned)
     match kind:
+        case _T.STRING if _is_binary(column, data):
+            return _text(data.ljust(column.width, b"\0"), BINARY)
         case _T.VARCHAR | _T.VAR_STRING | _T.STRING | _T.BLOB:
             return _text(data, column.collation)
         case _T.BLOB_COMPRESSED | _T.VARCHAR_COMPRESSED:  # a first byte of 0: too short to compress
@@ -106,6 +111,21 @@ def decode_value(column: Column, data: bytes) -> Value:
             return data[0] and 1900 + data[0]
         case _:
             return _temporal(column, data)
+
+
+def is_padding_unknown(column: Column, cell: Cell) -> bool:
+    """Return whether a value may have ended in zero bytes, and the table map does not tell BINARY from CHAR."""
+    return column.collation is None and cell.data is not None and cell.size < column.width
+
+
+def _is_binary(column: Column, data: bytes) -> bool:
+    """Return whether a string of fixed length is padded with zeros. Without a collation, only its bytes can tell."""
+    if column.collation is not None:
+        return column.collation == BINARY
+    try:
+        return bool(_CONTROL.search(data.decode()))
+    except UnicodeDecodeError:
+        return column.width in _ADDRESS_WIDTHS or bool(_CONTROL.search(data.decode("latin-1")))
 
 
 def _text(data: bytes, collation: int | None, *, final: bool = True) -> str:

@@ -17,9 +17,18 @@ import numpy as np
 from kingbus_node.binlog.changed_tables import STATEMENT_EVENTS, Statement, changed_tables
 from kingbus_node.binlog.checksum import has_valid_crc
 from kingbus_node.binlog.commit_time import CommitTime, application_commit_time
-from kingbus_node.binlog.constants import CHECKSUM_LENGTH, GTID_EVENTS, HEADER_LENGTH, EventType, Flavor
+from kingbus_node.binlog.constants import (
+    CHECKSUM_LENGTH,
+    GTID_EVENTS,
+    HEADER_LENGTH,
+    EventFlag,
+    EventType,
+    Flavor,
+    type_name,
+)
 from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.event import Incident, XaPrepare, gtid_text
+from kingbus_node.binlog.fragments import Fragments
 from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
 from kingbus_node.binlog.scan import Bools, Ints, gather
 from kingbus_node.binlog.statements import is_begin_or_commit
@@ -33,9 +42,18 @@ _TABLE_MAP: Final = int(EventType.TABLE_MAP)
 _PAYLOAD: Final = int(EventType.TRANSACTION_PAYLOAD)
 _XA_PREPARE: Final = int(EventType.XA_PREPARE)
 _INCIDENT: Final = int(EventType.INCIDENT)
+_FRAGMENT: Final = int(EventType.PARTIAL_ROW_DATA)
 _MARIADB_GTID: Final = int(EventType.MARIADB_GTID)
 _GTIDS: Final = frozenset(GTID_EVENTS)
 _STATEMENTS: Final = frozenset(STATEMENT_EVENTS)
+_E = EventType
+_WITHOUT_CHANGES: Final = frozenset((
+    _E.FORMAT_DESCRIPTION, _E.START_V3, _E.START_ENCRYPTION, _E.ROTATE, _E.STOP, _E.HEARTBEAT, _E.HEARTBEAT_V2,
+    _E.PREVIOUS_GTIDS, _E.GTID_LIST, _E.BINLOG_CHECKPOINT, _E.XID, _E.TRANSACTION_CONTEXT, _E.VIEW_CHANGE,
+    _E.ROWS_QUERY, _E.ANNOTATE_ROWS, _E.IGNORABLE, _E.INTVAR, _E.RAND, _E.USER_VAR,
+    _E.BEGIN_LOAD_QUERY, _E.APPEND_BLOCK, _E.DELETE_FILE,
+))  # fmt: skip
+"""The only events that are skipped without a word."""
 
 _SKIP, _GTID, _MAP, _ROWS, _STATEMENT, _OTHER = range(6)
 _ID: Final = np.dtype([("id", "<u8")])
@@ -62,6 +80,7 @@ class _Transaction:
     tables: dict[bytes, _Table] = field(default_factory=dict)  # by table id
     changes: dict[tuple[TableName, ChangeKind], Change] = field(default_factory=dict)
     xid: tuple[str, str, int] | None = None  # if it is an XA PREPARE
+    has_gap: bool = False  # one of its events could not be read
 
 
 class Scanner:
@@ -71,12 +90,13 @@ class Scanner:
         self.scanned = 0  # bytes
         self._criteria = criteria
         self._spool = spool
-        self._roles = np.full(256, _SKIP, np.uint8)
+        self._skipped = _WITHOUT_CHANGES | {code for code, kind in ROW_EVENTS.items() if kind not in criteria.kinds}
+        self._roles = np.full(256, _OTHER, np.uint8)
         self._roles[list(GTID_EVENTS)] = _GTID
         self._roles[_TABLE_MAP] = _MAP
-        self._roles[[code for code, kind in ROW_EVENTS.items() if kind in criteria.kinds]] = _ROWS
+        self._roles[list(ROW_EVENTS)] = _ROWS
         self._roles[list(STATEMENT_EVENTS)] = _STATEMENT
-        self._roles[[_PAYLOAD, _XA_PREPARE, _INCIDENT]] = _OTHER
+        self._roles[list(self._skipped)] = _SKIP
         self._table = functools.lru_cache(_CACHED_TABLES)(self._wanted_table)
         self._wants = functools.lru_cache(16 * _CACHED_TABLES)(criteria.wants_table)
         self._prepared: dict[tuple[str, str, int], str | None] = {}  # open XA transactions; the name of a match
@@ -85,6 +105,8 @@ class Scanner:
         self._trailer: int | None = None  # the bytes of checksum in this run's events; None before its first GTID
         self._txn: _Transaction | None = None
         self._results: list[Gap | Note] = []
+        self._fragments = Fragments()
+        self._ignored: set[int] = set()  # the unknown types of event that have had their note
 
     def scan(self, run: Run) -> Iterator[Match | Gap | Note | CommitTime]:
         """Yield the matches of a run. In between, yield the times of the first and last transactions of each block."""
@@ -105,6 +127,8 @@ class Scanner:
             pass
         except BinlogError as error:
             yield Gap(f"cannot decode {run.file} after position {position}: {error}")
+        finally:
+            self._fragments.clear()
         yield from self._take_results()
 
     def _start(self, file: str) -> None:
@@ -117,7 +141,8 @@ class Scanner:
             if data[start + 4] not in _GTIDS:
                 self._handle(data[start : end - (self._trailer or 0)])
                 continue
-            if self._txn is not None and (self._txn.changes or self._txn.xid or self._results):
+            txn = self._txn
+            if self._results or self._fragments.is_open or (txn is not None and (txn.changes or txn.xid)):
                 yield from self._finish()
             if self._spool is not None:
                 self._spool.clear()
@@ -180,8 +205,10 @@ class Scanner:
         if code == _INCIDENT:
             reason = Incident.parse(_resized(event), False).message
             self._results.append(Gap(f"the source could not log some changes, and wrote an incident: {reason}"))
-        elif txn is None:
+        elif code in self._skipped:
             return
+        elif txn is None:
+            self._report_unknown(event)
         elif code == _TABLE_MAP:
             if table := self._table(event[DEFINITION_AT:]):
                 txn.tables[event[TABLE_ID]] = table
@@ -191,35 +218,74 @@ class Scanner:
             self._handle_statement(txn, len(event), Reader([event]))
         elif code == _PAYLOAD:
             self._handle_payload(Reader([event]))
-        elif code == _XA_PREPARE and not (prepare := XaPrepare.parse(_resized(event), False)).one_phase:
+        elif code == _FRAGMENT:
+            self._handle_fragment(txn, Reader([event]))
+        elif code != _XA_PREPARE:
+            self._report_unknown(event)
+        elif not (prepare := XaPrepare.parse(_resized(event), False)).one_phase:
             txn.xid = (prepare.gtrid.hex(), prepare.bqual.hex(), prepare.format_id)
 
     def _handle_large(self, event: LargeEvent, trailer: int) -> None:
         code, size = event.head[4], event.size - trailer
         reader = Reader(event.reader.chunks(size))
-        if self._txn is None:
+        if code in self._skipped:
             return
-        if code in ROW_EVENTS:
+        if self._txn is None:
+            self._report_unknown(event.head)
+        elif code in ROW_EVENTS:
             self._handle_rows(self._txn, event.head, size, reader)
         elif code in _STATEMENTS:
             self._handle_statement(self._txn, size, reader)
         elif code == _PAYLOAD:
             self._handle_payload(reader)
+        elif code == _FRAGMENT:
+            self._handle_fragment(self._txn, reader)
+        else:
+            self._report_unknown(event.head)
 
     def _handle_payload(self, event: Reader) -> None:
         for item in split_events(unpack_payload(event)):
             if isinstance(item, LargeEvent):
-                if item.head[4] != _PAYLOAD:
-                    self._handle_large(item, 0)
+                _refuse_nesting(item.head[4])
+                self._handle_large(item, 0)
                 continue
             for start, end in self._interesting(item, 0):
-                if item.data[start + 4] != _PAYLOAD:  # servers do not nest them, and memory would have no bound
-                    self._handle(item.data[start:end])
+                _refuse_nesting(item.data[start + 4])
+                self._handle(item.data[start:end])
+
+    def _handle_fragment(self, txn: _Transaction, fragment: Reader) -> None:
+        try:
+            event = self._fragments.add(fragment, lambda head: head[TABLE_ID] in txn.tables)
+        except BinlogError as error:
+            self._fragments.clear()
+            self._report_gap(f"a fragmented row event that cannot be joined: {error}")
+        else:
+            if event is not None:
+                self._handle_large(event, 0)
+
+    def _report_unknown(self, head: bytes) -> None:
+        """Report an event that is of an unknown type, or outside a transaction."""
+        code = head[4]
+        if not head[17] & EventFlag.IGNORABLE.value:
+            self._report_gap(f"an event that the search cannot read: {type_name(code)}")
+        elif code not in self._ignored:
+            self._ignored.add(code)
+            self._results.append(Note(f"skipped events of {type_name(code)}, which the source marks as ignorable"))
+
+    def _report_gap(self, what: str) -> None:
+        """Report the first event of the current transaction that may hide changes."""
+        txn = self._txn
+        if txn is None:
+            if (gap := Gap(f"{self._file} has {what}")) not in self._results:
+                self._results.append(gap)
+        elif not txn.has_gap:
+            txn.has_gap = True
+            self._results.append(Gap(f"the transaction at {self._file}:{txn.position} has {what}"))
 
     def _handle_rows(self, txn: _Transaction, event: bytes, size: int, large: Reader | None) -> None:
         """Count a row event. If it is `large`, `event` is only its start."""
         table, kind = txn.tables.get(event[TABLE_ID]), ROW_EVENTS[event[4]]
-        if table is None or kind not in self._criteria.kinds:
+        if table is None:
             return
         change = self._change(txn, table.name, kind)
         if self._spool is not None:
@@ -267,6 +333,9 @@ class Scanner:
 
     def _finish(self) -> Iterator[Match | Gap | Note]:
         """End the current transaction."""
+        if self._fragments.is_open:
+            self._fragments.clear()
+            self._report_gap("a fragmented row event without its last fragment")
         txn, self._txn, least = self._txn, None, self._criteria.min_rows
         if txn is not None:
             name = None
@@ -285,6 +354,11 @@ class Scanner:
     def _take_results(self) -> list[Gap | Note]:
         results, self._results = self._results, []
         return results
+
+
+def _refuse_nesting(code: int) -> None:
+    if code == _PAYLOAD:  # servers do not nest them, and memory would have no bound
+        raise BinlogError("expected no TRANSACTION_PAYLOAD event inside another")
 
 
 def _resized(event: bytes) -> bytes:

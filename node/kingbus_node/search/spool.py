@@ -13,7 +13,7 @@ from kingbus_node.binlog.errors import BinlogError
 from kingbus_node.binlog.rows import read_rows
 from kingbus_node.binlog.stream import CHUNK, Reader
 from kingbus_node.binlog.table_map import TableMap
-from kingbus_node.binlog.values import Value, decode_row
+from kingbus_node.binlog.values import Value, decode_row, is_padding_unknown
 
 _IN_MEMORY: Final = 16 << 20  # bytes; the rest goes to a temporary file without a name
 _MAX_VALUE: Final = 1 << 20  # the bytes of a value that are shown
@@ -26,6 +26,7 @@ class Spool:
     def __init__(self) -> None:
         self._file = tempfile.SpooledTemporaryFile(_IN_MEMORY, prefix="kingbus-search-")  # noqa: SIM115
         self._end = 0
+        self.has_guessed_padding = False  # `rows` has yielded a value that may be a CHAR or a BINARY
 
     def close(self) -> None:
         self._file.close()
@@ -56,10 +57,17 @@ class Spool:
             definition, flavor, event = self.event(key)
             try:
                 if definition:
-                    table = TableMap.parse(definition, flavor)
-                    yield from (decode_row(table, row) for row in read_rows(table, event, _MAX_VALUE))
+                    yield from self._decode(TableMap.parse(definition, flavor), event)
                 else:
                     statement = Statement.read(event)
                     yield {"statement": statement.text + "…" * statement.truncated}
             except BinlogError as error:
                 yield {"error": str(error)}
+
+    def _decode(self, table: TableMap, event: Reader) -> Iterator[dict[str, Value]]:
+        may_guess = any(column.width and column.collation is None for column in table.columns)
+        for row in read_rows(table, event, _MAX_VALUE):
+            if may_guess and not self.has_guessed_padding:
+                cells = (*(row.before or ()), *(row.after or ()))
+                self.has_guessed_padding = any(is_padding_unknown(table.columns[cell.column], cell) for cell in cells)
+            yield decode_row(table, row)

@@ -257,6 +257,36 @@ def test_rows_show_the_types_of_one_flavour(searched):
     assert [list(row.values()) for row in rows] == expected
 
 
+@pytest.mark.parametrize("metadata", ["NO_LOG", "MINIMAL"])
+def test_rows_show_the_trailing_zeros_of_binary_values(searched, metadata):
+    tells = not searched.is_old and (metadata == "MINIMAL" or not searched.is_mariadb)
+    columns = [  # the type, a value in SQL, and what the search shows for it
+        ("BINARY(4)", "X'ff01'", "base64:/wEAAA=="),
+        ("BINARY(255)", "X'01'", "\1" + "\0" * 254),
+        ("BINARY(3)", "'a'", "a\0\0" if tells else "a"),
+        ("CHAR(100)", "'ü'", "ü"),
+        ("CHAR(9) CHARSET latin1", "'ü'", "ü" if tells else "base64:/A=="),
+        ("VARBINARY(4)", "X'ff00'", "base64:/wA="),
+    ]
+    if searched.is_mariadb:
+        key = uuid.UUID("123e4567-e89b-12d3-a456-426614174000")
+        columns += [
+            ("UUID", f"'{key}'", "base64:" + base64.b64encode(key.bytes).decode()),
+            ("INET4", "'192.168.200.0'", "base64:wKjIAA=="),
+            ("INET6", "'2001:db8::'", "base64:IAENuAAAAAAAAAAAAAAAAA=="),
+        ]
+    table = f"padded_{metadata.lower()}"
+    searched.sql(
+        *([] if searched.is_old else [f"SET GLOBAL binlog_row_metadata = {'MINIMAL' if tells else 'NO_LOG'}"]),
+        f"CREATE DATABASE {table}",
+        f"CREATE TABLE {table}.t ({', '.join(f'c{number} {kind}' for number, (kind, _, _) in enumerate(columns))})",
+        f"INSERT INTO {table}.t VALUES ({', '.join(value for _, value, _ in columns)})",
+    )
+    printed = kingbus("binlogs", "search", "--table", f"{table}.t", "--type", "insert", "--rows", *searched.inputs()[0])
+    assert list(json.loads(printed.stdout.splitlines()[2])["values"].values()) == [shown for _, _, shown in columns]
+    assert ("binlog_row_metadata" in printed.stderr) is not tells
+
+
 def test_text_of_every_collation_is_decoded_or_left_alone(searched):
     table = "COLLATION_CHARACTER_SET_APPLICABILITY" if searched.is_mariadb else "COLLATIONS"
     charsets = {}

@@ -104,6 +104,11 @@ def search(
                     gaps += 1
                 else:
                     _tell(f"Note: {found.text}")
+    if spool is not None and spool.has_guessed_padding:
+        _tell(
+            "Note: the binlog does not tell BINARY, UUID and INET columns from CHAR, so trailing zero bytes were "
+            "restored only in values that do not look like text. With binlog_row_metadata = MINIMAL, it tells."
+        )
     for line in _summary(searching, criteria, matches, oldest=binlogs.starts_at_oldest, archived=path is not None):
         _tell(line)
     if any("%" in table for table in tables) and not matches:
