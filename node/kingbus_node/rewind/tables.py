@@ -1,6 +1,6 @@
 """Read from the server what a rewind must know about a table, and refuse a table that cannot be rewound.
 
-Each query names its table, or reads InnoDB's list of foreign keys. None opens other tables.
+No query opens other tables.
 """
 
 from __future__ import annotations
@@ -9,11 +9,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple, Self
 
-from kingbus_node.binlog.invert import MappedTable, RowChange
+from kingbus_node.binlog.invert import MappedTable
 from kingbus_node.binlog.table_map import Column, ColumnType
 from kingbus_node.binlog.table_names import TableName
 from kingbus_node.failover.server.channel import quote, quote_name
 from kingbus_node.provision.session import Session
+from kingbus_node.rewind.cascades import Cascade, read_cascades
 from kingbus_node.rewind.obstacles import Obstacle
 from kingbus_node.rewind.transactions import Transaction
 
@@ -31,8 +32,6 @@ _LOGGED_AS: Final = {
     **{kind: kind.name.lower() for kind in (_T.ENUM, _T.SET, _T.JSON)},
 }
 """The DATA_TYPE of the columns that are not strings of bytes."""
-_PADDED_TO: Final = {"inet4": 4, "inet6": 16, "uuid": 16}
-_ON_DELETE, _ON_UPDATE = 0x1 | 0x2, 0x4 | 0x8  # CASCADE or SET NULL, in the TYPE of InnoDB's foreign keys
 _MYSQL_GENERATES_KEYS: Final = (8, 0, 30)
 _MARIADB_IGNORES_INDEXES: Final = (10, 6)
 
@@ -44,31 +43,7 @@ class Field(NamedTuple):
     name: str
     column: Column  # with its sign, and without the members of an ENUM or a SET
     charset: str
-    padded_to: int  # the bytes of a BINARY value, whose trailing zeros an image leaves out
-
-
-class Cascade(NamedTuple):
-    """A foreign key that changes other rows when a row that it refers to changes."""
-
-    child: str
-    positions: Sequence[int]  # of the columns that it refers to
-    on_delete: bool
-    on_update: bool
-
-    def acts_on(self, change: RowChange) -> bool:
-        """Return whether the foreign key may have changed rows."""
-        if change.before is None or not (self.on_delete if change.after is None else self.on_update):
-            return False
-        if not self.positions or change.table.absent.intersection(self.positions):
-            return True
-        before = self._key(change.table, change.before)
-        if None in before:  # no row refers to such a key
-            return False
-        return change.after is None or before != self._key(change.table, change.after)
-
-    def _key(self, table: MappedTable, image: bytes) -> list[bytes | None]:
-        values = table.values(image)
-        return [values[position] for position in self.positions]
+    padded_to: int  # the bytes of a BINARY, UUID or INET value, whose trailing zeros an image leaves out
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,7 +88,7 @@ class Table:
             list(fields.values()),
             index.name,
             [fields[column] for column in index.columns],
-            _read_cascades(session, database, table, [column.name.lower() for column in columns]),
+            read_cascades(session, database, table, [column.name.lower() for column in columns]),
             session.is_mariadb and bool(session.value(f"SELECT 1 FROM information_schema.TRIGGERS WHERE {triggers}")),
             _depends_on_time_zone(columns),
         )
@@ -137,7 +112,6 @@ class _Column(NamedTuple):
     is_virtual: bool
     formula: str  # of a generated column, on MariaDB only: its full images may lack the value
     charset: str
-    octets: int
 
 
 def _read_columns(session: Session, where: str) -> list[_Column]:
@@ -146,12 +120,12 @@ def _read_columns(session: Session, where: str) -> list[_Column]:
     rows = session.connection.query(
         "SELECT COLUMN_NAME, CAST(DATA_TYPE AS CHAR), COLUMN_TYPE LIKE '% unsigned%', "
         f"EXTRA LIKE '%VIRTUAL GENERATED%', {'GENERATION_EXPRESSION' if session.is_mariadb else 'NULL'}, "
-        "CHARACTER_SET_NAME, CHARACTER_OCTET_LENGTH "
+        "CHARACTER_SET_NAME "
         f"FROM information_schema.COLUMNS WHERE {where} ORDER BY ORDINAL_POSITION"
     )
     return [
-        _Column(str(name), str(kind), sign == "1", virtual == "1", formula or "", charset or "binary", int(size or 0))
-        for name, kind, sign, virtual, formula, charset, size in rows
+        _Column(str(name), str(kind), sign == "1", virtual == "1", formula or "", charset or "binary")
+        for name, kind, sign, virtual, formula, charset in rows
     ]
 
 
@@ -179,7 +153,7 @@ def _is_same(logged: Column, column: _Column) -> bool:
 
 
 def _field(position: int, column: _Column, logged: Column) -> Field:
-    padded_to = column.octets if column.type == "binary" else _PADDED_TO.get(column.type, 0)
+    padded_to = logged.width if column.charset == "binary" else 0
     return Field(
         position, column.name, replace(logged, unsigned=column.unsigned, members=()), column.charset, padded_to
     )
@@ -209,25 +183,3 @@ def _read_unique_indexes(session: Session, where: str) -> list[_Index]:
         columns = (*index.columns, (column or "").lower())
         indexes[name] = index._replace(columns=columns, finds_rows=index.finds_rows and usable == "1")
     return list(indexes.values())
-
-
-def _read_cascades(session: Session, database: str, table: str, columns: Sequence[str]) -> list[Cascade]:
-    """Return the foreign keys in any database that refer to a table and have actions."""
-    if session.is_mariadb:  # its other lists open every table, and this one has the names of the tables' files
-        view = "information_schema.INNODB_SYS_FOREIGN"
-        parts = (f"CAST(CONVERT({quote(part)} USING filename) AS BINARY)" for part in (database, table))
-        name = f"CONVERT(CONCAT_WS('/', {', '.join(parts)}) USING utf8mb4)"
-    else:
-        view, name = "information_schema.INNODB_FOREIGN", quote(f"{database}/{table}")
-    keys = session.connection.query(
-        f"SELECT ID, FOR_NAME, TYPE FROM {view} WHERE REF_NAME = {name} AND TYPE & {_ON_DELETE | _ON_UPDATE}"
-    )
-    cascades = []
-    for key, child, flags in keys:
-        rows = session.connection.query(f"SELECT REF_COL_NAME FROM {view}_COLS WHERE ID = {quote(str(key))}")
-        referenced = {str(column).lower() for (column,) in rows}
-        positions = [position for position, column in enumerate(columns) if column in referenced]
-        actions = int(flags or 0)
-        child_name = str(child).replace("/", ".", 1)
-        cascades.append(Cascade(child_name, positions, bool(actions & _ON_DELETE), bool(actions & _ON_UPDATE)))
-    return cascades
