@@ -39,7 +39,7 @@ from kingbus_node.binlog.transactions import Boundaries, TransactionTracker
 from kingbus_node.failover.server.channel import quote
 from kingbus_node.failover.server.status import ServerStatus
 from kingbus_node.provision.session import Session
-from kingbus_node.rewind.gtids import ClusterGtids, Locate
+from kingbus_node.rewind.gtids import ClusterGtids, Locate, includes
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.transactions import Transaction, read_transactions
 from kingbus_node.source import requests
@@ -103,7 +103,15 @@ def read_errant(session: Session, status: ServerStatus, log: ClusterGtids, locat
             transactions = read_transactions(_chunks(spool))
         except BinlogError as error:
             transactions, problem = [], _unreadable(session, error)
+        if problem is None and any(transaction.may_change_data for transaction in transactions[: reader.followed]):
+            problem = not_last(session)
         yield Errant(spool, transactions, problem)
+
+
+def not_last(session: Session) -> CannotRewindError:
+    return CannotRewindError(
+        f"{session.address} has applied other transactions after its errant ones", Obstacle.NOT_LAST
+    )
 
 
 def _chunks(spool: IO[bytes]) -> Iterator[bytes]:
@@ -148,7 +156,8 @@ class _Reader:
         self._wanted = log.errant(status.executed)
         self._found = executed_set(session.flavor)
         self._whole = 0  # the length of the spool without an open transaction
-        self._is_followed = False  # by a transaction that is not errant
+        self._copied = 0  # transactions
+        self.followed = 0  # how many of those, from the first, precede a transaction that was not copied
         self._last: ExecutedSet | None = None  # the GTID of the last whole transaction in the current file
 
     def read(self, locate: Locate) -> None:
@@ -159,16 +168,20 @@ class _Reader:
                 self._read_files(files, FIRST_POSITION)
         except (BinlogError, DumpError, QueryError) as error:
             raise _unreadable(self._session, error) from error
-        address = self._session.address
         if not self._has_all() or self._log.errant(files[0].before):
             raise CannotRewindError(
-                f"the binlog of {address} lacks some of its errant transactions: they were purged, or never logged",
+                f"the binlog of {self._session.address} lacks some of its errant transactions: they were purged, or "
+                "never logged",
                 Obstacle.NOT_IN_BINLOG,
             )
-        if self._is_followed:
-            raise CannotRewindError(
-                f"{address} has applied other transactions after its errant ones", Obstacle.NOT_LAST
-            )
+
+    @property
+    def _is_followed(self) -> bool:
+        return 0 < self._copied == self.followed
+
+    def _is_wanted(self, gtid: ExecutedSet) -> bool:
+        """Return whether a transaction is errant. A replica goes on applying others, which `log` may not have yet."""
+        return bool(self._log.errant(gtid)) and includes(self._status.executed, gtid)
 
     def _has_all(self) -> bool:
         return self._log.errant(self._found) == self._wanted
@@ -204,7 +217,8 @@ class _Reader:
             self._read_files(files, found[1], gtid)
             if self._has_all():
                 return True
-        self._found, self._whole, self._is_followed = executed_set(self._session.flavor), 0, False
+        self._found = executed_set(self._session.flavor)
+        self._whole = self._copied = self.followed = 0
         self._drop_open_transaction()
         return False
 
@@ -264,19 +278,21 @@ class _Reader:
         if count:
             self._last = self._gtids(bounds, count - 1)
         if not self._log.errant(bounds.groups.gtids()):
-            self._is_followed |= bool(self._found and count)
+            if count:
+                self.followed = self._copied
             return False
         for number, (start, end) in enumerate(zip(bounds.starts.tolist(), bounds.ends.tolist(), strict=True)):
-            if self._log.errant(self._gtids(bounds, number)):
+            if self._is_wanted(self._gtids(bounds, number)):
                 self._spool.write(block.join(max(start, 0), end))
                 self._found.apply_delta(bounds.delta(number, number + 1))
                 self._whole = self._spool.tell()
-            elif self._found:
-                self._is_followed = True
+                self._copied += 1
+            else:
+                self.followed = self._copied
         if bounds.open_start is None:
             return False
         if bounds.open_start >= 0:
-            is_errant = bool(self._log.errant(bounds.groups.take(np.array([len(bounds.groups) - 1])).gtids()))
+            is_errant = self._is_wanted(bounds.groups.take(np.array([len(bounds.groups) - 1])).gtids())
         if is_errant:
             self._spool.write(block.join(max(bounds.open_start, 0), len(block.events) - 1))
         return is_errant

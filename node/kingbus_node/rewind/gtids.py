@@ -107,6 +107,14 @@ def has_only_own_gtids(status: ServerStatus) -> bool:
     return all(str(gtid.server) == status.server_id for gtid in (*status.executed, *status.applied))
 
 
+def includes(executed: ExecutedSet, gtids: ExecutedSet) -> bool:
+    if isinstance(executed, GtidSet):
+        assert isinstance(gtids, GtidSet)
+        return not gtids - executed
+    assert isinstance(gtids, MariadbState)
+    return all(map(executed.has, gtids))
+
+
 def is_same(one: ExecutedSet, other: ExecutedSet) -> bool:
     """Compare GTIDs without regard to their order, which a restart of MariaDB may change."""
     return sorted(one.to_json().split(",")) == sorted(other.to_json().split(","))

@@ -8,6 +8,9 @@ A kill or a crash may come between any two statements, and the same command then
 3. The leader neither promotes nor rejoins a server that has the command's lock or its journal.
 4. A replica skips events with its own server_id. While it lacks any, it runs with another. MySQL keeps that
    one. MariaDB cannot, so after a restart it may have skipped them, and only a rebuild helps.
+
+A refusal leaves the server as it was. So the undo is rehearsed while replication is only paused, and the channel is
+deleted after that.
 """
 
 from __future__ import annotations
@@ -18,7 +21,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from kingbus_node.binlog.executed import ExecutedSet, executed_from_json
+from kingbus_node.binlog.executed import ExecutedSet, executed_from_json, parse_single_gtid
 from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import HOW_TO_TURN_GTIDS_ON
 from kingbus_node.failover.protection import source_identities
@@ -34,8 +37,8 @@ from kingbus_node.provision.journal import Command, Journal, unfinished_command
 from kingbus_node.provision.server_ids import unique_server_id
 from kingbus_node.provision.session import Session
 from kingbus_node.provision.settings import change
-from kingbus_node.rewind.errant import Errant, read_errant
-from kingbus_node.rewind.gtids import is_same
+from kingbus_node.rewind.errant import Errant, not_last, read_errant
+from kingbus_node.rewind.gtids import includes, is_same
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 from kingbus_node.rewind.server import Leader, Server
 from kingbus_node.rewind.undo import Undo
@@ -128,10 +131,10 @@ class Rejoin:
             self._check_catch_up(kept, record)
             self._check_undo()
             undo = Undo.plan(self._session, errant.transactions)
-            self._save(errant)
-        server.isolate()
-        server.refuse_if_changed()
+            self._prepare_undo(undo, errant)
+        server.delete_channel()
         self.result.action = "rewound"
+        kept = server.log.without_errant(server.status)
         record = self._record(record, kept)
         self._undo(undo, record)
         self._set_gtids(record)
@@ -190,7 +193,8 @@ class Rejoin:
             executed = executed_from_json(status.flavor, record.executed)
             kept = replace(status, executed=executed, applied=MariadbState.parse(record.position))
             before = executed_from_json(status.flavor, record.before)
-            if status.executed and not any(is_same(status.executed, gtids) for gtids in (before, executed)):
+            is_unchanged = not status.executed or any(is_same(status.executed, gtids) for gtids in (before, executed))
+            if not is_unchanged and not self._has_gained_no_data(before, executed):
                 raise CannotRewindError(
                     f"the GTIDs of {self._address} have changed since an interrupted rewind", Obstacle.NOT_LAST
                 )
@@ -210,6 +214,19 @@ class Rejoin:
             return False
         status = Channel(self._session, default=True).status()
         return status is None or not status.applier_error[0]
+
+    def _has_gained_no_data(self, before: ExecutedSet, kept: ExecutedSet) -> bool:
+        """Return whether all that the server has logged since it had the GTIDs `before` is errant, and changed no data.
+        `kept` is the part of those that is not errant.
+        """
+        server, status = self._server, self._server.status
+        if not includes(status.executed, before) or not is_same(server.log.without_errant(status).executed, kept):
+            return False
+        with read_errant(self._session, status, server.log, self._leader.locate) as errant:
+            gtids = [transaction.gtid for transaction in errant.transactions if transaction.may_change_data]
+            return errant.problem is None and all(
+                gtid and parse_single_gtid(status.flavor, gtid)[1](before) for gtid in gtids
+            )
 
     def _check_account(self) -> None:
         if self._account is None and self._server.check.obstacle:
@@ -307,16 +324,37 @@ class Rejoin:
             result=asdict(self.result),
         )
 
+    def _prepare_undo(self, undo: Undo, errant: Errant) -> None:
+        """Stop all writes, run the checks that need that, and save the errant transactions."""
+        server, executed = self._server, self._server.status.executed
+        with server.paused():
+            self._check_undo()  # a replica may have prepared an XA transaction meanwhile
+            if undo.rows:
+                if not is_same(server.status.executed, executed):
+                    raise not_last(self._session)
+                self._observer.step("Try the undo, and roll it back")
+                self._session.run(*server.allow_own_writes(allow=True))
+                undo.rehearse(self._session)
+                self._session.run(*server.allow_own_writes(allow=False))
+            server.refuse_if_changed()
+            self._save(errant)
+
     def _undo(self, undo: Undo, record: Record) -> None:
         server = self._server
-        self._observer.step(f"Undo {undo.rows:,} row change{'s' * (undo.rows != 1)}")
+        if undo.rows:
+            self._observer.step(f"Undo {undo.rows:,} row {'change' if undo.rows == 1 else 'changes'}")
+        else:
+            self._observer.step("Undo nothing, because they changed no data")
         had_journal = unfinished_command(self._session) is not None
         self._session.run(*server.allow_own_writes(allow=True), *journal.CREATE)
         try:
             undo.apply(self._session, [record.statement()])
-        except CannotRewindError:
-            server.write(*[journal.DROP] * (not had_journal))
-            raise
+        except CannotRewindError as error:  # a failure, and no refusal: the channel is gone
+            server.write(*(() if had_journal else (journal.DROP,)))
+            raise ProvisionError(
+                f"{error}. It has changed since the trial, and no longer replicates. Run the same command again",
+                Reason.IN_USE,
+            ) from error
         server.refuse_if_changed()
 
     def _set_gtids(self, record: Record) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import time
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final, Protocol
 
@@ -12,20 +13,29 @@ from kingbus_node.binlog.gtid import GtidSet, parse_uuid
 from kingbus_node.failover.protection import is_this_cluster, source_identities
 from kingbus_node.failover.rejoin import RejoinCheck
 from kingbus_node.failover.server.base import ClusterIdentity, ManagedServer
+from kingbus_node.failover.server.channel import channel_rows, quote
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError, Reason
 from kingbus_node.provision.journal import Command, unfinished_command
 from kingbus_node.provision.session import Session
-from kingbus_node.rewind.gtids import ClusterGtids, has_only_own_gtids
+from kingbus_node.provision.settings import change
+from kingbus_node.rewind.gtids import ClusterGtids, has_only_own_gtids, is_same
 from kingbus_node.source.connection import QueryError
+from kingbus_node.source.errors import SourceError
 from kingbus_node.source.metadata import source_identity
 
 _POLL_INTERVAL: Final = 0.05
 _READER_WAIT: Final = 5.0  # the dump of a killed command takes a moment to end
 _LOG_WAIT: Final = 10.0
 _COMMIT_WAIT: Final = 60.0
+_STOP_TIMEOUT: Final = 3600.0  # the applier first finishes or rolls back its transaction
+_PAUSED_SETTINGS: Final = (
+    *("super_read_only", "read_only", "event_scheduler"),
+    *("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"),
+)
+"""What `Server.paused` may change, in an order in which it can be set back."""
 
 
 class Leader(Protocol):
@@ -161,26 +171,66 @@ class Server:
             self.inspect()
 
     def isolate(self, *, fence: bool = False) -> None:
-        """Stop all that writes to the server. Raises ProvisionError if it has gained errant transactions."""
-        status, managed = self.status, self.managed
-        self.session.observer.step(f"Stop all writes on {self.address}")
-        if fence and status.access_mode is not AccessMode.FENCED:
-            managed.fence()
-        if status.semi_sync:  # or its applier would wait for an acknowledgement
-            managed.disable_semi_sync()
-        if status.upstream is not None:  # after a restart, it would replicate from wherever the GTIDs are then
-            managed.reset_replication()
-        managed.stop_writes()
-        if self.session.dry_run:
-            return
-        stopped = managed.poll()
-        self._read_log(stopped)  # a replica has applied more of it meanwhile
-        if self.log.errant(stopped.executed) != self.errant:
-            self.refuse_if_changed()
+        """Stop all that writes to the server, for good. Refuses as `paused` does."""
+        with self.paused(fence=fence):
+            pass
+        self.delete_channel()
+
+    @contextlib.contextmanager
+    def paused(self, *, fence: bool = False) -> Iterator[None]:
+        """Stop all that writes to the server, and update `status`. If the block fails, start it again. Also do so, and
+        raise ProvisionError, if the server has gained errant transactions.
+        """
+        session, status, managed = self.session, self.status, self.managed
+        session.observer.step(f"Stop all writes on {self.address}")
+        variables, applier = session.variables(), self._running_applier()
+        must_fence = fence and status.access_mode is not AccessMode.FENCED
+        try:
+            if must_fence:
+                managed.fence()
+            if status.semi_sync:  # or its applier would wait for an acknowledgement
+                managed.disable_semi_sync()
+            if applier:
+                session.run(f"STOP {applier}", timeout=_STOP_TIMEOUT)
+            managed.stop_writes()
+            if not session.dry_run:
+                self.inspect()  # a replica has applied more of the log meanwhile
+                if not is_same(self.errant, self.log.errant(status.executed)):
+                    raise self._written_meanwhile()
+            yield
+        except Exception:  # also the leader's refusal, whose type is its own choice
+            try:
+                change(session, {name: variables[name] for name in _PAUSED_SETTINGS if name in variables})
+                if applier and not self._running_applier():
+                    session.run(f"START {applier}")
+                if must_fence:
+                    managed.unfence()
+            except SourceError as error:
+                session.observer.note(f"Replication on {self.address} may still be stopped: {error}.")
+            raise
+
+    def _running_applier(self) -> str:
+        """Return what follows STOP and START for the applier of the server's only channel; '' if none runs."""
+        is_mariadb = self.session.is_mariadb
+        rows = self.session.connection.table("SHOW ALL SLAVES STATUS" if is_mariadb else "SHOW REPLICA STATUS")
+        for row in channel_rows(rows):
+            if row["Slave_SQL_Running"] != "No":
+                return f"SLAVE {quote(row['Connection_name'])} SQL_THREAD" if is_mariadb else "REPLICA SQL_THREAD"
+        return ""
+
+    def delete_channel(self) -> None:
+        """Keep a restart from replicating from wherever the GTIDs are then. No refusal may follow: the channel's
+        password cannot be read, so it cannot be put back.
+        """
+        if self.status.upstream is not None:
+            self.managed.reset_replication()
 
     def refuse_if_changed(self) -> None:
         if not self.session.dry_run and self.managed.poll().executed != self.status.executed:
-            raise ProvisionError(f"{self.address} was written to meanwhile. Run the same command again", Reason.IN_USE)
+            raise self._written_meanwhile()
+
+    def _written_meanwhile(self) -> ProvisionError:
+        return ProvisionError(f"{self.address} was written to meanwhile. Run the same command again", Reason.IN_USE)
 
     def allow_own_writes(self, *, allow: bool) -> list[str]:
         """Return the statements that let only administrators write, or nobody."""

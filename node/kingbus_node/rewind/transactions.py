@@ -25,6 +25,7 @@ from kingbus_node.binlog.rows import ROW_EVENTS, RowCounter
 from kingbus_node.binlog.stream import LargeEvent, Reader, split_events, unpack_payload
 from kingbus_node.binlog.table_map import DEFINITION_AT, TABLE_ID, ColumnType, TableMap, mapped_name
 from kingbus_node.binlog.table_names import ANY_TABLE, ChangeKind, TableName
+from kingbus_node.rewind.maintenance import changes_no_data
 from kingbus_node.rewind.obstacles import CannotRewindError, Obstacle
 
 MAX_ROWS: Final = 100_000
@@ -57,6 +58,10 @@ class Transaction:
     refusal: CannotRewindError | None = None
     counts: Counter[tuple[TableName, ChangeKind]] = field(default_factory=Counter)
     statements: dict[str, None] = field(default_factory=dict)  # the kinds of statement that were logged as text
+
+    @property
+    def may_change_data(self) -> bool:
+        return bool(self.changes) or self.refusal is not None
 
     def describe(self) -> str:
         """Return a line with the tables and their numbers of rows. It has no values, since those may be secret."""
@@ -149,7 +154,7 @@ class _TransactionReader:
         elif code in (_E.XID, _E.XA_PREPARE):  # an XA transaction has been refused at its XA END
             self._open = None
         elif code not in _COMMENTS | _STATEMENT_CONTEXT:
-            self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has an event of the unknown {type_name(code)}")
+            self._refuse(transaction, Obstacle.UNSUPPORTED_EVENT, f"has an unsupported event: {type_name(code)}")
 
     def _add_statement(self, transaction: Transaction, statement: Statement) -> None:
         # The server writes these statements itself, so their spelling is fixed.
@@ -169,7 +174,7 @@ class _TransactionReader:
             transaction.statements[summary] = None
             if any(change.kinds[0] is not ChangeKind.DDL for change in changes):
                 self._refuse(transaction, Obstacle.STATEMENT, f"was logged in statement format ({summary})")
-            else:
+            elif not changes_no_data(statement):
                 self._refuse(transaction, Obstacle.DDL, f"is DDL or another statement without row events ({summary})")
         if text in (b"COMMIT", b"ROLLBACK") or not self._begun:
             self._open = None

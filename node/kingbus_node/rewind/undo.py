@@ -28,6 +28,7 @@ from kingbus_node.source.errors import SourceError
 
 _EVENT_BYTES: Final = 256 << 10
 _PACKET_OVERHEAD: Final = 64  # bytes for a packet's header, and for the command
+_END_TIMEOUT: Final = 600.0  # seconds; a rollback takes longer than the changes did
 _CLOSING: Final = "SET SESSION autocommit = 1, foreign_key_checks = 1, timestamp = DEFAULT"  # events set these
 
 
@@ -42,13 +43,14 @@ class Undo:
 
     @classmethod
     def plan(cls, session: Session, transactions: Sequence[Transaction]) -> Self:
-        """Check that `transactions`, oldest first, can be undone exactly. They must be the server's last.
+        """Check that `transactions`, oldest first, can be undone exactly. No other may follow one with changes.
 
         Changes nothing. Raises CannotRewindError and SourceError.
         """
         for transaction in transactions:
             if transaction.refusal is not None:
                 raise transaction.refusal
+        _check_binlog_filters(session)  # also without changes: a filter leaves empty transactions
         changes = [change for transaction in transactions for change in transaction.changes]
         if not changes:
             return cls(0, (), (), ())
@@ -66,12 +68,19 @@ class Undo:
         undo._check_rows(session, lock=False)
         return undo
 
+    def rehearse(self, session: Session) -> None:
+        """Do all that `apply` does, but roll it back. Only this shows whether the server arrives at the former rows."""
+        self._run(session, ["ROLLBACK"])
+
     def apply(self, session: Session, journal: Sequence[str] = ()) -> None:
         """Undo the transactions, and commit the `journal` statements with that. super_read_only must be off.
 
         Raises CannotRewindError or ProvisionError after a rollback. After a SourceError, only the journal tells whether
         the server has committed.
         """
+        self._run(session, [*journal, "COMMIT"])
+
+    def _run(self, session: Session, ending: Sequence[str]) -> None:
         try:
             # Without autocommit, no statement commits even if the applier has rolled back and hidden its error.
             session.run(*self._opening, "SET SESSION autocommit = 0", "START TRANSACTION")
@@ -80,10 +89,10 @@ class Undo:
             self._run_inverse(session)
             if not session.dry_run:
                 self._check_result(session)
-            session.run(*journal, "COMMIT")
+            session.run(*ending, timeout=_END_TIMEOUT)
         except BaseException:
             with suppress(SourceError):  # a server that loses the connection rolls back by itself
-                session.run("ROLLBACK", _CLOSING)
+                session.run("ROLLBACK", _CLOSING, timeout=_END_TIMEOUT)
             raise
         session.run(_CLOSING)
 
@@ -165,14 +174,17 @@ def _check_change(table: Table, change: RowChange, transaction: Transaction) -> 
             )
 
 
-def _check_settings(session: Session, tables: Sequence[ChangedRows]) -> None:
-    """Refuse the settings whose effects reach beyond the rows that are compared."""
+def _check_binlog_filters(session: Session) -> None:
     show = "SHOW BINARY LOG STATUS" if not session.is_mariadb and session.version >= (8, 2) else "SHOW MASTER STATUS"
     if any(row["Binlog_Do_DB"] or row["Binlog_Ignore_DB"] for row in session.connection.table(show)):
         raise CannotRewindError(
             f"{session.address} has binlog-do-db or binlog-ignore-db, so its binlog may lack a part of a transaction",
             Obstacle.BINLOG_FILTER,
         )
+
+
+def _check_settings(session: Session, tables: Sequence[ChangedRows]) -> None:
+    """Refuse the settings whose effects reach beyond the rows that are compared."""
     if not session.is_mariadb:  # MySQL's BINLOG statements use none of the following
         return
     variables = session.variables()

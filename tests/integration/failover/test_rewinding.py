@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
+import click
 import pytest
 from support.commands import kingbus, run
 from support.failover.faults import promote_with_retry
@@ -35,10 +36,12 @@ from support.servers.raw import dumping, file_command, read_packet
 
 from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER
-from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, wait_caught_up
+from kingbus_node.demo.servers.replication import Upstream, executed_gtids, replicate, status, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 from kingbus_node.failover.server.status import PROVISION_LOCK
 from kingbus_node.rewind import errant
+from kingbus_node.rewind.obstacles import Obstacle
+from kingbus_node.rewind.server import Server
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -88,6 +91,106 @@ def test_hung_source_is_rewound_without_a_restart_and_its_client_sees_no_success
         assert rejoin(stage, old, "--rewind").fields["action"] == "rewound"
     assert not succeeded
     assert_equal_replica(stage, old)
+
+
+def replicate_a_change(source, server):
+    source.sql(f"UPDATE {TABLE} SET count = count + 1 WHERE id = 1")
+    count = f"SELECT count FROM {TABLE} WHERE id = 1"
+    wait_until(lambda: server.value(count) == source.value(count), 60, "the change to arrive")
+
+
+def before_each_call(monkeypatch, owner, name, action):
+    original = getattr(owner, name)
+
+    def call(*arguments, **options):
+        action()
+        return original(*arguments, **options)
+
+    monkeypatch.setattr(owner, name, call)
+
+
+def test_maintenance_is_rewound_on_a_replica_that_goes_on_applying(stage, monkeypatch):
+    source, server = roles(stage)
+    for statement in ("FLUSH SLOW LOGS", f"ANALYZE TABLE {TABLE}", "FLUSH LOCAL BINARY LOGS", "FLUSH PRIVILEGES"):
+        write_errant(server, statement)
+        replicate_a_change(source, server)
+    for owner, name in ((errant, "_dump"), (Server, "paused")):
+        before_each_call(monkeypatch, owner, name, lambda: replicate_a_change(source, server))
+
+    done = rejoin(stage, server, "--rewind")
+
+    assert (done.fields["action"], done.fields["transactions"]) == ("rewound", 3)
+    assert_equal_replica(stage, server)
+
+
+@pytest.mark.long(but=MARIADB)
+def test_maintenance_before_a_change_and_after_an_interruption_is_rewound(stage):
+    source, server = roles(stage)
+    write_errant(server, "FLUSH STATUS")
+    replicate_a_change(source, server)
+    write_errant(server, CHANGE)
+    kill_after(stage, server, "COMMIT", "--rewind")
+    write_errant(server, "FLUSH STATUS")
+    assert rejoin(stage, server, "--rewind").fields["action"] == "rewound"
+    assert_equal_replica(stage, server)
+
+
+def test_candidate_with_a_flush_is_rewound_and_promoted_while_the_source_is_down(stage):
+    old, new = roles(stage)
+    write_errant(new, "FLUSH SLOW LOGS")
+    replicate_a_change(old, new)
+    old.kill()
+    assert rejoin(stage, new, "--rewind").fields["action"] == "rewound"
+    promote_with_retry(stage, new)
+    old.start()
+    rejoin(stage, old, "--rewind")
+    assert_equal_replica(stage, old)
+
+
+@pytest.mark.parametrize(
+    "cause", ["trial", *(pytest.param(name, marks=pytest.mark.long) for name in ("write", "leader", "file"))]
+)
+def test_late_refusal_leaves_replication_and_settings_as_they_were(stage, monkeypatch, cause):
+    source, server = roles(stage)
+    source.sql(
+        "CREATE TABLE shop.names (id INT PRIMARY KEY, n INT UNIQUE)",
+        "INSERT INTO shop.names VALUES (1, 1)",
+    )
+    wait_caught_up(source, server)
+    write_errant(server, "SET GLOBAL event_scheduler = OFF", "DELETE FROM shop.names")  # as the leader would, later
+    if cause == "trial":  # only the server finds that the deleted row cannot come back
+        write_errant(server, "SET sql_log_bin = 0", "INSERT INTO shop.names VALUES (2, 1)")
+    if server.flavor is Flavor.MYSQL:
+        server.sql("SET GLOBAL super_read_only = OFF")
+
+    def settings():
+        variables = {name: value for name, value in server.sql("SHOW GLOBAL VARIABLES") if "gtid" not in name}
+        threads = status(server).io_running, status(server).sql_running
+        return variables, threads, server.sql("SHOW DATABASES"), set(stage.dba.directory.iterdir())
+
+    def fail_to_save():
+        raise OSError("the disk is full")
+
+    def refuse_while_paused():
+        if status(server).sql_running == "No":
+            raise click.ClickException("a promotion is in progress")
+
+    before = settings()
+    with monkeypatch.context() as patch:
+        if cause == "write":
+            before_each_call(patch, Server, "paused", lambda: server.sql("FLUSH STATUS"))
+        if cause == "leader":
+            before_each_call(patch, Server, "inspect", refuse_while_paused)
+        if cause == "file":
+            before_each_call(patch, errant.Errant, "save", fail_to_save)
+        refused = rejoin(stage, server, "--rewind", code=3 if cause == "trial" else 1)
+
+    assert refused.fields.get("reason") == (Obstacle.NOT_APPLIED if cause == "trial" else None)
+    assert settings() == before
+    write_errant(server, "SET sql_log_bin = 0", "DELETE FROM shop.names WHERE id = 2")
+    rejoin(stage, server, "--rewind")
+    assert_equal_replica(stage, server)
+    source.sql("DROP TABLE shop.names")
 
 
 @pytest.mark.long(but=MARIADB)

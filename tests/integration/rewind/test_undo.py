@@ -111,6 +111,13 @@ def keyed(definition, obstacle=None):
 XA = f"XA START 'x'; {UPDATE}; XA END 'x'; XA PREPARE 'x'; XA COMMIT 'x'"
 CASES = {
     "ddl": Case(TABLE, f"{UPDATE}; ALTER TABLE t ADD KEY (n)", Obstacle.DDL),
+    "maintenance": Case(TABLE, f"FLUSH STATUS; {UPDATE}; ANALYZE TABLE t; OPTIMIZE TABLE t; {UPDATE}; FLUSH TABLES t"),
+    "repair": Case(f"{TABLE}; ALTER TABLE t ENGINE = MyISAM", "REPAIR TABLE t", Obstacle.DDL),
+    "padded-key": Case(
+        "CREATE TABLE t (id BINARY(255) PRIMARY KEY, b BINARY(4), c CHAR(4)); "
+        "INSERT INTO t VALUES (X'ff00', X'00', 'a'), ('', 'a ', '')",
+        "UPDATE t SET id = X'0100', b = 'b' WHERE c = 'a'; DELETE FROM t WHERE c = ''",
+    ),
     "truncate": Case(TABLE, "TRUNCATE t", Obstacle.DDL),
     "create-select": Case(TABLE, "CREATE TABLE u (PRIMARY KEY (id)) SELECT * FROM t", Obstacle.DDL),
     "account": Case(TABLE, "CREATE USER u; DROP USER u", Obstacle.DDL),
@@ -193,6 +200,15 @@ MYSQL_CASES = {
 }
 MARIADB_CASES = {
     "system-versioned": Case(f"{TABLE}; ALTER TABLE t ADD SYSTEM VERSIONING", UPDATE, Obstacle.TABLE_TYPE),
+    "padded-addresses": Case(
+        "CREATE TABLE t (id UUID PRIMARY KEY, a INET4, b INET6); "
+        "INSERT INTO t VALUES ('123e4567-e89b-12d3-a456-426614174000', '10.0.0.0', '2001:db8::')",
+        "UPDATE t SET id = '00000000-0000-1000-8000-000000000000', a = '0.0.0.0', b = '::'",
+    ),
+    "temporary-table": Case(
+        TABLE, f"{UPDATE}; SET binlog_format = MIXED; CREATE TEMPORARY TABLE m LIKE t; DROP TEMPORARY TABLE m"
+    ),
+    "analyzed-update": Case(TABLE, f"SET binlog_format = STATEMENT; ANALYZE {UPDATE}", Obstacle.STATEMENT),
     "sequence": Case("CREATE SEQUENCE s NOCACHE", "DO NEXTVAL(s)", Obstacle.TABLE_TYPE),
     "aria": Case(f"{TABLE}; ALTER TABLE t ENGINE = Aria", UPDATE, Obstacle.NON_TRANSACTIONAL),
     "logged-rollback": Case(
@@ -281,6 +297,37 @@ def test_cascade_from_another_database_is_found(server):
     check_cascade(server, setup, f"UPDATE {parent} SET id = 2")
 
 
+@pytest.mark.parametrize("name", ["表" * 39, "é" * 64, "aux"], ids=["chinese", "accents", "device"])
+def test_cascade_is_found_whatever_the_file_of_its_table_is_called(server, name):
+    check_cascade(server, f"{family('ON DELETE CASCADE')}; RENAME TABLE p TO {name}", f"DELETE FROM {name}")
+
+
+def test_cascade_is_found_among_keys_whose_names_are_listed_alike(mariadb):
+    key = "ALTER TABLE c ADD CONSTRAINT {} FOREIGN KEY ({}) REFERENCES p ({}) {}"
+    database = "庫" * 39
+    mariadb.sql(
+        f"CREATE DATABASE {database}",
+        f"USE {database}",
+        "CREATE TABLE p (id INT PRIMARY KEY, k INT UNIQUE)",
+        "CREATE TABLE c (id INT PRIMARY KEY, k INT)",
+        key.format("a", "id", "id", "ON DELETE CASCADE"),
+        key.format("b", "k", "k", ""),
+        "INSERT INTO p VALUES (1, NULL)",
+        "INSERT INTO c VALUES (1, NULL)",
+    )
+    transactions = logged(mariadb, f"DELETE FROM {database}.p")
+    try:
+        assert obstacle(mariadb, transactions) is Obstacle.CASCADE
+    finally:
+        mariadb.sql(f"DROP DATABASE {database}")
+
+
+@pytest.mark.parametrize("name", ["表" * 39, "aux", "t"], ids=["chinese", "device", "plain"])
+def test_partitioned_table_of_any_name_is_undone(server, name):
+    setup = f"CREATE TABLE {name} (id INT PRIMARY KEY) PARTITION BY HASH (id); INSERT INTO {name} VALUES (1)"
+    assert_undone(server, setup, f"DELETE FROM {name}; ALTER TABLE {name} ANALYZE PARTITION p0")
+
+
 @pytest.mark.parametrize(
     ("actions", "script"),
     [
@@ -346,6 +393,7 @@ def test_binlog_filter_is_refused(pool, release):
     run(server, f"{TABLE}; CREATE DATABASE e; CREATE TABLE e.t LIKE t")
     transactions = logged(server, f"BEGIN; {UPDATE}; INSERT INTO e.t SELECT * FROM t; COMMIT")
     assert obstacle(server, transactions) is Obstacle.BINLOG_FILTER
+    assert obstacle(server, logged(server, "FLUSH STATUS")) is Obstacle.BINLOG_FILTER
 
 
 @pytest.mark.long(but="mariadb-10.11")
