@@ -6,7 +6,6 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from kingbus_node.failover.monitor import LastPoll
 from kingbus_node.failover.server.base import ManagedServer
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.statements import Script
@@ -31,9 +30,10 @@ def planned_steps(topology: Topology, target: Address, former: Address, lag: flo
         started, executed = time.monotonic(), topology.state.executed
         applied = executed is None or server.await_applied(executed, _APPLY_SECONDS)
         apply_seconds = round(time.monotonic() - started, 3) if applied else None
-    poll = topology.polls.get(former, LastPoll())
+    seen = topology.observe()
+    poll = seen.poll(former)
     source = poll.status or candidate
-    upstream = topology.upstream_for(former, source) or borrowed(Upstream("THIS CLUSTER", 3306, "REPLICATION USER"))
+    upstream = seen.upstream_for(former, source) or borrowed(Upstream("THIS CLUSTER", 3306, "REPLICATION USER"))
     events = topology.metadata.event_scheduler
 
     def prepare(server: ManagedServer) -> None:

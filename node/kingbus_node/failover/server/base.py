@@ -459,10 +459,6 @@ class ManagedServer(ABC):
     def disable_semi_sync(self, deadline: float | None = None) -> None:
         self._set_semi_sync(deadline, {[*self._semi_sync][-1]: "0"})
 
-    def raise_max_connections(self) -> None:
-        """Raise max_connections by one, so that the cluster can connect and acknowledge the waiting commits."""
-        self.execute(None, "SET GLOBAL max_connections = @@GLOBAL.max_connections + 1")
-
     def max_connections(self) -> int:
         return int(self._query_value("SELECT @@GLOBAL.max_connections"))
 
