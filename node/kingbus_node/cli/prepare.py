@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 WORK_LEFT: Final = 3
 """The exit code if a server needs a restart, or another change that is left to the DBA."""
 DIRECTORY: Final = "cluster"
+_START_FENCED: Final = ("event_scheduler", "read_only", "init_connect")
 
 
 def _user(text: str) -> str:
@@ -97,8 +98,8 @@ def prepare_source(
     with provisioning(server, dry_run=dry_run) as observer:
         result = prepare(request, Login.read(defaults_file), observer)
         left = list(_work_left(result))
-        for line in left if dry_run else (*left, *_next_steps(result, is_done=not left)):
-            click.echo(f"{'-- ' * dry_run}{printable(line)}")
+        for line in left if dry_run or result.awaits_gtids else (*left, *_next_steps(result, is_done=not left)):
+            click.echo(f"-- {printable(line)}" if dry_run else printable(line))
     if left:
         sys.exit(WORK_LEFT)
 
@@ -111,16 +112,20 @@ def _work_left(result: Result) -> Iterator[str]:
             yield f"Add these lines to the end of my.cnf on {server.address}, and restart it:"
             yield from (f"    {line}" for line in option_file_lines(server.option_lines))
         if server is result.servers[0] and "init_connect" in server.option_lines:
+            names = ", ".join(name for name in _START_FENCED if name in server.option_lines)
             yield (
-                f"With read_only and init_connect, {server.address} admits applications only while it has a cluster "
-                "with failover. If it is in use, add these two once the nodes run."
+                f"With the lines for {names}, {server.address} admits applications only while it has a cluster with "
+                "failover, which lifts the SIGNAL and starts the event scheduler if it was on. If the server is in "
+                "use, add these lines once the nodes run."
             )
         yield from (f"{server.address} {work}." for work in server.todo)
+    if result.awaits_gtids:
+        yield "Failover needs GTIDs, so no server and no file was changed. Run this command again once they are on."
 
 
 def _next_steps(result: Result, *, is_done: bool) -> Iterator[str]:
     from kingbus_node.prepare import kubernetes
-    from kingbus_node.prepare.files import CONFIGURATION, REPLICAS_PASSWORD, REPLICAS_USER
+    from kingbus_node.prepare.files import CONFIGURATION, MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER
 
     files, source = result.files, result.servers[0].address
     names = ", ".join(str(server.address) for server in result.servers)
@@ -129,7 +134,7 @@ def _next_steps(result: Result, *, is_done: bool) -> Iterator[str]:
     program = "kingbus"
     if kubernetes.has_manifests(files.directory):
         program = "kubectl kingbus"
-        yield f"    kubectl apply -f {shlex.quote(str(files.directory / kubernetes.DIRECTORY))}"
+        yield f"    kubectl apply -f {shlex.quote(str(files.directory / MANIFESTS))}"
     elif files.hosts:
         yield f"    kingbus setup {' '.join(files.hosts)}{to}    # if the nodes lack these files"
     else:

@@ -29,6 +29,7 @@ SOURCE_PASSWORD: Final = "source.password"
 SOURCE_CA: Final = "source-ca.pem"
 PUBLIC_KEYS: Final = "source.pem"
 USERS: Final = "users.yaml"
+MANIFESTS: Final = "kubernetes"
 REPLICAS_USER: Final = "repl"
 REPLICAS_PASSWORD: Final = f"{REPLICAS_USER}.password"
 TRIAL_DATA: Final = "data"
@@ -101,6 +102,7 @@ class ClusterFiles:
         self.home = self._homes[0]
         self.changes: dict[Path, bytes] = {}
         self._documents = {home: read_configuration(home)[0] for home in self._homes if (home / CONFIGURATION).exists()}
+        self._stored = copy.deepcopy(self._documents)
 
     @property
     def exists(self) -> bool:
@@ -152,6 +154,22 @@ class ClusterFiles:
 
     def write(self) -> None:
         """Write the changes, each configuration after the files that it names."""
+        self._write(self.changes)
+
+    def write_without_failover(self) -> None:
+        """Write the changes, except for those that tell the nodes about failover, also on Kubernetes."""
+        changes = {path: content for path, content in self.changes.items() if path.parent.name != MANIFESTS}
+        for home, document in self._documents.items():
+            stored = self._stored.get(home, {"source": {}})
+            source = {name: value for name, value in document["source"].items() if name != "failover"}
+            source |= {name: value for name, value in stored["source"].items() if name == "failover"}
+            if (held := {**document, "source": source}) == stored:
+                changes.pop(home / CONFIGURATION, None)
+            else:
+                changes[home / CONFIGURATION] = to_yaml(held)
+        self._write(changes)
+
+    def _write(self, changes: Mapping[Path, bytes]) -> None:
         create_private_directory(self.directory)
-        for path in sorted(self.changes, key=lambda path: path.name == CONFIGURATION):
-            write_private(path, self.changes[path])
+        for path in sorted(changes, key=lambda path: path.name == CONFIGURATION):
+            write_private(path, changes[path])

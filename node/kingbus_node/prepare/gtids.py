@@ -5,7 +5,8 @@ A source and its replicas must take each step together. So if one of the servers
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from kingbus_node.failover.server.channel import quote
@@ -30,8 +31,10 @@ _NON_TRANSACTIONAL: Final = (
 )
 
 
-def plan_gtids(source: Server, candidates: Sequence[Server]) -> list[Server]:
-    """Return the servers on which GTIDs can be turned on now. If that is not safe, leave it to the DBA."""
+def plan_gtids(source: Server, candidates: Sequence[Server], reader: str) -> list[Server]:
+    """Return the servers on which GTIDs can be turned on now. If that is not safe, leave it to the DBA. `reader` is the
+    account with which the cluster reads.
+    """
     servers = [source, *candidates]
     lacking = [server for server in servers if server.variables.get("gtid_mode", "ON") != "ON"]
     if not all(server.session.can_persist for server in lacking):
@@ -39,7 +42,14 @@ def plan_gtids(source: Server, candidates: Sequence[Server]) -> list[Server]:
             server.option_lines |= {"enforce_gtid_consistency": "ON", "gtid_mode": "ON"}
         return []
     for server in lacking:
-        if obstacle := _obstacle(server, source, candidates):
+        readers = _other_readers(server, candidates)
+        if readers == {reader}:
+            server.todo.append(
+                "is read by the cluster, whose replicas must take each step too, so GTIDs were not turned on. Follow "
+                "docs/without-gtids.md#turning-gtids-on"
+            )
+            return []
+        if obstacle := _obstacle(server, source, readers - {reader}):
             names = ", ".join(str(one.address) for one in lacking)
             server.todo.append(
                 f"{obstacle}, so GTIDs were not turned on. Follow 'Enabling GTID Transactions Online' in the MySQL "
@@ -49,10 +59,16 @@ def plan_gtids(source: Server, candidates: Sequence[Server]) -> list[Server]:
     return lacking
 
 
-def _obstacle(server: Server, source: Server, candidates: Sequence[Server]) -> str:
+def _other_readers(server: Server, candidates: Sequence[Server]) -> set[str]:
+    """Return the accounts that read the server's binlog, apart from the connections of candidates."""
+    named = Counter(one.channels[0]["Master_User"] for one in candidates if one.replicates_from(server))
+    return set(Counter(server.readers()) - named)
+
+
+def _obstacle(server: Server, source: Server, readers: Collection[str]) -> str:
     """Return what GTIDs could break on this server, or ''."""
-    if len(server.readers()) > sum(one.replicates_from(server) for one in candidates):
-        return "has replicas that are not among the candidates"
+    if readers:
+        return f"has replicas that are not among the candidates (logged in as {', '.join(sorted(readers))})"
     if server.channels and (server is source or not server.replicates_from(source)):
         return "replicates from another server"
     if any(row["Slave_IO_Running"] != "Yes" or row["Slave_SQL_Running"] != "Yes" for row in server.channels):

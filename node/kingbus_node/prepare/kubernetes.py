@@ -12,25 +12,24 @@ import yaml
 
 from kingbus_node.config.loader import ConfigError, read_document
 from kingbus_node.prepare.accounts import Account
-from kingbus_node.prepare.files import REPLICAS_PASSWORD, REPLICAS_USER, ClusterFiles, Document, to_yaml
+from kingbus_node.prepare.files import MANIFESTS, REPLICAS_PASSWORD, REPLICAS_USER, ClusterFiles, Document, to_yaml
 from kingbus_node.util.addresses import MYSQL_PORT, Address
 from kingbus_node.util.text_files import decode_password
 
-DIRECTORY: Final = "kubernetes"
 _CLUSTER: Final = "binlogcluster.yaml"
 _SECRETS: Final = "secrets.yaml"
 _TLS_MODES: Final = {"verify-ca": "VerifyCA", "verify-identity": "VerifyIdentity"}
 
 
 def has_manifests(directory: Path) -> bool:
-    return (directory / DIRECTORY / _CLUSTER).exists()
+    return (directory / MANIFESTS / _CLUSTER).exists()
 
 
 def add_manifests(files: ClusterFiles, name: str | None, reader: Account, admin: Account | None) -> None:
     """Add the manifests to the changes of `files`. An existing BinlogCluster keeps its other fields, and gives the
     name. Raises ConfigError and OSError.
     """
-    path, config = files.directory / DIRECTORY / _CLUSTER, files.config
+    path, config = files.directory / MANIFESTS / _CLUSTER, files.config
     old = read_document(path) if path.exists() else None
     try:
         cluster = copy.deepcopy(old) if path.exists() else _new_cluster(str(name), files)
@@ -69,6 +68,8 @@ def _new_cluster(name: str, files: ClusterFiles) -> Document:
     source: Document = {"endpoints": _endpoints(settings.endpoints), "credentialsSecretRef": {"name": f"{name}-source"}}
     if settings.start == "current":
         source["start"] = {"from": "Current"}
+    if not settings.semi_sync:
+        source["semiSync"] = False
     if settings.tls.mode != "preferred":
         source["tls"] = {"mode": _TLS_MODES.get(settings.tls.mode, settings.tls.mode.capitalize())}
         if settings.tls.ca is not None:
@@ -91,6 +92,8 @@ def _ca_reference(name: str) -> Document:
 
 def _add_failover(cluster: Document, mode: str, servers: Iterable[Address]) -> None:
     source = cluster["spec"]["source"]
+    if source.get("semiSync") is False:
+        del source["semiSync"]
     failover = source.setdefault("failover", {})
     failover["mode"] = mode.capitalize()
     candidates = failover.setdefault("candidates", [])

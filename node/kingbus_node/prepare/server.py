@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import zlib
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
+from kingbus_node.failover.server import init_connect
 from kingbus_node.failover.server.base import FLUSH_AT_COMMIT, LOSSY_FLUSH, SEMI_SYNC
 from kingbus_node.failover.server.channel import quote
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.mysql import SEMI_SYNC_LIBRARY, SEMI_SYNC_PLUGIN
-from kingbus_node.failover.server.status import MARIADB_START_FENCED
 from kingbus_node.provision.channel import Channel
 from kingbus_node.provision.plugins import install_plugin
 from kingbus_node.provision.session import Session, variable_name
+from kingbus_node.source.connection import QueryError
 from kingbus_node.source.connector import STRIDE
+from kingbus_node.source.errors import Refused
 
 _FIRST_ID: Final = 1000  # lower ones are left to people, and to the clusters
 _NET_TIMEOUT: Final = 10
 """Seconds of slave_net_timeout, for which a node that hangs can delay a failover of MariaDB."""
+_OPTION_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n", "\r": r"\r", "\t": r"\t"})
 
 
 class Server:
@@ -47,6 +51,28 @@ class Server:
         sessions = self.session.connection.table("SHOW PROCESSLIST")
         return [str(row["User"]) for row in sessions if str(row["Command"]).startswith("Binlog Dump")]
 
+    def registered_replicas(self) -> Sequence[Mapping[str, str | None]]:
+        """Return the rows of SHOW REPLICAS; none if the account may not list them."""
+        with contextlib.suppress(QueryError, Refused):
+            is_new = self.session.replica_keyword == "REPLICA"
+            return self.session.connection.table("SHOW REPLICAS" if is_new else "SHOW SLAVE HOSTS")
+        return ()
+
+    def persisted(self) -> dict[str, str]:
+        """Return what SET PERSIST has stored on MySQL 8.0 or newer."""
+        if self.session.is_mariadb:
+            return {}
+        rows = self.session.connection.query("SELECT * FROM performance_schema.persisted_variables")
+        return {str(name): value or "" for name, value in rows}
+
+    def is_managed(self, admin: str) -> bool:
+        """Return whether failover has already changed its settings. `admin` is the account that manages servers."""
+        is_fenced = init_connect.is_fenced(self.variables["init_connect"]) or "offline_mode" in self.persisted()
+        return is_fenced or self._is_polled(admin)
+
+    def _is_polled(self, admin: str) -> bool:
+        return bool(self.session.value(f"SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = {quote(admin)}"))
+
     def replicates_from(self, source: Server) -> bool:
         column, name = ("Master_Server_Id", "server_id") if self.session.is_mariadb else ("Master_UUID", "server_uuid")
         return [row[column] for row in self.channels] == [source.variables[name]]
@@ -66,22 +92,42 @@ class Server:
         if self.variables[FLUSH_AT_COMMIT] in LOSSY_FLUSH:
             self._change(FLUSH_AT_COMMIT, "1")
         if self.session.is_mariadb:
-            self.option_lines |= dict(self._mariadb_failover_lines(admin))
+            self.option_lines |= self._mariadb_failover_lines(admin)
         elif not self.session.can_persist:
             self.option_lines["persisted_globals_load"] = "ON"
 
-    def _mariadb_failover_lines(self, admin: str) -> Iterator[tuple[str, str]]:
-        wanted = {"sync_binlog": "1", "event_scheduler": "OFF", **MARIADB_START_FENCED}
-        # A cluster unfences the servers that it polls, which hides how they started. Its status knows that.
-        hidden = self.session.connection.query(
-            "SELECT LOWER(VARIABLE_NAME) FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN = 'SQL' "
-            f"AND EXISTS (SELECT 1 FROM information_schema.PROCESSLIST WHERE USER = {quote(admin)})"
+    def _mariadb_failover_lines(self, admin: str) -> dict[str, str]:
+        """Return the lines that my.cnf may lack. A value from SET GLOBAL does not count: a restart would undo it."""
+        variables = self.variables
+        rows = self.session.connection.query(
+            "SELECT LOWER(VARIABLE_NAME) FROM information_schema.SYSTEM_VARIABLES WHERE GLOBAL_VALUE_ORIGIN = 'SQL'"
         )
-        for name, value in wanted.items():
-            if self.variables[name] not in (value, "DISABLED") and (name,) not in hidden:
-                yield name, value
-        if int(self.variables["slave_net_timeout"]) > _NET_TIMEOUT:
-            yield "slave_net_timeout", str(_NET_TIMEOUT)
+        changed = {str(name) for (name,) in rows}
+        current = self._init_connect()
+        scheduler = variables["event_scheduler"] == "ON" or init_connect.wants_scheduler(current)
+        wanted = {
+            "server_id": variables["server_id"],
+            FLUSH_AT_COMMIT: self.option_lines.get(FLUSH_AT_COMMIT, variables[FLUSH_AT_COMMIT]),
+            "sync_binlog": "1",
+            "slave_net_timeout": str(min(_NET_TIMEOUT, int(variables["slave_net_timeout"]))),
+            # read_only does not stop an administrator's events, which would write before the cluster allows it.
+            "event_scheduler": "DISABLED" if variables["event_scheduler"] == "DISABLED" else "OFF",
+            "read_only": "ON",
+            "init_connect": init_connect.fenced(current, scheduler=scheduler),
+        }
+        actual = {**variables, "init_connect": wanted["init_connect"] if init_connect.is_fenced(current) else current}
+        if "init_connect" in changed and self._is_polled(admin):
+            # A cluster has unfenced it, which hides how it started. The cluster's status knows that.
+            actual |= {name: wanted[name] for name in ("event_scheduler", "read_only") if name in changed}
+            actual["init_connect"], changed = wanted["init_connect"], set()
+        lines = {name: value for name, value in wanted.items() if actual[name] != value or name in changed}
+        if "event_scheduler" in lines and scheduler:  # only the fence tells the cluster to turn it on again
+            lines["init_connect"] = wanted["init_connect"]
+        return lines
+
+    def _init_connect(self) -> str:
+        """Return all of init_connect. SHOW VARIABLES has only the characters of utf8mb3."""
+        return bytes.fromhex(self.session.value("SELECT HEX(@@GLOBAL.init_connect)")).decode(errors="replace")
 
     def plan_server_id(self, clashing: Collection[int], taken: Collection[int]) -> None:
         """Choose another id, which is not `taken`, if its own is one of the `clashing` ones."""
@@ -106,5 +152,8 @@ class Server:
 
 def option_file_lines(settings: Mapping[str, str]) -> list[str]:
     """Return the settings as a group of my.cnf."""
-    quoted = {name: value if re.fullmatch(r"\w+", value) else f'"{value}"' for name, value in settings.items()}
-    return ["[mysqld]", *(f"{name} = {value}" for name, value in quoted.items())]
+    return ["[mysqld]", *(f"{name} = {_option_value(value)}" for name, value in settings.items())]
+
+
+def _option_value(value: str) -> str:
+    return value if re.fullmatch(r"\w+", value) else f'"{value.translate(_OPTION_ESCAPES)}"'

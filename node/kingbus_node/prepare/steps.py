@@ -1,7 +1,7 @@
 """The order of ``kingbus source prepare``: check all servers, write the files, change the servers, check the result.
 
 Each run compares the servers and the files with what is needed, so it needs no journal to continue after a kill. The
-passwords are on disk before an account has them.
+passwords are on disk before an account has them, and the source has GTIDs before a file turns failover on.
 """
 
 from __future__ import annotations
@@ -15,8 +15,10 @@ from typing import Final, get_args
 
 from kingbus_node.config.schema import TlsMode
 from kingbus_node.failover.server.connect import SERVER_CLASSES
-from kingbus_node.prepare import check, kubernetes
+from kingbus_node.failover.server.init_connect import own_statements
+from kingbus_node.prepare import check, failover_off, kubernetes, semi_sync
 from kingbus_node.prepare.accounts import Account, account_statements, generate_password
+from kingbus_node.prepare.candidates import refuse_unrelated
 from kingbus_node.prepare.files import (
     CONFIGURATION,
     PUBLIC_KEYS,
@@ -72,6 +74,7 @@ class Result:
     servers: Sequence[Server]
     empty: Sequence[Address]  # candidates to fill
     direct: Sequence[Address]  # candidates that replicate from the source instead of the cluster
+    awaits_gtids: bool = False  # nothing was changed, because failover needs the DBA to turn them on first
 
 
 def prepare(request: Request, login: Login, observer: Observer) -> Result:
@@ -109,31 +112,49 @@ class _Preparation:
     def run(self) -> Result:
         request, files, source = self._request, self._files, self._source
         is_new = not files.exists
+        listed = () if is_new else files.config.source.servers
         self._plan_configuration()
         self._plan_tls(is_new=is_new)
         reader, admin = self._plan_accounts()
         self._refuse_unsuitable(failover=admin is not None)
+        for server in self._candidates:
+            with _on(server.address):
+                refuse_unrelated(server, source, is_listed=server.address in listed)
+        self._plan_semi_sync(reader, admin, is_new=is_new)
         empty = [server for server in self._candidates if not server.channels and server.session.is_empty()]
         self._plan_settings(admin, empty)
         needs_gtids = request.gtids or admin is not None
-        without_gtids = plan_gtids(source, self._candidates) if needs_gtids else []
-        if not needs_gtids and source.variables.get("gtid_mode", "ON") != "ON":
+        without_gtids = plan_gtids(source, self._candidates, reader.user) if needs_gtids else []
+        lacks_gtids = source.variables.get("gtid_mode", "ON") != "ON"
+        if lacks_gtids and not needs_gtids:
             self._observer.note(WITHOUT_GTIDS)
+        if lacks_gtids and admin is not None and not without_gtids:
+            return Result(files, self._servers, (), (), awaits_gtids=True)
+        self._check_source(reader)
         account_steps = [self._plan_account_steps(server, reader, admin) for server in self._servers]
         self._plan_keys()
         if request.kubernetes or kubernetes.has_manifests(files.directory):
             kubernetes.add_manifests(files, request.kubernetes, reader, admin)
+        if admin is not None:
+            self._plan_failover_off(admin)
+            self._compare_init_connect()
 
+        writes = bool(files.changes) and not self._observer.dry_run
+        holds_failover = lacks_gtids and admin is not None
         if files.changes:
             self._observer.step(f"Write {', '.join(map(str, files.changes))}")
-            if not self._observer.dry_run:
-                files.write()
+        if writes and holds_failover:
+            files.write_without_failover()
+        elif writes:
+            files.write()
         for server, steps in zip(self._servers, account_steps, strict=True):
             with _on(server.address):
                 self._change(server, steps, failover=admin is not None)
         if without_gtids:
             self._observer.step(f"Turn GTIDs on at {', '.join(str(server.address) for server in without_gtids)}")
             enable_gtids(source, without_gtids)
+        if writes and holds_failover:
+            files.write()
         if not self._observer.dry_run:
             for server in self._servers:
                 with _on(server.address):
@@ -169,6 +190,8 @@ class _Preparation:
                 source["user"] = request.user
             source.setdefault("password_file", SOURCE_PASSWORD)
             if mode or added:
+                if source.get("semi_sync") is False:
+                    del source["semi_sync"]  # failover needs it. `_plan_semi_sync` refuses if other replicas serve it
                 failover = source["failover"] = source.get("failover") or {}
                 failover["mode"] = mode or settings.failover.mode
                 if added:
@@ -254,6 +277,40 @@ class _Preparation:
                 problem = "is MariaDB, and automatic failover needs MySQL. Use --failover manual"
             if problem:
                 raise ProvisionError(f"{session.address} {problem}", Reason.SETTINGS)
+
+    def _plan_semi_sync(self, reader: Account, admin: Account | None, *, is_new: bool) -> None:
+        source, user = self._source, None if is_new else reader.user
+        if admin is not None:
+            if not source.is_managed(admin.user):
+                semi_sync.refuse_takeover(source, self._candidates, user)
+        elif semi_sync.is_on(source):
+            has_others = semi_sync.is_served_by_others(source, user)
+            if has_others and is_new:  # the nodes may first connect while those replicas are away
+                self._files.change_source(lambda settings: settings.update(semi_sync=False))
+            self._observer.note(semi_sync.describe(source, self._files.config.source, has_others=has_others))
+
+    def _check_source(self, reader: Account) -> None:
+        """Run the nodes' checks with the DBA's account, so that a refusal comes before the first change."""
+        source = self._source
+        if not source.option_lines and "server_id" not in source.persist and reader.user not in source.readers():
+            with contextlib.closing(source.session.login.connect(source.address)) as connection:
+                check.check_source(connection, self._files.config.source)
+
+    def _plan_failover_off(self, admin: Account) -> None:
+        for server in self._servers:
+            path = self._files.directory / failover_off.file_name(server.address)
+            with _on(server.address):
+                if not path.exists() and not server.is_managed(admin.user):
+                    self._files.changes[path] = failover_off.script(server)
+
+    def _compare_init_connect(self) -> None:
+        wanted = own_statements(self._source.variables["init_connect"])
+        for server in self._candidates:
+            if own_statements(server.variables["init_connect"]) != wanted:
+                self._observer.note(
+                    f"Warning: {server.address} has another init_connect than {self._source.address}, so sessions "
+                    "would start differently after a failover. Give both the same statements."
+                )
 
     def _plan_settings(self, admin: Account | None, empty: Sequence[Server]) -> None:
         config = self._files.config

@@ -1,0 +1,57 @@
+"""The script that gives a server its own settings back once failover is turned off.
+
+It is written before failover changes anything. A restart would restore most of them too, but not the persisted ones.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from kingbus_node.failover.server.base import SEMI_SYNC
+from kingbus_node.failover.server.connect import SERVER_CLASSES
+from kingbus_node.failover.server.init_connect import UNFENCED_SQL
+from kingbus_node.prepare.server import Server
+from kingbus_node.provision.session import variable_name
+from kingbus_node.provision.settings import literal
+from kingbus_node.util.addresses import Address
+
+_TUNED: Final = ("innodb_flush_log_at_trx_commit", "sync_binlog", "slave_net_timeout")
+"""What `prepare` changes only for failover. The binlog, GTIDs and the server_id stay, because replicas rely on them."""
+_IS_WRITABLE: Final = "CONCAT(@@GLOBAL.read_only) IN ('0', 'OFF')"  # a number, or a word since MariaDB 12.0
+
+
+def file_name(address: Address) -> str:
+    return "failover-off-" + re.sub(r"[^\w.-]", "_", f"{address.host}-{address.port}") + ".sql"
+
+
+def script(server: Server) -> bytes:
+    """Return the script for a server whose settings are planned, but not changed yet. Raises SourceError."""
+    header = f"-- The settings of {server.address} before failover. See docs/failover.md#turn-failover-off.\n"
+    return (header + "".join(f"{statement};\n" for statement in _statements(server))).encode()
+
+
+def _statements(server: Server) -> Iterator[str]:
+    variables, persisted = server.variables, server.persisted()
+    yield "SET SESSION sql_mode = ''"
+    for wanted in SERVER_CLASSES[server.session.flavor].semi_sync_variables():
+        name = variable_name(variables, wanted) if server.has_semi_sync else wanted
+        if name != variable_name(variables, f"{SEMI_SYNC}enabled") or variables[name] == "OFF":
+            yield f"SET GLOBAL {name} = {literal(name, variables[name]) if name in variables else 'DEFAULT'}"
+        else:  # on a server that is a replica by then, the applier would wait for an acknowledgement
+            yield f"SET GLOBAL {name} = {_IS_WRITABLE}"
+    for name in _TUNED:
+        if name in server.persist or name in server.option_lines:
+            yield f"SET GLOBAL {name} = {literal(name, variables[name])}"
+        if name in server.persist and name in persisted:
+            yield f"SET PERSIST_ONLY {name} = {literal(name, persisted[name])}"
+        elif name in server.persist:
+            yield f"RESET PERSIST IF EXISTS {name}"
+    if variables["event_scheduler"] == "ON":  # on the source, it is still as the DBA last set it
+        yield f"SET GLOBAL event_scheduler = IF({_IS_WRITABLE}, @@GLOBAL.event_scheduler, 'ON')"
+    if server.session.is_mariadb:
+        yield f"SET GLOBAL init_connect = {UNFENCED_SQL}"
+    else:
+        yield "RESET PERSIST IF EXISTS offline_mode"
+        yield "SET GLOBAL offline_mode = OFF"

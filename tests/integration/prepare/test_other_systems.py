@@ -1,0 +1,164 @@
+"""``kingbus source prepare`` leaves alone what is not the cluster's, and prints all that a restart needs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import yaml
+from click.testing import CliRunner
+from support.servers.stock import StockServer, option_lines
+
+from kingbus_node.binlog.constants import Flavor
+from kingbus_node.cli import main
+from kingbus_node.cli.prepare import WORK_LEFT
+from kingbus_node.config.loader import load
+from kingbus_node.demo.nodes.forwarder import Forwarder
+from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, REPLICATION_USER, Server
+from kingbus_node.demo.servers.releases import ensure
+from kingbus_node.demo.servers.replication import Upstream, replicate, wait_caught_up
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.prepare import steps
+from kingbus_node.provision.errors import ProvisionError
+
+MYSQL, MARIADB = "mysql-8.4", "mariadb-10.11"
+CONFIGURATION = Path("cluster/kingbus.yaml")
+
+
+@pytest.fixture(autouse=True)
+def _in_home(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    Path(".my.cnf").write_text("[client]\nuser = root\n")
+
+
+def prepare(source: Server, *candidates: Server, options: str = "", codes: tuple[int, ...] = (0, WORK_LEFT)) -> str:
+    servers = [f"127.0.0.1:{source.port}", *(f"--candidate=127.0.0.1:{server.port}" for server in candidates)]
+    result = CliRunner().invoke(main, ["source", "prepare", *servers, *options.split()], catch_exceptions=False)
+    assert result.exit_code in codes, result.output
+    return result.output
+
+
+def state(*servers: Server) -> list[object]:
+    """Return all that `prepare` could change."""
+    queries = ["SHOW GLOBAL VARIABLES", "SELECT User, Host FROM mysql.user", "SELECT * FROM mysql.plugin"]
+    if servers[0].flavor is Flavor.MYSQL:
+        queries.append("SELECT * FROM performance_schema.persisted_variables")
+    files = {path: path.read_bytes() for path in Path("cluster").rglob("*") if path.is_file()}
+    return [files, *(server.sql(query) for server in servers for query in queries)]
+
+
+def has_reader(server: Server) -> bool:
+    return any(row["Command"].startswith("Binlog Dump") for row in server.table("SHOW PROCESSLIST"))
+
+
+def refusal(source: Server, *candidates: Server, code: int = 1) -> str:
+    before = state(source, *candidates)
+    output = prepare(source, *candidates, codes=(code,))
+    assert state(source, *candidates) == before
+    return output
+
+
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+def test_unrelated_server_is_refused_and_nothing_changes(pool, release):
+    source, other, replica = (pool.server(release) for _ in range(3))
+    other.sql(f"SET GLOBAL server_id = {source.server_id}")  # on MariaDB, its GTIDs then look like the source's
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a SERIAL)", *["INSERT INTO shop.t VALUES ()"] * 9)
+    replicate(replica, Upstream(other.port))
+    wait_until(lambda: has_reader(other), 60, "its replica")
+    assert f"replicates from 127.0.0.1:{other.port}" in refusal(source, replica)
+    assert "has replicas of its own" in refusal(source, other)
+
+    other.sql("CREATE DATABASE payroll", "CREATE TABLE payroll.t (a SERIAL)")
+    wait_caught_up(other, replica)
+    assert "has data in payroll" in refusal(source, other)
+    other.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a SERIAL)")  # like another shard
+    wait_caught_up(other, replica)
+    assert "is neither empty nor a replica" in refusal(source, other)
+    assert f"replicates from 127.0.0.1:{other.port}" in refusal(source, replica)
+
+
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+@pytest.mark.long(but=MARIADB)
+def test_replica_behind_a_proxy_and_copy_of_the_source_are_candidates(pool, release):
+    source, replica = (pool.server(release) for _ in range(2))
+    source.sql("CREATE DATABASE shop", "CREATE TABLE shop.t (a SERIAL)")
+    proxy = Forwarder(lambda: ("127.0.0.1", source.port))
+    try:
+        replicate(replica, Upstream(proxy.port))
+        wait_caught_up(source, replica)
+        prepare(source, replica, options="--dry-run")
+        replica.sql("STOP REPLICA", "RESET REPLICA ALL")
+    finally:
+        proxy.close()
+    prepare(source, replica, options="--dry-run")
+    replica.sql("INSERT INTO shop.t VALUES ()")  # now it is in use, as a staging server would be
+    assert "has transactions of its own" in refusal(source, replica)
+    replica.sql("SET GLOBAL read_only = ON")  # like a former source
+    prepare(source, replica, options="--dry-run")
+
+
+def test_mariadb_lines_include_what_only_set_global_has_set(pool):
+    source, candidate = (pool.add(StockServer(ensure(MARIADB), pool.directory / name)) for name in ("a", "b"))
+    values = {"read_only": 1, "sync_binlog": 1, "slave_net_timeout": 7, "server_id": 55}
+    candidate.sql(*(f"SET GLOBAL {name} = {value}" for name, value in values.items()))
+    source.sql("SET GLOBAL init_connect = 'SET NAMES utf8mb4'")
+    output = prepare(source, candidate)
+    assert f"{candidate.port} has another init_connect" in output
+    candidate.restart_with(option_lines(output, candidate))
+    assert {name: candidate.value(f"SELECT @@{name}") for name in values} == values
+    assert option_lines(prepare(source, candidate), candidate) == ""
+
+
+def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatch):
+    source, candidate = (pool.add(StockServer(ensure(MYSQL), pool.directory / name)) for name in ("a", "b"))
+    Path("cluster").mkdir()
+    Path("cluster/source.password").write_text(REPLICATION_PASSWORD)
+    prepare(source, options=f"--user {REPLICATION_USER} --kubernetes orders")
+    node = pool.node(source)
+    wait_until(lambda: has_reader(source), 60, "the cluster")
+    output = refusal(source, candidate, code=WORK_LEFT)
+    assert "is read by the cluster" in output
+    assert "not among the candidates" not in output
+    node.kill()
+    source.restart_with("")
+
+    def time_out(*_):
+        raise ProvisionError("a transaction did not end")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(steps, "enable_gtids", time_out)
+        prepare(source, candidate, codes=(1,))
+    manifest = Path("cluster/kubernetes/binlogcluster.yaml")
+    assert (load(CONFIGURATION, {}).source.failover.mode, "failover" in manifest.read_text()) == ("off", False)
+    prepare(source, candidate, codes=(0,))
+    assert (load(CONFIGURATION, {}).source.failover.mode, "failover" in manifest.read_text()) == ("manual", True)
+    assert source.value("SELECT @@gtid_mode") == "ON"
+
+
+@pytest.mark.parametrize("release", [MYSQL, MARIADB])
+@pytest.mark.long(but=MYSQL)
+def test_semi_sync_of_other_replicas_is_not_taken_over(pool, release):
+    if release == MYSQL:
+        source = pool.server(release, {"plugin-load-add": "semisync_source.so"})
+        replica = pool.server(release, {"plugin-load-add": "semisync_replica.so", "rpl-semi-sync-replica-enabled": 1})
+    else:
+        source, replica = pool.server(release), pool.server(release, {"rpl-semi-sync-slave-enabled": 1})
+    prefix = "rpl_semi_sync_source" if release == MYSQL else "rpl_semi_sync_master"
+    source.sql(f"SET GLOBAL {prefix}_enabled = ON")
+    assert "the cluster will acknowledge" in prepare(source, options="--dry-run")
+    replicate(replica, Upstream(source.port))
+    wait_until(lambda: source.sql(f"SHOW STATUS LIKE '{prefix}_clients'")[0][1] == "1", 60, "the replica to connect")
+
+    before = source.sql("SHOW GLOBAL VARIABLES")
+    assert "the cluster will not acknowledge" in prepare(source, options="--kubernetes orders", codes=(0,))
+    assert source.sql("SHOW GLOBAL VARIABLES") == before
+    manifest = Path("cluster/kubernetes/binlogcluster.yaml")
+    assert load(CONFIGURATION, {}).source.semi_sync is False
+    assert yaml.safe_load(manifest.read_text())["spec"]["source"]["semiSync"] is False
+    assert f"SET GLOBAL {prefix}_enabled = OFF" in refusal(source, replica)
+
+    source.sql(f"SET GLOBAL {prefix}_enabled = OFF")
+    prepare(source, replica)
+    assert load(CONFIGURATION, {}).source.semi_sync is True
+    assert "semiSync" not in manifest.read_text()
