@@ -13,9 +13,9 @@ from click.testing import CliRunner
 
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, binlog_names, call, has_copied_log, local_status, query, verify_log
-from compatibility.versions import FIRST, Version, VersionedNode
+from compatibility.versions import BEFORE_BACKUPS, FIRST, Version, VersionedNode
 from kingbus_node.cli.app import main
-from kingbus_node.demo.servers.instance import Server
+from kingbus_node.demo.servers.instance import Server, text
 from kingbus_node.demo.servers.replication import wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
@@ -97,18 +97,30 @@ def switchover(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNo
 
 
 @_forwards("order/check_rejoin", "order/attach")
-def rewind_needs_the_new_version(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
+def rewind_needs_a_leader_that_has_it(mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
     # An older node must refuse, and not take the request for a plain rejoin.
     server = {"server": _address(mixed.replica)}
-    check = follower.request("POST", "/v1/source/rejoin/check", server | {"identity": "uuid:0", "server_id": 9})
+    ((uuid, server_id),) = mixed.replica.sql("SELECT @@server_uuid, @@server_id")
+    identified = server | {"identity": f"uuid:{text(uuid)}", "server_id": int(server_id)}
+    check = follower.request("POST", "/v1/source/rejoin/check", identified)
     attach = follower.request("POST", "/v1/source/readmit", server | {"provisioning": True})
-    assert (check[0], attach[0]) == ((501, 501) if leader.version is Version.OLD else (404, 422))
+    if _predates_backups(mixed, leader):
+        assert (check[0], attach[0]) == (501, 501)
+    elif _predates_backups(mixed, follower):
+        assert (check[0], attach[0]) == (404, 422)
+    else:
+        assert (check[0], attach[0]) == (200, 204), (check, attach)
+        assert check[1]["statements"] == call(leader, "POST", "/v1/source/rejoin/check", identified)["statements"]
+        call(follower, "POST", "/v1/source/readmit", server)
+        mixed.wait_protected()
 
 
 @_forwards("order/forget_filtered")
-def forget_filtered_needs_the_new_version(_mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode) -> None:
+def forget_filtered_needs_a_leader_that_has_it(
+    mixed: MixedCluster, leader: VersionedNode, follower: VersionedNode
+) -> None:
     status, _ = follower.request("DELETE", "/v1/replicas/server-9/filtered")
-    assert status == (501 if leader.version is Version.OLD else 404)
+    assert status == (501 if _predates_backups(mixed, leader) else 404)
 
 
 @_forwards("order/purge", "sql-purge/purge")
@@ -177,6 +189,10 @@ def join_by_copying_the_log(mixed: MixedCluster, leader: VersionedNode, follower
 def transfer_leadership(mixed: MixedCluster, _leader: VersionedNode, follower: VersionedNode) -> None:
     assert call(follower, "POST", "/v1/leader/transfer", {"to": follower.name}) == {"leader": follower.name}
     assert mixed.cluster.wait_leader() is follower
+
+
+def _predates_backups(mixed: MixedCluster, node: VersionedNode) -> bool:
+    return node.version is Version.OLD and mixed.release in BEFORE_BACKUPS
 
 
 def _address(server: Server) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +13,7 @@ from support.servers.chain import SOURCE
 from support.servers.fixtures import Pool
 from support.servers.object_store import ObjectStore
 
-from compatibility.versions import LATEST, RELEASES, Version, VersionedNode, cluster_of, released_code
+from compatibility.versions import BEFORE_BACKUPS, Version, VersionedNode, cluster_of, released_environment
 from kingbus_node.binlog.constants import Flavor
 
 
@@ -25,9 +24,8 @@ def store(tmp_path: Path) -> Iterator[ObjectStore]:
     running.stop()
 
 
-@pytest.mark.parametrize(
-    "release", [name if name == LATEST else pytest.param(name, marks=pytest.mark.long) for name in RELEASES]
-)
+@pytest.mark.long(but="aecb160")
+@pytest.mark.parametrize("release", BEFORE_BACKUPS)
 def test_release_ignores_backups_that_outlive_its_cluster(pool: Pool, store: ObjectStore, release: str) -> None:
     source, settings = pool.server(SOURCE[Flavor.MARIADB]), {"archive": store.settings(url=f"s3://binlogs/{release}")}
     first, second = (VersionedNode(source, pool.directory / name, Version.OLD, settings, release) for name in "ab")
@@ -44,7 +42,7 @@ def test_release_ignores_backups_that_outlive_its_cluster(pool: Pool, store: Obj
     wait_gtids_archived(source, first)
     first.kill()
 
-    old = {**os.environ, "PYTHONPATH": str(released_code(release))}
+    old = released_environment(release)
     assert run(*KINGBUS, "backup", "--help", env=old, check=False).returncode == 2
     assert "no problems" in run(*KINGBUS, "archive", "verify", *config, env=old).stdout
     second.start(ready=False)

@@ -13,7 +13,7 @@ from support.servers.fixtures import _pool
 from compatibility.commands import SCENARIOS
 from compatibility.mixed_cluster import MixedCluster
 from compatibility.observe import TIMEOUT, has_copied_log, local_status, verify_log
-from compatibility.versions import RELEASES, Version, VersionedNode
+from compatibility.versions import FIRST, LATEST, RELEASES, Version, VersionedNode
 from kingbus_node.admin.commands import AdminCommands
 from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.cli.app import main
@@ -22,7 +22,10 @@ from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 
-@pytest.fixture(scope="module", params=RELEASES)
+@pytest.fixture(
+    scope="module",
+    params=[name if name in (FIRST, LATEST) else pytest.param(name, marks=pytest.mark.long) for name in RELEASES],
+)
 def mixed(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MixedCluster]:
     for pool in _pool(request, tmp_path_factory.mktemp("pool")):  # `module_pool` would outlive the first release
         yield MixedCluster(pool, request.param)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import io
+import os
 import shutil
 import subprocess
 import tarfile
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from enum import StrEnum
@@ -24,9 +26,13 @@ from kingbus_node.demo.waiting import wait_until
 RELEASES = {
     "531b651": "531b6517ced73562a5d618c73cd399ea0c357f1e",
     "aecb160": "aecb160266e0c48a08fa4541e116fcb665ee2962",
+    "ba3d801": "ba3d8019bbbe5f05dab712f77da91025ee6a73dd",
 }
 """The commit of each release, oldest first."""
 FIRST, *_, LATEST = RELEASES
+BEFORE_BACKUPS = ("531b651", "aecb160")
+"""The releases that also lack sources without GTIDs, table filters, and the commands that fill or rewind a server."""
+WITH_BACKUPS = tuple(release for release in RELEASES if release not in BEFORE_BACKUPS)
 
 _MARKER_FILE = Path("kingbus_node/__init__.py")
 # The version number does not tell the two trees apart. This is the only change to the released code: a process that
@@ -68,6 +74,11 @@ def released_code(release: str) -> Path:
         with (partial / _MARKER_FILE).open("a") as file:
             file.write(_MARKER_CODE)
         return partial.rename(target)
+
+
+def released_environment(release: str, base: Mapping[str, str] = os.environ) -> dict[str, str]:
+    """Return the environment in which Python imports the code of `release`."""
+    return {**base, "PYTHONPATH": str(released_code(release))}
 
 
 class VersionedNode(NodeProcess):

@@ -1,0 +1,36 @@
+"""Runs the CLI of a release, and kills it once it has sent a certain statement to a server.
+
+    PYTHONPATH=RELEASE python killed_command.py PATTERN ARGUMENTS...
+
+It is a program of its own, because one process cannot import two versions of Kingbus.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import sys
+
+import kingbus_node
+from kingbus_node.cli.app import main
+from kingbus_node.provision.session import Session
+
+
+def kill_after(pattern: str) -> None:
+    run = Session.run
+
+    def run_singly(session: Session, *batch: str, **options: float) -> None:
+        for statement in batch:
+            run(session, statement, **options)
+            if re.search(pattern, statement):
+                os.killpg(0, signal.SIGKILL)
+
+    Session.run = run_singly
+
+
+if __name__ == "__main__":
+    assert kingbus_node.__file__.startswith(os.environ["PYTHONPATH"]), kingbus_node.__file__
+    os.setsid()  # the command's children die with it, and the test does not
+    kill_after(sys.argv[1])
+    main(sys.argv[2:])

@@ -1,0 +1,148 @@
+"""The working tree restores the backups of a release, and finishes the commands that were killed in that release.
+
+The release's own CLI writes the backups and the journals.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+from pathlib import Path
+from unittest import mock
+
+import pytest
+from support.commands import KINGBUS, run
+from support.failover.rejoining import CHANGE, assert_equal_replica, rejoin, roles, start_stage, write_errant
+from support.servers.adding_replicas import Shop, address
+from support.servers.archives import wait_archived
+from support.servers.chain import NO_GTIDS
+from support.servers.restoring_into import channels
+
+from compatibility.observe import TIMEOUT
+from compatibility.versions import WITH_BACKUPS, released_environment
+from kingbus_node.demo.servers.compare import table_sums
+from kingbus_node.demo.servers.instance import text
+from kingbus_node.demo.waiting import wait_until
+from kingbus_node.failover.server.status import JOURNAL_SCHEMA, PROVISION_LOCK
+from kingbus_node.provision import replica
+from kingbus_node.restore import into
+
+MARIADB, MYSQL = "mariadb-10.11", "mysql-8.4"
+LOADING = "^RESET (MASTER|BINARY LOGS)"
+REPLICATING = "^START (SLAVE|REPLICA)"
+"""Statements after which a command is killed: while the server has no whole copy, and once it has one."""
+SETTINGS = "SELECT @@max_allowed_packet, @@innodb_flush_log_at_trx_commit, @@sync_binlog, @@read_only, @@server_id"
+
+
+@pytest.fixture(scope="module", params=WITH_BACKUPS)
+def release(request):
+    return request.param
+
+
+def kill_released(release, server, pattern, arguments, cwd=None):
+    """Run the release's CLI until it has sent a statement that matches `pattern`, and has left a journal."""
+    path = f"{server.binaries.dump.parent}{os.pathsep}{os.environ['PATH']}"
+    environment = released_environment(release) | {"PATH": path}
+    program = Path(__file__).with_name("killed_command.py")
+    done = run(sys.executable, program, pattern, *arguments, env=environment, cwd=cwd, check=False)
+    assert done.returncode == -signal.SIGKILL, done.stdout + done.stderr
+    assert server.sql(f"SELECT json FROM {JOURNAL_SCHEMA}.journal")
+    wait_until(lambda: server.value(f"SELECT IS_FREE_LOCK('{PROVISION_LOCK}')") == 1, TIMEOUT, "the lock to be freed")
+
+
+class Site(Shop):
+    """MariaDB, or MySQL without GTIDs. The archive has a release's backup, and later transactions."""
+
+    def __init__(self, pool, server_release, release):
+        self.options = NO_GTIDS if server_release == MYSQL else {}
+        super().__init__(pool, server_release, options=self.options)
+        self.archive()
+        access = ["--config", self.config, "--defaults-file", self.login, "--from", address(self.source)]
+        environment = released_environment(release, self.environment)
+        self.backup = json.loads(run(*KINGBUS, "backup", "create", *access, "-o", "json", env=environment).stdout)["id"]
+        self.source.sql("CALL shop.buy()", "FLUSH BINARY LOGS", "CALL shop.buy()")
+        self.archive()
+
+    def archive(self):
+        if not self.is_mysql:
+            super().archive()
+            return
+
+        def has_all():
+            file, offset, *_ = self.source.sql("SHOW BINARY LOG STATUS")[0]
+            last = self.node.request("GET", "/v1/binlogs")[1][-1]
+            return (last["name"], last["size"]) == (text(file), int(offset))
+
+        wait_until(has_all, TIMEOUT, "the node to have all transactions")
+        wait_archived(self.node)
+
+
+@pytest.fixture(scope="module", params=[MARIADB, MYSQL], ids=["mariadb", "mysql-without-gtids"])
+def site(request, module_pool, release):
+    yield Site(module_pool, request.param, release)
+    module_pool.close()
+
+
+def no_second_load(module):
+    return mock.patch.object(module, "replace_data", side_effect=AssertionError("the copy is whole"))
+
+
+def test_released_backup_is_restored_and_a_killed_restore_is_finished(site, release, pool):
+    server = pool.server(site.release, site.options)
+    settings, arguments = server.sql(SETTINGS), site.command(server)[len(KINGBUS) :]
+
+    def assert_restored():
+        assert table_sums(server) == table_sums(site.source)
+        assert (server.sql(SETTINGS), channels(server)) == (settings, [])
+        assert server.sql("SELECT status FROM information_schema.events") == [("ENABLED",)]
+        assert server.sql(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") == []
+
+    assert f"Backup {site.backup} restores" in run(*KINGBUS, "archive", "verify", "--config", site.config).stdout
+    kill_released(release, server, LOADING, arguments)
+    assert site.restore(server, dry_run=True).dump.name == site.backup
+    site.restore(server)
+    assert_restored()
+
+    server.sql("SET sql_log_bin = 0", "DROP DATABASE shop")
+    kill_released(release, server, REPLICATING, arguments)
+    with no_second_load(into):
+        site.restore(server)
+    assert_restored()
+
+
+@pytest.mark.parametrize("pattern", [pytest.param(LOADING, id="loading"), pytest.param(REPLICATING, id="replicating")])
+def test_killed_replicas_add_is_finished(site, release, pool, pattern):
+    server = pool.server(site.release, {**site.options, "server-id": 70, "max-allowed-packet": "16M"})
+    kill_released(release, server, pattern, site.arguments(server, *site.dumping()))
+    if pattern == REPLICATING:
+        with no_second_load(replica):
+            site.add(server, *site.dumping())
+    else:
+        site.add(server, *site.dumping())
+
+    site.source.sql("CALL shop.buy()")
+    wait_until(lambda: table_sums(server) == table_sums(site.source), TIMEOUT, "the replica to follow", interval=0.1)
+    assert server.sql("SELECT @@max_allowed_packet, @@read_only") == [(16 << 20, 1)]
+    assert server.sql(f"SHOW DATABASES LIKE '{JOURNAL_SCHEMA}'") == []
+    site.archive()
+
+
+@pytest.mark.parametrize("server_release", [MARIADB, pytest.param(MYSQL, marks=pytest.mark.long)])
+def test_killed_rewind_and_rebuild_are_finished(pool, tmp_path, release, server_release):
+    stage = start_stage(pool, server_release, tmp_path)
+    try:
+        _, server = roles(stage)
+        rebuild = stage.rebuild_options("dump")
+        for options, pattern, action in (
+            (["--rewind"], "^COMMIT", "rewound"),  # the rows are undone, and the errant GTID is still there
+            (["--rewind"], "^RESET (MASTER|BINARY LOGS)", "rewound"),  # only the journal knows the GTIDs
+            (rebuild, "^DROP DATABASE.*shop", "rebuilt"),
+        ):
+            write_errant(server, CHANGE)
+            kill_released(release, server, pattern, stage.rejoin_arguments(server, *options), stage.dba.directory)
+            assert rejoin(stage, server, *options).fields["action"] == action
+            assert_equal_replica(stage, server)
+    finally:
+        stage.close()

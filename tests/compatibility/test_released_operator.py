@@ -1,0 +1,53 @@
+"""The operator takes over the clusters of the latest release without refusing a manifest or restarting a pod."""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+
+import yaml
+from support.commands import run
+from support.paths import ROOT
+from unit.operator.test_v1alpha1_compatibility import narrowed, spec
+
+from compatibility.versions import LATEST, RELEASES
+from kingbus_operator.api.crd import definition
+
+SPEC = {
+    "image": "kingbus:pinned",
+    "source": {"endpoints": [{"host": "db1"}], "credentialsSecretRef": {"name": "source"}},
+    "access": {"usersSecretRef": {"name": "users"}, "users": [{"name": "cdc", "tables": {"include": ["shop.*"]}}]},
+    "storage": {"size": "50Gi"},
+    "archive": {"url": "s3://binlogs/orders"},
+}
+_RENDER = """
+import json, sys
+from kingbus_operator import __file__ as origin
+from kingbus_operator.api.types import Cluster
+from kingbus_operator.build import common, configmap, statefulset
+
+cluster = Cluster.parse({"metadata": {"namespace": "shop", "name": "orders", "uid": "1"}, "spec": json.load(sys.stdin)})
+inputs = common.Inputs(cluster, "kingbus:1", 3, common.Certificates({}, {}), "token")
+files = configmap.node_config(inputs), configmap.users_file(inputs)
+print(json.dumps([origin, statefulset.pod_template(inputs), *files]))
+"""
+
+
+def test_crd_accepts_all_that_the_released_one_did():
+    released = run("git", "-C", ROOT, "show", f"{RELEASES[LATEST]}:crds/binlogclusters.yaml").stdout
+    assert list(narrowed(spec(yaml.load(released, yaml.CSafeLoader)), spec(definition()))) == []
+
+
+def test_pods_and_their_files_stay_as_the_release_wrote_them(tmp_path):
+    def render(root):
+        environment = {**os.environ, "PYTHONPATH": str(root)}
+        origin, *rendered = json.loads(
+            run(sys.executable, "-c", _RENDER, stdin=json.dumps(SPEC), env=environment).stdout
+        )
+        assert origin.startswith(str(root))
+        return rendered
+
+    exported = run("git", "-C", ROOT, "archive", f"{RELEASES[LATEST]}:operator", text=False).stdout
+    run("tar", "-x", "-C", tmp_path, stdin=exported, text=False)
+    assert render(ROOT / "operator") == render(tmp_path)
