@@ -46,6 +46,7 @@ def test_installed_wheel_runs_node_with_systemd_unit_command(tmp_path: Path) -> 
     service = unit["Service"]
     assert (service["Type"], service["KillMode"], service["StateDirectory"]) == ("notify", "mixed", "kingbus")
     assert "ConfigurationDirectory" not in service  # which would let the node write there
+    assert service["ProtectSystem"] == "full"  # /etc is read-only; with strict, a file:// archive would be too
     if shutil.which("systemd-analyze"):
         run("systemd-analyze", "verify", str(tmp_path / UNIT.name), cwd=tmp_path, env=environment)
 
