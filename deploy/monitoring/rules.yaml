@@ -207,6 +207,19 @@ groups:
           description: '`kingbus backup create` fails or does not run. Read its output, and run `kingbus backup list`.'
           runbook: docs/operations.md#kingbusbackupold
 
+      # Only the leader has these series, and a new one must first list the archive. The windows bridge those gaps.
+      - alert: KingbusBackupMissing
+        expr: |
+          max by (namespace, job) (last_over_time(kingbus_archive_bytes{job=~".*"}[1h]))
+          and max by (namespace, job) (last_over_time(kingbus_archive_bytes{job=~".*"}[1h] offset 2d))
+          unless max by (namespace, job) (last_over_time(kingbus_archive_last_backup_timestamp_seconds{job=~".*"}[1h]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: 'The archive of {{ $labels.job }} is over two days old, and has no backup'
+          description: 'Binlogs alone may not restore a database. Schedule `kingbus backup create`, or read why it fails.'
+          runbook: docs/operations.md#kingbusbackupmissing
+
       - alert: KingbusReaderLosesBinlogs
         expr: max by (namespace, job) (kingbus_replicas_losing_binlogs{job=~".*"}) > 0
         for: 5m

@@ -312,6 +312,22 @@ tests:
         exp_samples:
           - {labels: '{alertname="KingbusBackupOld", job="orders"}', value: 1}
 
+  - name: an archive has had no backup for two days
+    interval: 5m
+    input_series:
+      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x600'}
+      - {series: 'kingbus_archive_bytes{job="orders", instance="a"}', values: '1x300'}
+      - {series: 'kingbus_archive_bytes{job="orders", instance="b"}', values: '_x302 1x298'}
+      - {series: 'kingbus_archive_bytes{job="new", instance="a"}', values: '_x300 1x300'}
+      - {series: 'kingbus_archive_bytes{job="turned-off", instance="a"}', values: '1x300'}
+      - {series: 'kingbus_archive_bytes{job="new-leader", instance="a"}', values: '1x600'}
+      - {series: 'kingbus_archive_last_backup_timestamp_seconds{job="new-leader", instance="a"}', values: '100000x586'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 49h20m
+        exp_samples:
+          - {labels: '{alertname="KingbusBackupMissing", job="orders"}', value: 1}
+
   - name: uploads fail, and a reader stays disconnected
     interval: 1m
     input_series:
