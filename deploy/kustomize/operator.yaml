@@ -85,6 +85,10 @@ rules:
   - apiGroups: [batch]
     resources: [cronjobs]
     verbs: [get, create, patch, delete]
+  # A backup job that cannot start is deleted, because it would block all later ones.
+  - apiGroups: [batch]
+    resources: [jobs]
+    verbs: [get, delete]
   # Created and deleted according to the spec, if the Prometheus operator or cert-manager is installed.
   - apiGroups: [monitoring.coreos.com]
     resources: [podmonitors, prometheusrules]
@@ -625,6 +629,40 @@ spec:
         ['affinity', 'podTemplate', 'podSecurityContext', 'resources', 'securityContext', 'tolerations',
         'topologySpreadConstraints'].all(key, !(key in object.spec) || size('%s'.format([object.spec[key]])) <= 32000)
 ---
+# An empty `tables:` must not mean all tables. kubectl apply drops the null that the CRD would refuse, but keeps it in its
+# copy of the manifest, which the CRD's rules cannot read.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: kingbus-operator-filters
+  labels:
+    app.kubernetes.io/name: kingbus
+    app.kubernetes.io/instance: kingbus
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: kingbus
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: kustomize
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [kingbus.io]
+        apiVersions: ["*"]
+        resources: [binlogclusters]
+        operations: [CREATE, UPDATE]
+  variables:
+    - name: applied
+      expression: object.metadata.?annotations[?'kubectl.kubernetes.io/last-applied-configuration'].orValue('')
+    - name: before
+      expression: >-
+        oldObject == null ? ''
+        : oldObject.metadata.?annotations[?'kubectl.kubernetes.io/last-applied-configuration'].orValue('')
+  validations:
+    - message: "a user has an empty or unknown field: fill in its tables, or remove that key if it is to read all tables"
+      expression: variables.applied == variables.before || !variables.applied.contains('"tables":null')
+    - message: "tables has an empty or unknown field: fill in include, exclude and viewsAndTriggers, or remove the empty key"
+      expression: >-
+        variables.applied == variables.before || !variables.applied.matches('"(include|exclude|viewsAndTriggers)":null')
+---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:
@@ -668,4 +706,19 @@ metadata:
     app.kubernetes.io/managed-by: kustomize
 spec:
   policyName: kingbus-operator-sizes
+  validationActions: [Deny]
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: kingbus-operator-filters
+  labels:
+    app.kubernetes.io/name: kingbus
+    app.kubernetes.io/instance: kingbus
+    app.kubernetes.io/component: operator
+    app.kubernetes.io/part-of: kingbus
+    app.kubernetes.io/version: "0.2.0"
+    app.kubernetes.io/managed-by: kustomize
+spec:
+  policyName: kingbus-operator-filters
   validationActions: [Deny]

@@ -145,6 +145,10 @@ def test_object_names_start_with_release_name() -> None:
         ("image.digest=latest", "digest"),
         ("exampleCluster.name=Orders", "name"),
         ("serviceAccount.create=false", "serviceAccount.name is needed"),
+        (
+            "exampleCluster.create=true,exampleCluster.spec.access.users[0].tables=null",
+            "tables, or a field of it, is empty",
+        ),
     ],
 )
 def test_invalid_values_are_refused(values: str, about: str) -> None:

@@ -65,8 +65,9 @@ priorityClassName: ""
 podDisruptionBudget:
   create: true
 
-# Cluster-wide policies: pods may change only the selector and term of their leader Service, and naming a Secret in a
-# BinlogCluster requires permission to get it. If false, enforce this yourself (docs/security.md).
+# Cluster-wide policies: pods may change only the selector and term of their leader Service, naming a Secret in a
+# BinlogCluster requires permission to get it, and an empty table filter is refused.
+# If false, enforce this yourself (docs/security.md).
 admissionPolicy:
   create: true
 

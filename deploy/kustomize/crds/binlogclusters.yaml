@@ -232,6 +232,15 @@ spec:
                       replication enabled.
                     type: boolean
                     default: true
+                  acknowledge:
+                    description: 'Auto: stop acknowledging once the source has enough other semi-synchronous replicas, because
+                      another system''s failover may rely on them. Always: acknowledge beside them. Ignored with failover.
+                      A change restarts the pods.'
+                    type: string
+                    enum:
+                    - Auto
+                    - Always
+                    default: Auto
                   serverId:
                     description: 'The server id with which the cluster connects to the source. It must be unique among the
                       source''s replicas. Default: derived from this object''s uid.'
@@ -516,11 +525,22 @@ spec:
                                 type: string
                                 pattern: ^([0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}(:[a-zA-Z_][a-zA-Z0-9_]{0,31})?:|([0-9]{1,9}|[1-3][0-9]{9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4}|429496[0-6][0-9]{3}|4294967[01][0-9]{2}|42949672[0-8][0-9]|429496729[0-5])-([0-9]{1,9}|[1-3][0-9]{9}|4[01][0-9]{8}|42[0-8][0-9]{7}|429[0-3][0-9]{6}|4294[0-8][0-9]{5}|42949[0-5][0-9]{4}|429496[0-6][0-9]{3}|4294967[01][0-9]{2}|42949672[0-8][0-9]|429496729[0-5])-)[1-9][0-9]{0,17}$
                                 maxLength: 100
+                            viewsAndTriggers:
+                              description: 'Whether the user receives views and triggers. With false, none can stop its replica
+                                by needing a withheld object. Default: true.'
+                              type: boolean
+                              nullable: true
+                            trustStatements:
+                              description: 'Judge changes in statement format by the tables that their text names, instead
+                                of stopping the dump. Set it only if no trigger, view, stored function or MERGE table links
+                                an allowed table to a hidden one. Default: false.'
+                              type: boolean
                           x-kubernetes-preserve-unknown-fields: true
                           x-kubernetes-validations:
                           - rule: 'size(dyn(self)) == (has(self.include) ? 1 : 0) + (has(self.exclude) ? 1 : 0) + (has(self.skipGtids)
-                              ? 1 : 0)'
-                            message: 'tables has an empty or unknown field: expected include, exclude and skipGtids'
+                              ? 1 : 0) + (has(self.viewsAndTriggers) ? 1 : 0) + (has(self.trustStatements) ? 1 : 0)'
+                            message: 'tables has an empty or unknown field: expected include, exclude, skipGtids, viewsAndTriggers
+                              and trustStatements'
                           - rule: has(self.include) || has(self.exclude)
                             message: 'tables needs include or exclude, as in {include: ["shop.*"]}: list the patterns, or
                               remove tables'

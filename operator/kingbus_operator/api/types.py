@@ -230,6 +230,13 @@ class Flavor(StrEnum):
     MARIADB = "MariaDB"
 
 
+class Acknowledge(StrEnum):
+    """When a cluster without failover acknowledges semi-synchronous commits."""
+
+    AUTO = "Auto"
+    ALWAYS = "Always"
+
+
 class Compression(StrEnum):
     """A compression algorithm for the connection to the source, as MySQL names it."""
 
@@ -346,6 +353,12 @@ class Source(Model):
         description="Acknowledge each transaction once a quorum has it on disk, if the source has semi-synchronous "
         "replication enabled.",
     )
+    acknowledge: Acknowledge = Field(
+        default=Acknowledge.AUTO,
+        description="Auto: stop acknowledging once the source has enough other semi-synchronous replicas, because "
+        "another system's failover may rely on them. Always: acknowledge beside them. Ignored with failover. A change "
+        "restarts the pods.",
+    )
     server_id: int | None = Field(
         default=None,
         ge=1,
@@ -445,8 +458,9 @@ class Tables(Model):
     model_config = ConfigDict(extra="forbid", json_schema_extra=_KEEP_UNKNOWN)
     RULES = (
         Rule(
-            _only_known_fields("include", "exclude", "skipGtids"),
-            "tables has an empty or unknown field: expected include, exclude and skipGtids",
+            _only_known_fields("include", "exclude", "skipGtids", "viewsAndTriggers", "trustStatements"),
+            "tables has an empty or unknown field: expected include, exclude, skipGtids, viewsAndTriggers and "
+            "trustStatements",
         ),
         Rule(
             "has(self.include) || has(self.exclude)",
@@ -474,6 +488,19 @@ class Tables(Model):
         max_length=1000,
         description="Transactions that cannot be filtered and are to be sent empty: one GTID each, as the error that "
         "stopped the dump gives it.",
+    )
+    # No defaults in the schema: the API server would add them to every filter, which an older operator then refuses.
+    views_and_triggers: bool | None = Field(
+        default=None,
+        json_schema_extra=_KEEP_NULL,
+        description="Whether the user receives views and triggers. With false, none can stop its replica by needing a "
+        "withheld object. Default: true.",
+    )
+    trust_statements: bool | None = Field(
+        default=None,
+        description="Judge changes in statement format by the tables that their text names, instead of stopping the "
+        "dump. Set it only if no trigger, view, stored function or MERGE table links an allowed table to a hidden one. "
+        "Default: false.",
     )
 
 
@@ -1073,6 +1100,8 @@ class Cluster:
     """The value of ``status.clusterId``."""
     approved_update: str = ""
     """The value of the annotation kingbus.io/approved-update."""
+    last_applied: str = ""
+    """The manifest as ``kubectl apply`` was last given it, in JSON. Other tools do not record it."""
 
     @property
     def server_ids(self) -> tuple[int, int]:
@@ -1095,6 +1124,7 @@ class Cluster:
             created=str(metadata.get("creationTimestamp", "")),
             cluster_id=str(status.get("clusterId", "")) if isinstance(status, dict) else "",
             approved_update=str(annotations.get("kingbus.io/approved-update", "")),
+            last_applied=str(annotations.get("kubectl.kubernetes.io/last-applied-configuration", "")),
         )
 
 

@@ -39,9 +39,11 @@ ls /tools/bin | grep dump || { echo 'this image has no mysqldump or mariadb-dump
 """
 """The script of the init container. The manifests in deploy/restore have the same."""
 
+PRUNE_FAILED: Final = 90
+"""The exit code after a stored backup and a failed prune. It fails the job at once: a retry would dump again."""
 _BACK_UP: Final = f"""PATH=/tools/bin:$PATH
 kingbus backup create --config={CONFIG_DIR}/config/{FILE} --defaults-file={CONFIG_DIR}/backup/{OPTION_FILE} --from="$1"
-exec kingbus backup prune --config={CONFIG_DIR}/config/{FILE} --keep="$2"
+kingbus backup prune --config={CONFIG_DIR}/config/{FILE} --keep="$2" || exit {PRUNE_FAILED}
 """
 _REQUESTS: Final[Json] = {"requests": {"cpu": "100m", "memory": "256Mi"}}
 _TOOLS: Final[Json] = {"name": "tools", "mountPath": "/tools"}
@@ -54,14 +56,17 @@ def backup_cron_job(inputs: Inputs) -> list[Json]:
     backups = inputs.cluster.spec.backups
     if backups is None:
         return []
+    after_prune: Json = {"containerName": CONTAINER, "operator": "In", "values": [PRUNE_FAILED]}
+    job: Json = {  # without a deadline: see `planning.backup_jobs`
+        "backoffLimit": 2,
+        "podFailurePolicy": {"rules": [{"action": "FailJob", "onExitCodes": after_prune}]},
+        "template": _pod_template(inputs, backups),
+    }
     spec: Json = {
         "schedule": backups.schedule,
         "timeZone": "Etc/UTC",
         "concurrencyPolicy": "Forbid",
-        "jobTemplate": {
-            "metadata": {"labels": _labels(inputs)},
-            "spec": {"backoffLimit": 2, "template": _pod_template(inputs, backups)},
-        },
+        "jobTemplate": {"metadata": {"labels": _labels(inputs)}, "spec": job},
     }
     return [manifest(inputs, "batch/v1", "CronJob", inputs.names.backup, spec=spec)]
 

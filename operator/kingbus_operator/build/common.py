@@ -76,7 +76,8 @@ class Inputs:
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` is left out of the users file, because nodes would reject it."""
     filters_supported: bool = True  # whether the nodes accept ``tables`` and ``uncompress_events``
-    dotted_users: frozenset[str] = frozenset()  # filtered users whose password has the key ``.<name>``
+    dotted_users: frozenset[str] = frozenset()  # users whose password has the key ``.<name>``
+    lost_filters: frozenset[str] = frozenset()  # users that were meant to have a filter, or more of one
     cluster_domain: str = "cluster.local"
     listen_host: str = ANY_ADDRESS
     cluster_id: str = ""  # id of the pods' cluster; empty before bootstrap

@@ -7,7 +7,7 @@ from decimal import Decimal
 import yaml
 
 from kingbus_operator.api.quantity import quantity
-from kingbus_operator.api.types import Endpoint, Flavor, Json, TlsMode, User
+from kingbus_operator.api.types import Acknowledge, Endpoint, Flavor, Json, TlsMode, User
 from kingbus_operator.build.common import (
     ADMIN_PORT,
     CONFIG_DIR,
@@ -35,6 +35,7 @@ _TLS_MODES = {
     TlsMode.VERIFY_IDENTITY: "verify-identity",
 }
 _FLAVORS = {Flavor.AUTO: "auto", Flavor.MYSQL: "mysql", Flavor.MARIADB: "mariadb"}
+_TABLES_DEFAULTS = {"views_and_triggers": True, "trust_statements": False}
 _MIN_FREE = Decimal(64 * 1024**2)
 _MIN_CACHE, _MAX_CACHE = Decimal(128 * 1024**2), Decimal(1024**3)
 
@@ -55,12 +56,13 @@ def _user(inputs: Inputs, user: User) -> Json:
         "privileges": [str(privilege) for privilege in user.privileges],
         "require_tls": user.require_tls,
     }
-    if user.rewrites_events and not inputs.filters_supported:
+    if user.name in inputs.lost_filters or (user.rewrites_events and not inputs.filters_supported):
         return item | {"privileges": []}  # without an item, it would have all of them
     if user.query_as is not None and user.name not in inputs.query_as_disabled:
         item["query_as"] = {"user": user.query_as.user, "password_file": f"{QUERY_AS_DIR}/{user.name}"}
     if user.tables is not None:
-        item["tables"] = user.tables.model_dump(exclude_none=True)
+        given = user.tables.model_dump(exclude_none=True)
+        item["tables"] = {key: value for key, value in given.items() if value is not _TABLES_DEFAULTS.get(key)}
     if user.uncompress_events:
         item["uncompress_events"] = True
     return item
@@ -85,8 +87,7 @@ def config_digest(inputs: Inputs) -> str:
     files = {key: value for key, value in source.items() if key.endswith("_file")}
     if inputs.cluster.spec.source.tls.mode is TlsMode.VERIFY_IDENTITY:
         files["endpoints"] = source["endpoints"]
-    if "failover" in source:
-        files["failover"] = source["failover"]
+    files |= {key: source[key] for key in ("failover", "acknowledge") if key in source}
     raft = {key: value for key, value in raft.items() if key != "peers"}
     return digest({**config, "raft": raft, "source": {**files, "tls": source["tls"]}})
 
@@ -198,6 +199,7 @@ def _source(inputs: Inputs) -> Json:
         **key,
         "server_id": inputs.cluster.server_ids[0],
         "semi_sync": source.semi_sync,
+        **({"acknowledge": "always"} if source.acknowledge is Acknowledge.ALWAYS else {}),  # older nodes reject the key
         "compression": [str(item) for item in source.compression],
         "tls": tls,
         "start": start.gtid_set or start.position or start.from_.value.lower(),

@@ -160,6 +160,8 @@ class Api:
         """Delete the object with this uid, unless gone or changed since `version`. `force` skips the grace period."""
         preconditions: Json = {"uid": uid} if version is None else {"uid": uid, "resourceVersion": version}
         body: Json = {"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": preconditions}
+        if kind == "Job":
+            body["propagationPolicy"] = "Background"  # by default, its pods would stay
         if force:
             body["gracePeriodSeconds"] = 0
         try:

@@ -13,6 +13,7 @@ RESOURCES = {
     "CronJob": "batch/v1/cronjobs",
     "EndpointSlice": "discovery.k8s.io/v1/endpointslices",
     "Event": "v1/events",
+    "Job": "batch/v1/jobs",
     "Lease": "coordination.k8s.io/v1/leases",
     "NetworkPolicy": "networking.k8s.io/v1/networkpolicies",
     "PersistentVolumeClaim": "v1/persistentvolumeclaims",

@@ -42,6 +42,15 @@ class DeleteObject:
 
 
 @dataclass(frozen=True, slots=True)
+class DeleteBackupJob:
+    """Deletion of a backup job that does not get to run, and so blocks all later ones."""
+
+    job: str
+    uid: str
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
 class LabelPod:
     """A change of a pod's labels: its role (None removes it), and whether it belongs to the recorded cluster."""
 
@@ -166,6 +175,7 @@ class SetSource:
 Action = (
     Apply
     | DeleteObject
+    | DeleteBackupJob
     | LabelPod
     | PointLeaderService
     | MarkVolume
@@ -187,6 +197,8 @@ def subject(action: Action) -> str:
     match action:
         case Apply() | DeleteObject():
             return f"{action.kind} {action.name}"
+        case DeleteBackupJob():
+            return f"Job {action.job}"
         case MarkVolume() | OwnVolume() | ExpandVolume() | ReplaceVolume():
             return f"PersistentVolumeClaim {action.claim}"
         case SetSource() | SwitchSource():
@@ -197,7 +209,7 @@ def subject(action: Action) -> str:
             return f"pod {action.pod}"
 
 
-INDEPENDENT = (LabelPod, PointLeaderService, OwnVolume, ExpandVolume, DeleteObject)
+INDEPENDENT = (LabelPod, PointLeaderService, OwnVolume, ExpandVolume, DeleteObject, DeleteBackupJob)
 """Actions that the rest of a plan does not depend on."""
 DISRUPTIVE = (RemoveMember, TransferLeadership, RestartPod, ReplaceVolume)
 """Actions that temporarily reduce availability. A plan has at most one of them."""

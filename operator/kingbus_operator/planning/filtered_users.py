@@ -3,22 +3,73 @@
 A node takes every key of the users Secret for a user with all tables, unless the users file lists it. That file may
 reach a pod later than the password, or not at all. Nodes skip keys that begin with a dot, so a password under
 ``.<name>`` works only through the item that also has the filter.
+
+The API server refuses an empty ``tables:``, but never sees one from ``kubectl apply`` or ``helm upgrade``, which drop
+nulls. Two things still tell that a filter was meant: the dotted key, and kubectl's copy of the manifest.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
 
 import yaml
 
-from kingbus_operator.api.types import Access, Spec
+from kingbus_operator.api.types import Access, Cluster, Spec, User
 from kingbus_operator.planning.actions import Problem
-from kingbus_operator.planning.observed import PodView
+from kingbus_operator.planning.observed import PodView, dig
+
+_NARROWING: Final = ("include", "exclude", "viewsAndTriggers")
+"""The fields of ``tables`` without which a user receives more. The chart's admission policy names them too."""
 
 
 def dotted_users(access: Access, passwords: Mapping[str, str]) -> frozenset[str]:
-    """Return the filtered users whose password has the key ``.<name>``."""
-    return frozenset(user.name for user in access.users if user.tables is not None and f".{user.name}" in passwords)
+    """Return the users whose password has the key ``.<name>``. For one without a filter, ``<name>`` comes first."""
+    return frozenset(
+        user.name
+        for user in access.users
+        if f".{user.name}" in passwords and (user.tables is not None or user.name not in passwords)
+    )
+
+
+def lost_filters(cluster: Cluster, passwords: Mapping[str, str]) -> dict[str, Problem]:
+    """Return the users whose filter, or a part of it, has not arrived in the spec, each with its problem."""
+    applied, dotted = _applied_users(cluster.last_applied), dotted_users(cluster.spec.access, passwords)
+    found = {}
+    for user in cluster.spec.access.users:
+        if field := _dropped_field(user, applied.get(user.name)):
+            cause = f"its {field} was empty in the applied manifest: fill it in, or remove it"
+        elif user.tables is None and user.name in dotted:
+            cause = (
+                f"it has no tables, and its password is under the key .{user.name}, which is for filtered users: give "
+                f"it tables, or rename the key to {user.name} if it is to read all tables"
+            )
+        else:
+            continue
+        found[user.name] = Problem("FilterMissing", f"user {user.name} can read nothing, because {cause}")
+    return found
+
+
+def _applied_users(last_applied: str) -> dict[str, object]:
+    """Return the items of ``access.users`` by name, as kubectl was given them."""
+    try:
+        users = dig(json.loads(last_applied), "spec", "access", "users")
+    except (ValueError, RecursionError):  # anyone can write an annotation
+        return {}
+    return {str(dig(user, "name")): user for user in users} if isinstance(users, list) else {}
+
+
+def _dropped_field(user: User, applied: object) -> str | None:
+    """Return a field of the filter that is null in `applied`, unless a later patch has set it."""
+    if not isinstance(applied, dict) or "tables" not in applied:
+        return None
+    given = applied["tables"]
+    if not isinstance(given, dict):
+        return "tables" if user.tables is None else None
+    present = {} if user.tables is None else user.tables.model_dump(by_alias=True, exclude_none=True)
+    dropped = (key for key in _NARROWING if key in given and given[key] is None and key not in present)
+    return next((f"tables.{key}" for key in dropped), None)
 
 
 def filters_supported(spec: Spec, pods: Sequence[PodView], users_file: str) -> bool:

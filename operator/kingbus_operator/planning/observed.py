@@ -9,7 +9,7 @@ from datetime import datetime
 from kingbus_operator.api.types import Cluster, Json
 from kingbus_operator.build.common import ANY_ADDRESS, OWN, Certificates
 from kingbus_operator.build.statefulset import CONTAINER
-from kingbus_operator.planning.actions import Problem
+from kingbus_operator.planning.actions import DeleteBackupJob, Problem
 
 ObjectKey = tuple[str, str]  # kind and name, in the cluster's namespace
 MAX_PODS = 7  # maximum of ``spec.replicas``
@@ -162,7 +162,9 @@ class Observed:
     query_as_disabled: frozenset[str] = frozenset()
     """Users whose ``queryAs`` names a reserved account, lacks its password, or is not mounted by every pod yet."""
     filters_supported: bool = True  # whether the users file may have ``tables`` and ``uncompress_events``
-    dotted_users: frozenset[str] = frozenset()  # filtered users whose password has the key ``.<name>``
+    dotted_users: frozenset[str] = frozenset()  # users whose password has the key ``.<name>``
+    lost_filters: frozenset[str] = frozenset()  # users that were meant to have a filter, or more of one
+    stalled_backup_jobs: Sequence[DeleteBackupJob] = ()
     cluster_id: str = ""  # value of ``status.clusterId``
     mutated: Mapping[ObjectKey, Mapping[str, object]] = field(default_factory=dict)
     """The fields that the API server changed when each object was applied; see `differences`."""

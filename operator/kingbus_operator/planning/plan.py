@@ -139,6 +139,7 @@ def plan(desired: Desired, observed: Observed) -> Plan:
     applied = [Apply(with_precondition(manifest, _live_object(observed, manifest))) for manifest in changed]
     # Labels first: a Service selects by them.
     actions: list[Action] = [*_update_labels(observed, view), *applied, *_delete_unused(desired, observed, manifests)]
+    actions += observed.stalled_backup_jobs
     actions += _repair_leader_service(desired, observed, view)
     actions += mark_volumes(observed)
     problems = list(volume_problems(desired, observed, view))
@@ -221,6 +222,7 @@ def _inputs(desired: Desired, observed: Observed, pods: int) -> Inputs:
         query_as_disabled=observed.query_as_disabled,
         filters_supported=observed.filters_supported,
         dotted_users=observed.dotted_users,
+        lost_filters=observed.lost_filters,
         cluster_domain=desired.cluster_domain,
         listen_host=desired.listen_host,
         cluster_id=own_cluster(observed),

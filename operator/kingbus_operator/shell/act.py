@@ -25,6 +25,7 @@ from kingbus_operator.planning.actions import (
     AddMember,
     Apply,
     BootstrapCluster,
+    DeleteBackupJob,
     DeleteObject,
     ExpandVolume,
     LabelPod,
@@ -75,6 +76,10 @@ class Actor:
                 return await (self._dry_run(manifest) if dry_run else self._apply(manifest))
             case DeleteObject(_, kind, name, uid, version):
                 await self._api.delete(kind, namespace, name, uid, version)
+            case DeleteBackupJob(job, uid, reason):
+                await self._api.delete("Job", namespace, job, uid)
+                text = f"deleted Job {job}, so that later backups can run: for an hour, {reason}"
+                return Event("Warning", "BackupJobDeleted", text)
             case LabelPod(pod, uid, role, own):
                 patch: Json = {"metadata": {"uid": uid, "labels": {ROLE_LABEL: role, CLUSTER_LABEL: own}}}
                 await self._api.merge_patch("Pod", namespace, pod, patch)

@@ -32,8 +32,9 @@ from kingbus_operator.kube.client import Api, ApiError
 from kingbus_operator.kube.nodes import NodeError, Nodes, Target
 from kingbus_operator.kube.resources import OPTIONAL
 from kingbus_operator.planning.actions import Problem
-from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, filters_supported
+from kingbus_operator.planning.filtered_users import dotted_users, filter_problems, filters_supported, lost_filters
 from kingbus_operator.planning.observed import ClaimView, ObjectKey, Observed, PodView, container_field, dig, ordinal_in
+from kingbus_operator.shell.backup_jobs import stalled_backup_jobs
 from kingbus_operator.shell.source_services import source_services
 
 _STUCK = frozenset(
@@ -104,12 +105,17 @@ async def observe(
     users_file = secret_values(own_secrets.get(names.admin_secret)).get(USERS, "")
     supported = filters_supported(cluster.spec, views, users_file)
     mounted = all(USERS in _projected_paths(body) for body in bodies)
+    lost = lost_filters(cluster, passwords)
+    cron_job, stalled = objects.get(("CronJob", names.backup)), []
+    if cron_job is not None and _is_owned(cron_job, cluster.uid):
+        stalled = await stalled_backup_jobs(api, cluster.namespace, cron_job, now)
     observed = Observed(
         objects=objects,
         pods=views,
         claims=await _claims(api, cluster, own_claims, own),
         foreign_claims=await _claims(api, cluster, foreign, own),
         problems=[
+            *lost.values(),
             *_secret_problems(cluster, named, kinds),
             *filter_problems(access, passwords, supported=supported, mounted=mounted),
             *query_problems.values(),
@@ -121,6 +127,8 @@ async def observe(
         query_as_disabled=frozenset(query_problems) | _query_as_unmounted(cluster, bodies),
         filters_supported=supported,
         dotted_users=dotted_users(access, passwords),
+        lost_filters=frozenset(lost),
+        stalled_backup_jobs=stalled,
         cluster_id=cluster.cluster_id,
         source_services=services,
     )

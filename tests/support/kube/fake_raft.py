@@ -106,6 +106,7 @@ class FakeRafts:
             last_index=disk.index,
             last_term=disk.term,
             awaited_voters=raft.expected_voters,
+            supports_filters=True,
         )
 
     # Commands. They raise RefusedError.

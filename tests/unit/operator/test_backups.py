@@ -6,6 +6,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
+from support.commands import run
 from unit.operator.builders import built, inputs
 from unit.operator.fake_api import FakeApi, observe_objects
 from unit.operator.model import running
@@ -16,6 +17,7 @@ from kingbus_operator.build.common import selector
 from kingbus_operator.build.objects import objects
 from kingbus_operator.kube.client import ApiError
 from kingbus_operator.kube.nodes import node_view
+from kingbus_operator.planning.backup_jobs import stall_reason
 from kingbus_operator.planning.observed import ArchiveView, dig
 
 ARCHIVE = {
@@ -69,6 +71,50 @@ def test_job_takes_mounts_and_variables_of_the_pod_template_but_no_sidecar():
     assert (container["env"], container["volumeMounts"][-1]) == (node["env"], mounts[0])
     assert {mount["name"] for mount in container["volumeMounts"]} == {v["name"] for v in template["spec"]["volumes"]}
     assert template["metadata"]["labels"]["team"] == "shop"
+
+
+@pytest.mark.parametrize(("failing", "calls", "is_retried"), [("create", 1, True), ("prune", 2, False)])
+def test_failed_dump_is_retried_but_a_failed_prune_does_not_repeat_it(tmp_path, failing, calls, is_retried):
+    cron_job = built(inputs(archive={**ARCHIVE, "backups": BACKUPS}), "CronJob", "orders-backup")
+    job = dig(cron_job, "spec", "jobTemplate", "spec")
+    (container,) = job["template"]["spec"]["containers"]
+    (tmp_path / "kingbus").write_text(f'#!/bin/sh\necho "$2"\ntest "$2" != {failing}\n')
+    (tmp_path / "kingbus").chmod(0o755)
+    done = run(*container["command"], *container["args"], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=False)
+    assert done.stdout.split() == ["create", "prune"][:calls]
+    assert done.returncode != 0
+    (rule,) = job["podFailurePolicy"]["rules"]
+    assert (rule["action"], rule["onExitCodes"]["containerName"]) == ("FailJob", container["name"])
+    assert (done.returncode not in rule["onExitCodes"]["values"]) is is_retried
+
+
+LONG_AGO, JUST_NOW = "2026-01-01T00:00:00Z", "2026-01-09T23:59:00Z"
+
+
+def pod(phase, created=LONG_AGO, deleted=None, **status):
+    times = {"creationTimestamp": created, "deletionTimestamp": deleted}
+    return {"metadata": times, "status": {"phase": phase, **status}}
+
+
+@pytest.mark.parametrize(
+    ("status", "pods", "reason"),
+    [
+        ({}, [pod("Running")], None),
+        ({}, [pod("Failed")], None),
+        ({}, [pod("Failed"), pod("Pending", JUST_NOW)], None),
+        ({}, [pod("Running", deleted=JUST_NOW)], None),
+        ({}, [pod("Running", deleted=LONG_AGO), pod("Running")], None),
+        ({"failed": 1}, [], None),
+        ({"uncountedTerminatedPods": {"failed": ["uid"]}}, [], None),
+        ({"startTime": JUST_NOW}, [], None),
+        ({"uncountedTerminatedPods": {}}, [], "could not be created"),
+        ({}, [pod("Running", deleted=LONG_AGO)], "does not respond"),
+        ({}, [pod("Failed"), pod("Pending", conditions=[{"reason": "Unschedulable"}])], "(Unschedulable)"),
+    ],
+)
+def test_only_a_job_that_waits_is_stalled_however_old_it_is(status, pods, reason):
+    found = stall_reason({"status": {"startTime": LONG_AGO, **status}}, pods, datetime(2026, 1, 10, tzinfo=UTC))
+    assert found is None if reason is None else found.endswith(reason)
 
 
 def test_only_a_cluster_with_backups_needs_the_permission_for_cron_jobs(monkeypatch):

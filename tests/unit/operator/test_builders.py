@@ -145,6 +145,14 @@ def test_an_archive_without_region_or_tls_leaves_both_out() -> None:
     assert yaml.safe_load(text)["archive"] == {"url": "s3://binlogs/orders", "interval": "10s", "cache": 1024**3}
 
 
+def test_acknowledge_is_written_only_if_not_the_default_and_restarts_pods() -> None:
+    default, always = inputs(source__acknowledge="Auto"), inputs(source__acknowledge="Always")
+    assert "acknowledge" not in str(dig(built(default, "ConfigMap", "orders-config"), "data", FILE))
+    assert (node_config(default).source.acknowledge, node_config(always).source.acknowledge) == ("auto", "always")
+    assert pod_template(default) == pod_template(inputs())
+    assert config_digest(always) != config_digest(default)
+
+
 def test_config_omits_archive_section_when_unset() -> None:
     assert "archive" not in str(dig(built(inputs(), "ConfigMap", "orders-config"), "data", FILE))
     assert config_digest(inputs(archive=ARCHIVE)) != config_digest(inputs()), "nodes read of it when they start"

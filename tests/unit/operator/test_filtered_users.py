@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from dataclasses import replace
 
@@ -49,10 +50,10 @@ def reconcile(wanted, passwords, pods=()):
 
 
 def logins(directory, files):
-    """Return the filter of each user that can log in to a node with these files."""
+    """Return the filter of each user that can read from a node with these files."""
     for name, content in files.items():
         (directory / name).write_text(content)
-    return {name: user.tables for name, user in load_users(directory)[0].items() if user.native}
+    return {name: user.tables for name, user in load_users(directory)[0].items() if user.native and user.privileges}
 
 
 @pytest.mark.parametrize("key", ["cdc", ".cdc"])
@@ -79,6 +80,47 @@ def test_dotted_password_never_works_without_the_filter(tmp_path, listed):
 def test_pod_without_the_users_file_is_reported(key, before, reported):
     _, problems = reconcile(with_users(CDC), {key: "x"}, [pod_template(with_users(*before))["spec"]])
     assert ("FilterNotInForce" in problems) == reported
+
+
+def applied(*users):
+    return json.dumps({"spec": {"access": {"users": users}}})
+
+
+@pytest.mark.parametrize(
+    ("user", "last_applied", "keys", "is_lost"),
+    [
+        ({"name": "cdc"}, "", [".cdc"], True),
+        ({"name": "cdc"}, "", [".cdc", "cdc"], False),
+        ({"name": "cdc"}, applied({"name": "cdc", "tables": None}), ["cdc"], True),
+        ({"name": "cdc"}, applied({"name": "other", "tables": None}), ["cdc"], False),
+        ({"name": "cdc"}, applied(CDC), ["cdc"], False),  # a patch has removed the filter
+        (CDC, applied({"name": "cdc", "tables": None}), ["cdc"], False),  # a patch has added it
+        (CDC, applied({"name": "cdc", "tables": {"exclude": None}}), [".cdc"], False),
+        (CDC, applied({"name": "cdc", "tables": {"viewsAndTriggers": None}}), [".cdc"], True),
+        (CDC | {"tables": {"exclude": ["a.b"]}}, applied({"name": "cdc", "tables": {"include": None}}), [".cdc"], True),
+        (CDC, "{not JSON", [".cdc"], False),
+        (CDC, applied(None, 7, []), [".cdc"], False),
+    ],
+)
+def test_user_whose_filter_was_dropped_has_no_privileges(tmp_path, user, last_applied, keys, is_lost):
+    wanted, passwords = with_users(user), dict.fromkeys(keys, "x")
+    text, problems = reconcile(replace(wanted, cluster=replace(wanted.cluster, last_applied=last_applied)), passwords)
+    assert ("cdc" not in logins(tmp_path, {USERS: text, **passwords})) is is_lost
+    assert problems == (["FilterMissing"] if is_lost else [])
+    # An open session keeps the privileges that the node still finds for its user.
+    assert bool(load_users(tmp_path)[0]["cdc"].privileges) is not is_lost
+
+
+@pytest.mark.parametrize("given", [None, True, False])
+@pytest.mark.parametrize(
+    ("field", "key"), [("viewsAndTriggers", "views_and_triggers"), ("trustStatements", "trust_statements")]
+)
+def test_filter_option_is_written_only_if_not_the_nodes_default(tmp_path, field, key, given):
+    default = getattr(TableFilter(("a.*",)), key)
+    expected = default if given is None else given
+    text = users_file(with_users({"name": "cdc", "tables": {"include": ["a.*"], field: given}}))
+    assert (key in text) is (expected is not default), "older nodes reject the key"
+    assert getattr(logins(tmp_path, {USERS: text, "cdc": "x"})["cdc"], key) is expected
 
 
 def test_changing_a_filter_restarts_no_pod():

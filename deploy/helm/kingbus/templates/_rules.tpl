@@ -45,6 +45,10 @@ Server-side apply needs `create` and `patch`. Objects without `delete` here are 
 - apiGroups: [batch]
   resources: [cronjobs]
   verbs: [get, create, patch, delete]
+# A backup job that cannot start is deleted, because it would block all later ones.
+- apiGroups: [batch]
+  resources: [jobs]
+  verbs: [get, delete]
 # Created and deleted according to the spec, if the Prometheus operator or cert-manager is installed.
 - apiGroups: [monitoring.coreos.com]
   resources: [podmonitors, prometheusrules]

@@ -182,4 +182,41 @@ metadata:
 spec:
   policyName: {{ include "kingbus.everywhere" . }}-sizes
   validationActions: [Deny]
+---
+# An empty `tables:` must not mean all tables. kubectl apply drops the null that the CRD would refuse, but keeps it in its
+# copy of the manifest, which the CRD's rules cannot read.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "kingbus.everywhere" . }}-filters
+  labels: {{- include "kingbus.labels" . | nindent 4 }}
+spec:
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [kingbus.io]
+        apiVersions: ["*"]
+        resources: [binlogclusters]
+        operations: [CREATE, UPDATE]
+  variables:
+    - name: applied
+      expression: object.metadata.?annotations[?'kubectl.kubernetes.io/last-applied-configuration'].orValue('')
+    - name: before
+      expression: >-
+        oldObject == null ? ''
+        : oldObject.metadata.?annotations[?'kubectl.kubernetes.io/last-applied-configuration'].orValue('')
+  validations:
+    - message: "a user has an empty or unknown field: fill in its tables, or remove that key if it is to read all tables"
+      expression: variables.applied == variables.before || !variables.applied.contains('"tables":null')
+    - message: "tables has an empty or unknown field: fill in include, exclude and viewsAndTriggers, or remove the empty key"
+      expression: >-
+        variables.applied == variables.before || !variables.applied.matches('"(include|exclude|viewsAndTriggers)":null')
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ include "kingbus.everywhere" . }}-filters
+  labels: {{- include "kingbus.labels" . | nindent 4 }}
+spec:
+  policyName: {{ include "kingbus.everywhere" . }}-filters
+  validationActions: [Deny]
 {{- end }}

@@ -1,0 +1,31 @@
+"""Reads the unfinished jobs of a cluster's backup CronJob."""
+
+from __future__ import annotations
+
+from datetime import datetime
+
+from kingbus_operator.api.types import Json
+from kingbus_operator.kube.client import Api, ApiError
+from kingbus_operator.planning.actions import DeleteBackupJob
+from kingbus_operator.planning.backup_jobs import stall_reason
+from kingbus_operator.planning.observed import dig
+
+
+async def stalled_backup_jobs(api: Api, namespace: str, cron_job: Json, now: datetime) -> list[DeleteBackupJob]:
+    """Return the deletions of the jobs that block `cron_job` without running. Raises ApiError."""
+    active, found = dig(cron_job, "status", "active"), []
+    for reference in active if isinstance(active, list) else ():
+        name, uid = str(dig(reference, "name")), str(dig(reference, "uid"))
+        # Pods first: one that is gone by now has been counted in the job's status.
+        pods = await api.list("Pod", namespace, {"batch.kubernetes.io/controller-uid": uid})
+        try:
+            job = await api.get("Job", namespace, name)
+        except ApiError as error:
+            if error.status != 403:
+                raise
+            return []  # a role written for an earlier release lacks this permission
+        if job is None or dig(job, "metadata", "ownerReferences", 0, "uid") != dig(cron_job, "metadata", "uid"):
+            continue
+        if reason := stall_reason(job, pods, now):
+            found.append(DeleteBackupJob(name, uid, reason))
+    return found
