@@ -129,6 +129,7 @@ groups:
             max by (namespace, job) (max_over_time(kingbus_source_semisync{job=~".*"}[1d])) == 1
               and max by (namespace, job) (kingbus_source_semisync{job=~".*"}) == 0
               and max by (namespace, job) (kingbus_source_connected{job=~".*"}) == 1
+              unless max by (namespace, job) (kingbus_source_other_acknowledgers{job=~".*"}) > 0
           )
         for: 5m
         labels: {severity: warning}

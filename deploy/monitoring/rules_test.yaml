@@ -226,6 +226,11 @@ tests:
       - {series: 'kingbus_source_semisync{job="never", instance="a"}', values: '0x60'}
       - {series: 'kingbus_source_transactions_total{job="never", instance="a"}', values: '0+60x60'}
       - {series: 'kingbus_source_semisync_acks_total{job="never", instance="a"}', values: '0x60'}
+      # Kingbus has left the acknowledgements to other replicas.
+      - {series: 'kingbus_source_connected{job="others", instance="a"}', values: '1x60'}
+      - {series: 'kingbus_source_semisync{job="others", instance="a"}', values: '1x20 0x40'}
+      - {series: 'kingbus_source_other_acknowledgers{job="others", instance="a"}', values: '0x20 1x40'}
+      - {series: 'kingbus_source_other_acknowledgers{job="off", instance="a"}', values: '0x60'}
       # An idle source requests no acknowledgements.
       - {series: 'kingbus_source_connected{job="quiet", instance="a"}', values: '1x60'}
       - {series: 'kingbus_source_semisync{job="quiet", instance="a"}', values: '1x60'}
@@ -311,22 +316,6 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: '{alertname="KingbusBackupOld", job="orders"}', value: 1}
-
-  - name: an archive has had no backup for two days
-    interval: 5m
-    input_series:
-      - {series: 'kingbus_operator_is_leader{job="operator", pod="0"}', values: '1x600'}
-      - {series: 'kingbus_archive_bytes{job="orders", instance="a"}', values: '1x300'}
-      - {series: 'kingbus_archive_bytes{job="orders", instance="b"}', values: '_x302 1x298'}
-      - {series: 'kingbus_archive_bytes{job="new", instance="a"}', values: '_x300 1x300'}
-      - {series: 'kingbus_archive_bytes{job="turned-off", instance="a"}', values: '1x300'}
-      - {series: 'kingbus_archive_bytes{job="new-leader", instance="a"}', values: '1x600'}
-      - {series: 'kingbus_archive_last_backup_timestamp_seconds{job="new-leader", instance="a"}', values: '100000x586'}
-    promql_expr_test:
-      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
-        eval_time: 49h20m
-        exp_samples:
-          - {labels: '{alertname="KingbusBackupMissing", job="orders"}', value: 1}
 
   - name: uploads fail, and a reader stays disconnected
     interval: 1m

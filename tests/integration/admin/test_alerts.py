@@ -14,6 +14,7 @@ MONITORING = ROOT / "deploy" / "monitoring"
 
 
 FILES = ("rules.yaml", "operator-rules.yaml")
+TESTS = ("rules_test.yaml", "rules_days_test.yaml")
 
 
 def alerts() -> list[dict[str, object]]:
@@ -22,12 +23,12 @@ def alerts() -> list[dict[str, object]]:
 
 
 def test_alert_rules_pass_promtool_tests_and_lint() -> None:
-    assert "SUCCESS" in promtool("test", "rules", "rules_test.yaml", cwd=MONITORING)
+    assert "SUCCESS" in promtool("test", "rules", *TESTS, cwd=MONITORING)
     assert "SUCCESS" in promtool("check", "rules", "--lint=all", "--lint-fatal", *FILES, cwd=MONITORING)
 
 
 def test_every_alert_has_a_firing_test() -> None:
-    expected = (MONITORING / "rules_test.yaml").read_text()
+    expected = "".join((MONITORING / name).read_text() for name in TESTS)
     assert [name for rule in alerts() if f'alertname="{(name := rule["alert"])}"' not in expected] == []
 
 
