@@ -107,6 +107,7 @@ class SourcePoll:
         self._watch = AddressWatch()
         self._latest: SourceVariables | None = None
         self._findings = _Findings()
+        self._unchecked = 0  # polls in a row that have not got as far as checking the server
 
     def start(self, reader: SourceReader, find_imports: Callable[[SourceConnection], None]) -> None:
         threading.Thread(target=self._run, args=(reader, find_imports), name="source-poll", daemon=True).start()
@@ -148,7 +149,7 @@ class SourcePoll:
             except Exception as error:  # noqa: BLE001 - whatever the source answers, the node must go on
                 if not failing and not self._interrupter.stopped.is_set():
                     logger.warning("cannot poll the source; clients get its last known variables: %s", error)
-                if failing or isinstance(error, Refused):  # a single timeout means little
+                if self._unchecked >= (1 if isinstance(error, Refused) else 2):  # a single timeout means little
                     self._findings = _Findings(current.connections, failure=str(error))
                 failing = True
                 if isinstance(error, Refused) and error.code == ErrorCode.ACCESS_DENIED:
@@ -163,6 +164,7 @@ class SourcePoll:
     ) -> float:
         """Poll once, and return the seconds until the next time. `at_login` and `current` describe the same dump."""
         state, identity = self._log.state, at_login.identity
+        self._unchecked += 1
         with self._connect(current) as connection:
             is_same = server_identity(connection) == identity
             try:
@@ -175,6 +177,7 @@ class SourcePoll:
                 logger.warning("source %s: connecting again, because %s", current.endpoint, error)
                 reader.reconnect()
                 return INTERVAL
+            self._unchecked, self._findings = 0, replace(self._findings, failure=None)
             step = self._watch.observe(_sighting(connection, info, current, state))
             if not is_same:
                 self._findings = _Findings(current.connections, overdue_since=self._watch.overdue_since)

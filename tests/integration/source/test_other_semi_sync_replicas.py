@@ -118,11 +118,14 @@ def test_dumps_of_a_hung_leader_and_of_a_second_cluster_are_no_other_replicas(po
     hung = cluster.wait_leader()
     hung.pause()
     try:
-        leader = cluster.wait_leader(among=cluster.followers(hung))
         second = pool.node(source, {"source": {"server_id": 300}, "serve": {"server_id": 301}})
         wait_until(lambda: semi_sync.clients(source) >= 3, 60, "the source to count all three dumps")
-        for node in (leader, second):
-            wait_until(lambda: node.status(local=True)["source"]["semi_sync"], 60, "it to acknowledge")  # noqa: B023
+        wait_for_source(second, state="connected", semi_sync=True)
+        wait_until(
+            lambda: any(node.status(local=True)["source"]["semi_sync"] for node in cluster.followers(hung)),
+            60,
+            "the next leader to acknowledge",
+        )
         assert_acknowledged(source)
 
         start_replica(pool, source)
