@@ -9,7 +9,7 @@ from typing import Final
 
 from kingbus_node.cluster.leader_term import LeaderTerm
 from kingbus_node.failover.dry_run import statements_of
-from kingbus_node.failover.monitor import LastPoll
+from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.protection import describe_errant, source_identities, why_not_replica
 from kingbus_node.failover.repoint import await_connected, repoint
 from kingbus_node.failover.server.base import ER_LOCK_WAIT_TIMEOUT, ManagedServer, admin_settings
@@ -42,12 +42,13 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     """Return what a command needs to rewind or rebuild a server, which the leader may be unable to log in to. The
     command has read `identity` and `server_id` from it. Raises CommandRejected.
     """
-    state, source = topology.state, source_identity(topology.state)
+    seen = topology.observe()
+    state, source = seen.state, source_identity(seen.state)
     if not topology.is_polled:
         raise CommandRejected("the cluster manages no servers: set up source.failover (docs/failover.md)")
     if state.flavor is None or state.executed is None or source is None:
         raise CommandRejected("the cluster has read nothing from its source yet: see `kingbus source show`")
-    polled, sources = topology.polls.get(endpoint, LastPoll()).current, source_identities(state)
+    polled, sources = seen.poll(endpoint).current, source_identities(state)
     if polled is not None and polled.identity != identity:
         raise CommandRejected(
             f"{endpoint} is the server {polled.identity} for the cluster, but {identity} for this command. Run it on "
@@ -59,13 +60,13 @@ def check_rejoin(topology: Topology, endpoint: Address, identity: str, server_id
     unpolled = ServerStatus(state.flavor, "", server_id, identity, AccessMode.FENCED, state.executed)
     status, statements, obstacle = replace(polled or unpolled, upstream=None), [], ""
     try:
-        upstream, _ = _upstream(topology, endpoint, status)
+        upstream, _ = _upstream(seen, endpoint, status)
         statements = statements_of(status, lambda server: server.replicate(upstream, "<password>", lambda: None))
     except CommandRejected as refusal:
         obstacle = str(refusal)
     settings = topology.settings()
     return RejoinCheck(
-        was_source=topology.was_source(endpoint, status),
+        was_source=seen.was_source(endpoint, status),
         accounts=sorted({read_user(settings), read_user(admin_settings(settings))}),
         statements=statements,
         obstacle=obstacle,
@@ -88,22 +89,22 @@ def rejoin_server(
     and of fencing, which would kill its session.
     """
     leader_term.check()
-    status = server.poll()
+    seen, status = topology.observe_again(leader_term, endpoint, server)
     topology.record_startup(leader_term, endpoint, status)
     refuse_source(topology, endpoint, status.identity)
-    if topology.needs_fencing(endpoint, status) and not status.unfinished:
+    if seen.needs_fencing(endpoint, status) and not status.unfinished:
         server.fence(topology.deadline())
-        status = server.poll()
-    if filtered := topology.why_filtered(endpoint, status):
+        seen, status = topology.observe_again(leader_term, endpoint, server)
+    if filtered := seen.why_filtered(endpoint, status):
         raise CommandRejected(f"{endpoint} {filtered}")
-    if not provisioning and (why := why_not_replica(endpoint, status, topology.state)):
+    if not provisioning and (why := why_not_replica(endpoint, status, seen.state)):
         raise CommandRejected(f"{endpoint} {why}")
-    if errant := topology.errant_gtids(status):
+    if errant := seen.errant_gtids(status):
         raise CommandRejected(f"{endpoint} {describe_errant(endpoint, errant)}", own=errant)
     if status.backup:
         raise CommandRejected(f"{endpoint} {status.backup}")
-    is_configured = topology.replicates_here(status) or topology.is_stranded(endpoint, status)
-    upstream = None if is_configured else _upstream(topology, endpoint, status)
+    is_configured = seen.replicates_here(status) or seen.is_stranded(endpoint, status)
+    upstream = None if is_configured else _upstream(seen, endpoint, status)
     try:
         server.set_read_only(topology.deadline())
     except QueryError as error:
@@ -120,7 +121,8 @@ def rejoin_server(
         if upstream is not None:
             server.replicate(*upstream, topology.deadline)
         await_connected(topology, server)
-        if topology.is_stranded(endpoint, server.poll()):
+        seen, status = topology.observe_again(leader_term, endpoint, server)
+        if seen.is_stranded(endpoint, status):
             repoint(topology, leader_term, endpoint, server, urgent=True)
     _verify_replicating(topology, endpoint, server)
     if not provisioning:
@@ -136,7 +138,7 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
         if upstream is None or upstream.error or upstream.receiver is not Receiver.CONNECTED:
             why = (upstream and (upstream.error or upstream.problem)) or "it is not connected to a node"
             raise CommandRejected(f"{endpoint} does not replicate: {why}. Correct that and try again")
-        if not topology.is_this_cluster(upstream):
+        if not topology.observe().is_this_cluster(upstream):
             raise CommandRejected(f"{endpoint} replicates from {upstream.address}, which is not this cluster")
         has_caught_up = log_gtids is None or not status.unapplied_gtids(log_gtids)
         if watched >= (_MIN_WATCH if has_caught_up else _MAX_WATCH):
@@ -144,12 +146,12 @@ def _verify_replicating(topology: Topology, endpoint: Address, server: ManagedSe
         time.sleep(_POLL_INTERVAL)
 
 
-def _upstream(topology: Topology, endpoint: Address, status: ServerStatus) -> tuple[Upstream, str]:
+def _upstream(seen: Observation, endpoint: Address, status: ServerStatus) -> tuple[Upstream, str]:
     """Return the settings with which the server is to replicate, and its account's password."""
-    upstream = topology.upstream_for(endpoint, status)
+    upstream = seen.upstream_for(endpoint, status)
     if upstream is None:
         missing = "no candidate has replicated from this cluster yet with a user that has no table filter"
-    elif (password := plaintext_password(topology.config.serve.users_file, upstream.user)) is None:
+    elif (password := plaintext_password(seen.config.serve.users_file, upstream.user)) is None:
         missing = f"serve.users_file does not hold the password of {upstream.user!r} in clear text"
     else:
         return upstream, password
