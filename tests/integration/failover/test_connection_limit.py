@@ -21,7 +21,6 @@ LIMIT = 10
 
 
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
-@pytest.mark.long(but=MARIADB)
 def test_max_connections_is_raised_only_while_commits_are_stuck(pool, release):
     plugin = {"plugin-load-add": "semisync_source.so"} if release == MYSQL else {}
     server = pool.server(release, {"max-connections": LIMIT, **plugin})

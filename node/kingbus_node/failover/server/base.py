@@ -464,7 +464,8 @@ class ManagedServer(ABC):
 
     def replace_max_connections(self, old: int, new: int) -> None:
         """Set max_connections to `new`, unless the DBA or a restart has changed it from `old`."""
-        self._set(None, {"max_connections": f"IF(@@GLOBAL.max_connections = {old}, {new}, @@GLOBAL.max_connections)"})
+        value = f"IF(@@GLOBAL.max_connections = {old}, {new}, @@GLOBAL.max_connections)"
+        self._set(None, {"max_connections": f"CAST({value} AS UNSIGNED)"})  # MySQL would make it a DECIMAL
 
     def persist_fencing(self) -> None:
         """Make the server start fenced. This does nothing on MariaDB, which needs the settings in my.cnf."""
