@@ -20,7 +20,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Final
 
@@ -34,9 +34,7 @@ from kingbus_node.failover.dry_run import planned_steps
 from kingbus_node.failover.history import settle_failover
 from kingbus_node.failover.observation import Observation
 from kingbus_node.failover.outlook import (
-    NextFailover,
     Outlook,
-    ServerHealth,
     next_failover,
     protection,
     server_health,
@@ -124,17 +122,6 @@ class FailoverController:
 
     def _protection(self, seen: Observation) -> Protection:
         return protection(seen, self._errors) if self._topology.is_polled else Protection("off")
-
-    # TEMPORARY
-
-    def protection(self) -> Protection:
-        return self.outlook().protection
-
-    def servers(self) -> Sequence[ServerHealth]:
-        return self.outlook().servers
-
-    def next_failover(self) -> NextFailover | None:
-        return self.outlook().next_failover
 
     def promote(self, to: str | None, *, accept_loss: bool) -> PromotionResult:
         """Promote a server and wait for the result. A repeated command joins or reports the earlier promotion."""

@@ -214,36 +214,6 @@ class Topology:
         full = {endpoint: upstream for endpoint, upstream in found.items() if upstream.user not in filtered}
         self.record(leader_term, lambda metadata: upstream_changes(metadata, full, servers))
 
-    # TEMPORARY
-
-    @property
-    def polls(self) -> Mapping[Address, LastPoll]:
-        return self.observe().polls
-
-    def was_source(self, endpoint: Address, status: ServerStatus) -> bool:
-        return self.observe().was_source(endpoint, status)
-
-    def needs_fencing(self, endpoint: Address, status: ServerStatus) -> bool:
-        return self.observe().needs_fencing(endpoint, status)
-
-    def why_filtered(self, endpoint: Address, status: ServerStatus) -> str | None:
-        return self.observe().why_filtered(endpoint, status)
-
-    def errant_gtids(self, status: ServerStatus) -> str:
-        return self.observe().errant_gtids(status)
-
-    def replicates_here(self, status: ServerStatus) -> bool:
-        return self.observe().replicates_here(status)
-
-    def is_stranded(self, endpoint: Address, status: ServerStatus) -> bool:
-        return self.observe().is_stranded(endpoint, status)
-
-    def is_this_cluster(self, upstream: Upstream | None) -> bool:
-        return self.observe().is_this_cluster(upstream)
-
-    def upstream_for(self, endpoint: Address, status: ServerStatus) -> Upstream | None:
-        return self.observe().upstream_for(endpoint, status)
-
 
 def _is_complete(polls: Mapping[Address, LastPoll]) -> bool:
     """Return whether every reachable server has been polled since it was last changed."""
