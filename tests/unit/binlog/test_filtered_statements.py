@@ -76,6 +76,12 @@ def test_what_needs_nothing_that_was_withheld_is_sent(texts):
     assert judged(*texts) is True
 
 
+def test_trigger_s_tables_are_in_its_own_database():
+    assert judged("CREATE TRIGGER crm.a AFTER INSERT ON crm.leads FOR EACH ROW DELETE FROM cards") is True
+    tables = {"exclude": ["crm.pay"]}
+    assert judged("CREATE TRIGGER crm.a AFTER INSERT ON leads FOR EACH ROW DELETE FROM pay", tables=tables) is False
+
+
 def test_letter_case_of_a_withheld_view_follows_the_source():
     assert judged(OF_CARDS, "CREATE VIEW w AS SELECT * FROM SHOP.V", ignore_case=True) is False
 

@@ -16,7 +16,7 @@ from kingbus_node.binlog.filtering.errors import UnfilterableError
 from kingbus_node.binlog.filtering.references import merged_tables, named_tables, without_tablespace
 from kingbus_node.binlog.filtering.statement_format import judge_change
 from kingbus_node.binlog.filtering.tables import AllowedTables
-from kingbus_node.binlog.filtering.withheld import Earlier, Withheld, may_send, other_trigger
+from kingbus_node.binlog.filtering.withheld import Earlier, Withheld, may_send, may_send_trigger, other_trigger
 from kingbus_node.binlog.table_names import ChangeKind, TableName
 from kingbus_node.binlog.tokens import NotUnderstoodError
 
@@ -100,7 +100,7 @@ class _Reading:
 
     def _trigger(self) -> Verdict:
         parser, table = self._parser, self._tables[0]
-        if may_send(table, self._text, self._statement, self._allowed):
+        if may_send_trigger(table, self._text, self._statement, self._allowed):
             other = other_trigger(parser, table)
             if other is None or not self._earlier().blocks_trigger(other):
                 return True

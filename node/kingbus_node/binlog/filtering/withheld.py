@@ -106,7 +106,8 @@ class Withheld:
 
     def _note_trigger(self, parser: ChangeParser, table: TableName, text: str, statement: Statement) -> None:
         name = self._caseless(parser.subject)
-        if may_send(table, text, statement, self._allowed) and not self.blocks_trigger(other_trigger(parser, table)):
+        allowed = may_send_trigger(table, text, statement, self._allowed)
+        if allowed and not self.blocks_trigger(other_trigger(parser, table)):
             self._triggers.discard(name)
         elif self._allowed.allows(table):
             self._triggers.add(name)
@@ -148,10 +149,15 @@ class Withheld:
 
 
 def may_send(table: TableName, text: str, statement: Statement, allowed: AllowedTables) -> bool:
-    """Return whether the filter itself allows the view `table`, or a trigger on it."""
+    """Return whether the filter itself allows the view `table`."""
     return (
         allowed.views_and_triggers and allowed.allows(table) and all(map(allowed.allows, named_tables(text, statement)))
     )
+
+
+def may_send_trigger(table: TableName, text: str, statement: Statement, allowed: AllowedTables) -> bool:
+    """Return whether the filter itself allows a trigger on `table`. Its body's default database is the table's."""
+    return may_send(table, text, statement._replace(database=table.database), allowed)
 
 
 def other_trigger(parser: ChangeParser, table: TableName) -> TableName | None:
