@@ -25,7 +25,7 @@ def test_patterns_ignore_case_if_the_source_does(start, release):
     """MySQL 8 would need a data directory that was initialised with the setting."""
     options = {"lower-case-table-names": 1}
     tables = {"include": ["SHOP.*"], "exclude": ["shop.CARD_*", "Shop.Übersicht"]}
-    testbed = start(release, {"shop": {"tables": tables}}, options)
+    testbed = start(release, {"shop": {"tables": {**tables, "trust_statements": True}}}, options)
     replica = testbed.replica(options).follow("shop")
     for table in (Table("shop", "orders"), Table("shop", "card_pins"), Table("shop", "übersicht"), Table("hr", "pay")):
         fill(testbed.source, table, Table(table.database.title(), table.name.upper()))
@@ -39,7 +39,7 @@ def test_quoted_patterns_match_names_with_dots_backticks_and_stars(start, releas
     tables = {"include": ["`a.b`.c", "a.`x``y`", "a.`*`", "a.orders", "`a.b`.d*"], "exclude": ["`a.b`.`d.``e`"]}
     allowed = {Table("a.b", "c"), Table("a", "x`y"), Table("a", "*"), Table("a", "orders"), Table("a.b", "d.e")}
     hidden = {Table("a", "b.c"), Table("a", "x``y"), Table("a", "xy"), Table("a", "Orders"), Table("a.b", "d.`e")}
-    testbed = start(release, {"odd": {"tables": tables}})
+    testbed = start(release, {"odd": {"tables": {**tables, "trust_statements": True}}})
     replica = testbed.replica().follow("odd")
     for table in sorted(allowed | hidden):
         fill(testbed.source, table, table)

@@ -33,8 +33,7 @@ def judge_change(changed: Sequence[TableName], text: str, statement: Statement, 
     is_certain = _is_all_allowed(statement, allowed) if send else _is_all_hidden(changed, statement, allowed)
     if not is_certain and not allowed.trusts_statements:
         raise UnfilterableError(
-            "has a change in statement format, which does not show what triggers, views and functions do. "
-            "Use binlog_format=ROW, or set tables.trust_statements"
+            "is in statement format, which can hide changes. Use binlog_format=ROW or tables.trust_statements"
         )
     return send
 
