@@ -9,7 +9,6 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from kingbus_node.failover.server.base import SEMI_SYNC
 from kingbus_node.failover.server.connect import SERVER_CLASSES
 from kingbus_node.failover.server.init_connect import UNFENCED_SQL
 from kingbus_node.prepare.server import Server
@@ -35,12 +34,7 @@ def script(server: Server) -> bytes:
 def _statements(server: Server) -> Iterator[str]:
     variables, persisted = server.variables, server.persisted()
     yield "SET SESSION sql_mode = ''"
-    for wanted in SERVER_CLASSES[server.session.flavor].semi_sync_variables():
-        name = variable_name(variables, wanted) if server.has_semi_sync else wanted
-        if name != variable_name(variables, f"{SEMI_SYNC}enabled") or variables[name] == "OFF":
-            yield f"SET GLOBAL {name} = {literal(name, variables[name]) if name in variables else 'DEFAULT'}"
-        else:  # on a server that is a replica by then, the applier would wait for an acknowledgement
-            yield f"SET GLOBAL {name} = {_IS_WRITABLE}"
+    yield from _semi_sync_statements(server)
     for name in _TUNED:
         if name in server.persist or name in server.option_lines:
             yield f"SET GLOBAL {name} = {literal(name, variables[name])}"
@@ -55,3 +49,16 @@ def _statements(server: Server) -> Iterator[str]:
     else:
         yield "RESET PERSIST IF EXISTS offline_mode"
         yield "SET GLOBAL offline_mode = OFF"
+
+
+def _semi_sync_statements(server: Server) -> Iterator[str]:
+    variables = server.variables
+    *options, enabled = (
+        variable_name(variables, name) if server.has_semi_sync else name
+        for name in SERVER_CLASSES[server.session.flavor].semi_sync_variables()
+    )
+    yield f"SET GLOBAL {enabled} = OFF"  # in any case: a commit that is waiting would keep its endless timeout
+    for name in options:
+        yield f"SET GLOBAL {name} = {literal(name, variables[name]) if name in variables else 'DEFAULT'}"
+    if variables.get(enabled) == "ON":  # not on a replica, whose applier would wait for an acknowledgement
+        yield f"SET GLOBAL {enabled} = {_IS_WRITABLE}"

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 
 import pymysql
 import pytest
-from support.failover.testbed import MARIADB, MYSQL, supervised
+from support.failover.testbed import MARIADB, MYSQL, has_waiting_commit, supervised
 from support.paths import ROOT
 from support.servers.documents import statements
 from support.servers.shell import Shell
@@ -26,6 +26,7 @@ event_scheduler = ON
 innodb_flush_log_at_trx_commit = 2
 sync_binlog = 100
 log_bin = binlog
+binlog_format = ROW
 """
 INIT_CONNECT = r"""init_connect = "SET time_zone = '+08:00';\nSET @mark = 'Zoë 😀 \"#\" \\\\ ; x'" """
 BY_FLAVOR = {
@@ -61,6 +62,12 @@ class Site:
         self.servers = [pool.add(StockServer(ensure(release), pool.directory / f"db{n}")) for n in (1, 2)]
         for number, server in enumerate(self.servers, 1):
             server.restart_with(f"{OWN_LINES}{INIT_CONNECT}\n{BY_FLAVOR[server.flavor]}server_id = {number}\n")
+        if release == MYSQL:
+            self.servers[1].sql(
+                "SET PERSIST innodb_flush_log_at_trx_commit = 0, PERSIST rpl_semi_sync_source_enabled = 1"
+            )
+        else:
+            self.servers[1].restart_with("rpl_semi_sync_master_enabled = ON\n")
         self.shell = Shell(directory, self.servers[0])
         self.before = {server: settings(server) for server in self.servers}
 
@@ -143,11 +150,13 @@ def test_global_variables_survive_failover_and_turning_it_off(site: Site):
     site.check_source(new, session)
     old.start()
     assert application_session(old) is None
-    site.kingbus("source rejoin {db1} --rewind")
+    # The leader may be fencing it just now, which ends the command's session.
+    wait_until(lambda: "RETRY" not in site.kingbus("source rejoin {db1} --rewind || echo RETRY"), 180, "the rejoin")
     wait_until(lambda: application_session(old) == session, 60, "the former source to admit applications")
     site.wait_protected()
 
     site.shell.end(signal.SIGTERM)
+    wait_until(lambda: has_waiting_commit(new), 60, "the event's commit to wait for the cluster")
     for server in site.servers:
         (script,) = site.shell.directory.glob(f"cluster/failover-off-*-{server.port}.sql")
         server.sql(*script.read_text().split(";\n")[:-1])

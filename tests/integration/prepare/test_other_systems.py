@@ -135,6 +135,12 @@ def test_failover_is_not_configured_before_the_source_has_gtids(pool, monkeypatc
     assert (load(CONFIGURATION, {}).source.failover.mode, "failover" in manifest.read_text()) == ("manual", True)
     assert source.value("SELECT @@gtid_mode") == "ON"
 
+    # The script was written before the server had the semi-sync plugin.
+    before = state(source)
+    source.sql("SET GLOBAL rpl_semi_sync_source_timeout = 4294967295, GLOBAL rpl_semi_sync_source_enabled = ON")
+    source.sql(*Path(f"cluster/failover-off-127.0.0.1-{source.port}.sql").read_text().split(";\n")[:-1])
+    assert state(source) == before
+
 
 @pytest.mark.parametrize("release", [MYSQL, MARIADB])
 @pytest.mark.long(but=MYSQL)

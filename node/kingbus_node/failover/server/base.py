@@ -119,7 +119,7 @@ class ManagedServer(ABC):
 
     @classmethod
     def semi_sync_variables(cls) -> tuple[str, ...]:
-        """Return the variables that `enable_semi_sync` sets."""
+        """Return the variables that `enable_semi_sync` sets. The one that enables semi-sync comes last."""
         return tuple(cls._semi_sync)
 
     def __init__(
