@@ -74,7 +74,7 @@ def row_logging_warnings(variables: SourceVariables | None) -> tuple[str, ...]:
     """Return a warning for each setting with which the source does not log full rows."""
     values = {} if variables is None else variables.global_values
     checks = (
-        ("binlog_format", "ROW", "CDC tools miss changes that are logged as statements"),
+        ("binlog_format", "ROW", "CDC tools miss changes that are logged as statements, and table filters can stop"),
         ("binlog_row_image", "FULL", "CDC tools get incomplete rows"),
         ("binlog_row_value_options", "", "CDC tools get only the changed parts of JSON values"),
     )
