@@ -13,6 +13,7 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
+import yaml
 from support.commands import KINGBUS, run
 from support.failover.rejoining import CHANGE, assert_equal_replica, rejoin, roles, start_stage, write_errant
 from support.servers.adding_replicas import Shop, address
@@ -53,12 +54,17 @@ def kill_released(release, server, pattern, arguments, cwd=None):
 
 
 class Site(Shop):
-    """MariaDB, or MySQL without GTIDs. The archive has a release's backup, and later transactions."""
+    """MariaDB, or MySQL without GTIDs. A release has stored a backup (for MariaDB, encrypted), and binlogs follow."""
 
     def __init__(self, pool, server_release, release):
         self.options = NO_GTIDS if server_release == MYSQL else {}
         super().__init__(pool, server_release, options=self.options)
         self.archive()
+        if not self.is_mysql:
+            keys, config = self.directory / "keys", yaml.safe_load(self.config.read_text())
+            keys.write_text(f"plain\n{bytes(range(32)).hex()}\n")
+            config["archive"]["encryption"] = {"key_file": str(keys)}
+            self.config.write_text(yaml.safe_dump(config))
         access = ["--config", self.config, "--defaults-file", self.login, "--from", address(self.source)]
         environment = released_environment(release, self.environment)
         self.backup = json.loads(run(*KINGBUS, "backup", "create", *access, "-o", "json", env=environment).stdout)["id"]
