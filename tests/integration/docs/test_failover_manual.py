@@ -19,7 +19,7 @@ from kingbus_node.binlog.constants import Flavor
 from kingbus_node.demo.servers.compare import differences
 from kingbus_node.demo.servers.instance import REPLICATION_PASSWORD, connect
 from kingbus_node.demo.servers.releases import ensure
-from kingbus_node.demo.servers.replication import wait_caught_up
+from kingbus_node.demo.servers.replication import executed_gtids, wait_caught_up
 from kingbus_node.demo.waiting import wait_until
 
 FIRST, LATER = (block.splitlines() for block in blocks("docs/failover.md", "## Set it up"))
@@ -127,6 +127,12 @@ def test_failover_is_added_to_a_running_cluster(site: Site):
         site.type(command)
     site.type("cluster/install.sh")  # as after an interruption
     candidate = site.server("db3")
+    if source.flavor is Flavor.MYSQL:  # as in docs/without-gtids.md
+        modes = (f"SET PERSIST gtid_mode = {mode}" for mode in ("OFF_PERMISSIVE", "ON_PERMISSIVE"))
+        source.sql("SET PERSIST enforce_gtid_consistency = ON", *modes, "CREATE DATABASE first_gtid")
+        gtids = executed_gtids(source)
+        wait_until(lambda: gtids in site.type("kingbus status -o json"), 120, "the cluster to have a GTID")
+        source.sql("SET PERSIST gtid_mode = ON")
     site.prepare(LATER[0])
     with supervised(candidate):
         for command in (*LATER[1:], FIRST[-2].replace("db2", "db3")):
