@@ -123,7 +123,7 @@ class SourceChanges(_SourceSettings):
 
     forget_other_replicas: bool | None = Field(
         default=None,
-        description="Forget the source's other semi-sync replicas, and acknowledge again unless enough are connected.",
+        description="Forget the other semi-sync replicas, and acknowledge again. Refused while enough are connected.",
     )
 
 

@@ -153,7 +153,10 @@ class AdminCommands:
             )
         action = "the source settings are being changed"
         values = dict(changes)
-        forgotten = Metadata.other_acknowledgers.to(0) if values.pop("forget_other_replicas", False) else {}
+        forgotten: Changes = {}
+        if values.pop("forget_other_replicas", False):
+            self._check_would_acknowledge(values)
+            forgotten = Metadata.other_acknowledgers.to(0)
         leader_term = self._change_settings(
             action, lambda metadata: settings.with_changes(self._config, metadata, values), forgotten
         )
@@ -180,6 +183,20 @@ class AdminCommands:
             action, lambda metadata: settings.with_stopped(self._config, metadata, value=False)
         )
         self._await_source(leader_term)
+
+    def _check_would_acknowledge(self, changes: Mapping[str, Json]) -> None:
+        """Raise CommandRejected if forgetting the other semi-sync replicas would not make the cluster acknowledge."""
+        self._cluster.leader_term()
+        metadata = self._log.state.metadata
+        if not changes.get("semi_sync", settings.effective_settings(self._config, metadata).semi_sync):
+            raise CommandRejected(
+                "the cluster acknowledges nothing, because source.semi_sync is false: add --semi-sync"
+            )
+        if metadata.other_acknowledgers and (count := self._ingest.count_other_replicas()):
+            raise CommandRejected(
+                f"the source still counts other semi-sync replicas ({count}), so the cluster would not acknowledge. If "
+                "they are gone, KILL their Binlog Dump threads on the source, or wait until it notices, and try again"
+            )
 
     def _await_source(self, leader_term: LeaderTerm) -> None:
         """Wait a few seconds for the source reader to connect or fail, so that its status reflects new settings."""

@@ -33,12 +33,11 @@ _DAY: Final = 86400.0
 _EXPIRY_WARNING: Final = 14 * _DAY  # seconds, as in the alert KingbusCertificateEnds
 _RETIRE_ADVICE: Final = "retire it (docs/failover.md#retire-a-server)"
 _HANG_ADVICE: Final = "Restore a majority, or see docs/failover.md#take-writes-while-the-cluster-is-down"
-_COMMITS_WAIT: Final = Finding(Reason.COMMITS_WAIT, advice="See docs/operations.md#kingbussourcecommitswaiting")
 
 
 def assess(status: Status) -> Health:
     """Return the health of the cluster as one node sees it. A known cause of waiting commits comes before them."""
-    waiting = [_COMMITS_WAIT] if (status.source.commit_wait_seconds or 0.0) >= STALLED_AFTER else []
+    waiting = list(_waiting_commits(status))
     if not status.quorum:
         reasons = [status.waiting_for] if status.waiting_for else _unready_reasons(status)
         summary = "no quorum" if status.ready else "no quorum, not serving replicas"  # the read lease lasts longer
@@ -53,6 +52,17 @@ def assess(status: Status) -> Health:
         return _health("down", [*(Finding(summary, reason) for reason in _unready_reasons(status)), *waiting])
     findings = list(_findings(status))
     return _health("degraded", [*waiting, *findings] if status.source.state == "connected" else [*findings, *waiting])
+
+
+def _waiting_commits(status: Status) -> Iterator[Finding]:
+    source = status.source
+    if (source.commit_wait_seconds or 0.0) < STALLED_AFTER:
+        return
+    if source.state == "connected" and not source.semi_sync and status.failover == "off":
+        advice = "Reconnect its semi-sync replicas, or see docs/configuration.md#other-semi-sync-replicas"
+        yield Finding(Reason.COMMITS_WAIT, "Kingbus does not acknowledge them", advice)
+    else:
+        yield Finding(Reason.COMMITS_WAIT, advice="See docs/operations.md#kingbussourcecommitswaiting")
 
 
 def combine(reports: Iterable[object], extra: Sequence[Finding] = ()) -> Health:
@@ -145,7 +155,8 @@ def _source_findings(status: Status) -> Iterator[Finding]:
         )
     elif not source.waits:
         how = "does not wait for semi-sync acknowledgements" if source.semi_sync else "no longer uses semi-sync"
-        yield Finding(f"the source {how}", "recent commits may exist only there")
+        advice = "If that is intended, run `kingbus source set --no-semi-sync`" if status.failover == "off" else ""
+        yield Finding(f"the source {how}", "recent commits may exist only there", advice)
     elif source.lag_seconds is not None and source.lag_seconds > _MAX_SOURCE_LAG:
         yield Finding(f"replication is {source.lag_seconds:.0f} s behind the source")
     protected = status.protected

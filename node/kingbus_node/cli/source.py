@@ -85,7 +85,7 @@ def show_source(client: AdminClient, form: Format) -> None:
 @click.option(
     "--forget-other-replicas",
     is_flag=True,
-    help="Forget the source's other semi-sync replicas, and acknowledge again unless enough of them are connected.",
+    help="Forget the other semi-sync replicas, and acknowledge again. Refused while enough are connected.",
 )
 @_settings_options
 @output_option

@@ -23,7 +23,7 @@ import logging
 import time
 import uuid
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final, Protocol
@@ -49,8 +49,10 @@ from kingbus_node.raft.errors import (
 from kingbus_node.raft.expected_cluster import is_successor
 from kingbus_node.source.checks import ReplicaIdentity
 from kingbus_node.source.commit_monitor import CommitMonitor, Target
-from kingbus_node.source.errors import Refused
+from kingbus_node.source.connection import SourceConnection
+from kingbus_node.source.errors import Refused, SourceError
 from kingbus_node.source.metadata import source_identity
+from kingbus_node.source.other_replicas import enough_other_replicas
 from kingbus_node.source.reader import SourceReader
 from kingbus_node.source.settings import Switch, effective_settings, first_endpoint, override_warnings, seed
 from kingbus_node.source.status import SourceState, SourceStatus
@@ -60,9 +62,11 @@ from kingbus_node.store.metadata import Changes, Metadata
 from kingbus_node.store.readable import ReadableLog
 from kingbus_node.store.source_variables import stored_variables
 from kingbus_node.util.backoff import Backoff
+from kingbus_node.util.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
 
+_QUERY_TIMEOUT: Final = 3.0
 _FIRST_RETRY: Final = 0.1
 _MAX_RETRY: Final = 5.0
 _POLL_INTERVAL: Final = 0.05
@@ -309,6 +313,22 @@ class IngestManager:
             commit_wait_seconds=self._monitor.waiting_seconds,
         )
 
+    def count_other_replicas(self) -> int:
+        """Ask the source now: see `enough_other_replicas`. 0 if it does not answer."""
+        metadata, endpoint = self._log.state.metadata, self.status().endpoint
+        settings = effective_settings(self._config, metadata)
+        try:
+            with (
+                closing(Wakeup()) as wakeup,
+                closing(SourceConnection.open(endpoint, settings, wakeup, None, _QUERY_TIMEOUT)) as connection,
+            ):
+                connection.set_timeout(_QUERY_TIMEOUT)
+                all_marked = self._marks.all_marked(metadata)
+                return enough_other_replicas(connection, metadata.cluster_uuid, all_marked=all_marked)
+        except SourceError as error:
+            logger.info("source %s: cannot count its other semi-sync replicas: %s", endpoint, error)
+            return 0
+
     def _poll_now(self) -> None:
         if (reading := self._reading) is not None:
             reading.poll.poll_now()
@@ -320,7 +340,7 @@ class IngestManager:
         if self._thread.term is None and self._cluster.has_quorum_contact:
             return None
         metadata, status = self._log.state.metadata, self.status()
-        if status.semi_sync:
+        if status.semi_sync or status.source_has_semi_sync:
             self._saw_semi_sync = True
         if not self._saw_semi_sync and not metadata.semi_sync and not metadata.other_acknowledgers:
             return None

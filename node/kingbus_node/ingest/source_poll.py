@@ -79,6 +79,7 @@ class _Findings:
     failure: str | None = None  # why the server behind the address could not be checked
     overdue_since: float | None = None  # see `AddressWatch`
     acknowledgers_missing: int = 0
+    has_semi_sync: bool = False
 
 
 class SourcePoll:
@@ -126,7 +127,9 @@ class SourcePoll:
         found = self._findings
         if status.state is not SourceState.CONNECTED or found.connection != status.connections:
             return status
-        status = replace(status, acknowledgers_missing=found.acknowledgers_missing)
+        status = replace(
+            status, acknowledgers_missing=found.acknowledgers_missing, source_has_semi_sync=found.has_semi_sync
+        )
         if found.overdue_since is not None:
             doubt = "its address leads to another server, whose newest transactions do not arrive"
             return replace(status, doubt=doubt, lag_seconds=time.monotonic() - found.overdue_since)
@@ -187,7 +190,9 @@ class SourcePoll:
                 return _LOOK_AGAIN_AFTER if step is Step.LOOK_AGAIN else INTERVAL
             semi_sync = read_semi_sync(connection)
             missing = 0 if at_login.semi_sync else semi_sync.shortfall
-            self._findings = _Findings(current.connections, acknowledgers_missing=missing)
+            self._findings = _Findings(
+                current.connections, acknowledgers_missing=missing, has_semi_sync=semi_sync.needed > 0
+            )
             if semi_sync.needed and may_stop_acknowledging(self._settings):
                 self._look_for_other_replicas(reader, connection, at_login)
             listing = list_globals(connection)

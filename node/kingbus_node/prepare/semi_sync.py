@@ -40,7 +40,8 @@ def describe(source: Server, settings: SourceSettings, *, has_others: bool) -> s
     others = f"{source.address} has other semi-sync replicas, on which another system's failover may rely"
     if settings.semi_sync and settings.acknowledge == "always":
         return f"{others}. With source.acknowledge: always, a commit can succeed that none of them has: see {_MANUAL}."
-    return f"{others}, so the cluster will not acknowledge its commits. See {_MANUAL}."
+    setting = "" if settings.semi_sync else " (source.semi_sync is false)"
+    return f"{others}, so the cluster will not acknowledge its commits{setting}. See {_MANUAL}."
 
 
 def refuse_takeover(source: Server, candidates: Sequence[Server], reader: str | None) -> None:

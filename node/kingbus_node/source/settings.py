@@ -97,7 +97,7 @@ def with_changes(config: Config, metadata: Metadata, changes: Mapping[str, Json]
     tls = changes.get("tls")
     if tls is not None and (not isinstance(tls, dict) or set(tls) - {"mode"}):
         raise ConfigError("source settings", ["tls: expected only mode; its files are in each node's configuration"])
-    base = _configured(metadata)
+    base = _configured(config, metadata)
     settings = with_source(config, {**base, **_merge_changes(base, changes)})
     if tls is not None and _is_laxer(settings, config.source):
         problem = (
@@ -120,7 +120,7 @@ def with_stopped(config: Config, metadata: Metadata, value: bool) -> Settings:
 
 def override_warnings(config: Config, metadata: Metadata) -> list[str]:
     """Return a startup warning for each key in this node's file that the cluster metadata overrides."""
-    local, known = seed(config).configured, _configured(metadata)
+    local, known = seed(config).configured, _configured(config, metadata)
     if _is_laxer(_stored_settings(config, metadata), config.source):
         known = {**known, "tls": local["tls"]}
     if metadata.reset_file:  # a reset chooses its own start
@@ -147,15 +147,18 @@ def for_display(config: Config, metadata: Metadata) -> Settings:
 
 def _stored_settings(config: Config, metadata: Metadata) -> SourceSettings:
     """Return the settings from the cluster metadata, without this node's limits on TLS mode and password use."""
-    return with_source(config, _configured(metadata))
+    return with_source(config, _configured(config, metadata))
 
 
 def _is_laxer(settings: SourceSettings, other: SourceSettings) -> bool:
     return _MODES.index(settings.tls.mode) < _MODES.index(other.tls.mode)
 
 
-def _configured(metadata: Metadata) -> dict[str, Json]:
-    return {key: value for key, value in metadata.settings.configured.items() if key in KEYS}
+def _configured(config: Config, metadata: Metadata) -> dict[str, Json]:
+    stored = {key: value for key, value in metadata.settings.configured.items() if key in KEYS}
+    if config.source.failover.mode != "off" and stored.get("semi_sync") is False:
+        stored["semi_sync"] = True  # it dates from before failover was turned on, which needs semi-sync
+    return stored
 
 
 def _merge_changes(base: Mapping[str, Json], changes: Mapping[str, Json]) -> dict[str, Json]:

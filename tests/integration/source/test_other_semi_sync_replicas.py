@@ -79,6 +79,8 @@ def test_commit_waits_for_the_other_replica_until_it_is_forgotten(pool, flavor):
     assert "semi-sync left to other replicas" in kingbus(node, "status").stdout
     assert "--forget-other-replicas" in node.log_tail()
     assert node.status()["verdict"]["state"] == "healthy"
+    refused = kingbus(node, "source", "set", "--forget-other-replicas", check=False)
+    assert (refused.returncode, "still counts other semi-sync replicas (1)" in refused.stderr) == (1, True)
 
     # The other system fences the source. A restart must not end that.
     replica.sql(f"STOP {replica_keyword(replica)} IO_THREAD")
@@ -94,6 +96,19 @@ def test_commit_waits_for_the_other_replica_until_it_is_forgotten(pool, flavor):
 
     assert kingbus(node, "source", "set", "--forget-other-replicas").returncode == 0
     wait_for_source(node, state="connected", semi_sync=True, other_acknowledgers=0)
+    assert_acknowledged(source, writer)
+
+
+def test_cluster_with_semi_sync_off_reports_commits_that_wait_for_other_replicas(pool):
+    source = pool.server(SOURCE[Flavor.MARIADB], semi_sync.OPTIONS[Flavor.MARIADB])
+    node = pool.node(source, {"source": {"semi_sync": False}})
+    wait_for_source(node, state="connected", semi_sync=False)
+    semi_sync.wait_without_replicas(source)
+    writer = start_commit(source)
+    wait_until(lambda: "Kingbus does not acknowledge them" in node.status()["verdict"]["text"], 60, "status to say so")
+    refused = kingbus(node, "source", "set", "--forget-other-replicas", check=False)
+    assert (refused.returncode, "add --semi-sync" in refused.stderr) == (1, True)
+    assert kingbus(node, "source", "set", "--semi-sync", "--forget-other-replicas").returncode == 0
     assert_acknowledged(source, writer)
 
 

@@ -129,7 +129,10 @@ CASES: list[tuple[Status, str, str]] = [
     (
         replace(HEALTHY, source=replace(STATUS.source, semi_sync=False, waits=False)),
         "degraded",
-        "the source no longer uses semi-sync: recent commits may exist only there",
+        (
+            "the source no longer uses semi-sync: recent commits may exist only there. If that is intended, run "
+            "`kingbus source set --no-semi-sync`"
+        ),
     ),
     (
         replace(HEALTHY, source=replace(STATUS.source, clock_ahead=-7200.4)),

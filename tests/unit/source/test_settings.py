@@ -166,3 +166,11 @@ def test_accept_missing_is_cleared_when_endpoints_change() -> None:
     assert as_metadata(settings.with_changes(ours, known, {"user": "other"})).settings.accept_missing == "0-1-7"
     assert as_metadata(settings.with_changes(ours, known, {"endpoints": ["db3:3306"]})).settings.accept_missing == ""
     assert settings.for_display(ours, known).accept_missing == "0-1-7"
+
+
+def test_turning_failover_on_overrides_semi_sync_that_was_turned_off_before():
+    known, managed = as_metadata(settings.seed(config(semi_sync=False))), config(failover={"mode": "manual"})
+    assert settings.effective_settings(managed, known).semi_sync
+    assert settings.with_changes(managed, known, {"user": "other"}).configured["semi_sync"] is True
+    with pytest.raises(ConfigError, match="semi_sync is false"):
+        settings.with_changes(managed, known, {"semi_sync": False})
