@@ -35,12 +35,15 @@ def _statements(server: Server) -> Iterator[str]:
     variables, persisted = server.variables, server.persisted()
     yield "SET SESSION sql_mode = ''"
     yield from _semi_sync_statements(server)
-    for name in _TUNED:
-        if name in server.persist or name in server.option_lines:
-            yield f"SET GLOBAL {name} = {literal(name, variables[name])}"
-        if name in server.persist and name in persisted:
+    to_persist = [name for name in _TUNED if name in server.persist]
+    if not server.session.is_mariadb:
+        to_persist.append("replica_net_timeout")  # `replicas add` and `rejoin` lower it later
+    for name in (*to_persist, *(name for name in _TUNED if name in server.option_lines)):
+        yield f"SET GLOBAL {name} = {literal(name, variables[name])}"
+    for name in to_persist:
+        if name in persisted:
             yield f"SET PERSIST_ONLY {name} = {literal(name, persisted[name])}"
-        elif name in server.persist:
+        else:
             yield f"RESET PERSIST IF EXISTS {name}"
     if variables["event_scheduler"] == "ON":  # on the source, it is still as the DBA last set it
         yield f"SET GLOBAL event_scheduler = IF({_IS_WRITABLE}, @@GLOBAL.event_scheduler, 'ON')"

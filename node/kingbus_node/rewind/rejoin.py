@@ -344,7 +344,7 @@ class Rejoin:
         if undo.rows:
             self._observer.step(f"Undo {undo.rows:,} row {'change' if undo.rows == 1 else 'changes'}")
         else:
-            self._observer.step("Undo nothing, because they changed no data")
+            self._observer.step("Leave the rows as they are, because these transactions changed no data")
         had_journal = unfinished_command(self._session) is not None
         self._session.run(*server.allow_own_writes(allow=True), *journal.CREATE)
         try:

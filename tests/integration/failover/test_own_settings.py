@@ -31,7 +31,8 @@ binlog_format = ROW
 INIT_CONNECT = r"""init_connect = "SET time_zone = '+08:00';\nSET @mark = 'Zoë 😀 \"#\" \\\\ ; x'" """
 BY_FLAVOR = {
     Flavor.MYSQL: "plugin_load_add = semisync_source.so\nrpl_semi_sync_source_timeout = 1234\n"
-    "rpl_semi_sync_source_wait_for_replica_count = 2\ngtid_mode = ON\nenforce_gtid_consistency = ON\n",
+    "rpl_semi_sync_source_wait_for_replica_count = 2\ngtid_mode = ON\nenforce_gtid_consistency = ON\n"
+    "replica_net_timeout = 45\n",
     Flavor.MARIADB: "rpl_semi_sync_master_timeout = 1234\nrpl_semi_sync_master_wait_no_slave = OFF\n"
     "slave_net_timeout = 45\nlog_slave_updates = ON\ndefault_regex_flags = 'EXTENDED,UNGREEDY'\n",
 }
@@ -162,13 +163,11 @@ def test_global_variables_survive_failover_and_turning_it_off(site: Site):
         server.sql(*script.read_text().split(";\n")[:-1])
     if not is_mariadb:
         new.sql(*statements("docs/failover.md", "## Turn failover off")[0])
-    # `replicas add` has made it a replica, which is not part of failover.
-    of_replicas_add = set() if is_mariadb else {"replica_net_timeout", "slave_net_timeout"}
-    assert site.changed(new) == of_replicas_add
+    assert site.changed(new) == set()
     assert site.changed(old) <= OF_A_REPLICA
     new.sql("UPDATE shop.ticks SET n = 0")
 
     new.stop()
     (new.directory / "my.cnf").write_text(own_files[new])
     new.start()
-    assert site.changed(new) == of_replicas_add
+    assert site.changed(new) == set()

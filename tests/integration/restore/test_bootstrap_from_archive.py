@@ -23,6 +23,7 @@ from kingbus_node.demo.servers.instance import Server
 from kingbus_node.demo.servers.managed import START_FENCED, accounts, failover_settings
 from kingbus_node.demo.servers.replication import FilePosition, Upstream, executed_gtids, replicate, status
 from kingbus_node.demo.waiting import wait_until
+from kingbus_node.failover.protection import Reason
 
 BOOTSTRAP, SOURCES = blocks("docs/archive.md", "## When all nodes are lost")
 
@@ -140,7 +141,7 @@ def test_old_source_stays_fenced_after_unarchived_failover(pool: Pool, store: Ob
     to_store.target_port = 1
     to_store.cut_now()
     old.kill()
-    wait_protection("the source was protected when it was last seen")
+    wait_protection(Reason.WAS_PROTECTED)
     run_cli("kingbus source promote", [node])
     new.sql("CREATE DATABASE acknowledged")
     lose_disks([node])

@@ -306,7 +306,8 @@ class ManagedServer(ABC):
             others = ["an unregistered reader"] if len(self._readers()) > self._max_readers else []
         if not others:
             return ()
-        return (f"has other readers of its binlog ({', '.join(others)}): point them at this cluster",)
+        advice = "point them at this cluster. One that has just left can stay listed for a minute"
+        return (f"has other readers of its binlog ({', '.join(others)}): {advice}",)
 
     def _readers(self) -> list[str]:
         return [s.user for s in self.binlog_readers()]
