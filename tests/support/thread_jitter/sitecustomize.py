@@ -50,6 +50,11 @@ def runs_tests() -> bool:
     return command[1:3] == [b"-m", b"pytest"] or any(b"eval(sys.stdin.readline" in part for part in command[1:4])
 
 
+def is_stress_run() -> bool:
+    """Return whether this process is `python -m stress.…` itself, rather than a node or a command that it started."""
+    return b"\0-m\0stress." in Path("/proc/self/cmdline").read_bytes()
+
+
 class ThreadJitter:
     """Jitter for all threads, except the main thread of a process that runs tests."""
 
@@ -126,6 +131,8 @@ class LineJitter:
 
 
 match os.environ.get("KINGBUS_STUMBLING"):
+    case "others" if is_stress_run():
+        pass  # it stands in for the network and the applications, whose timeouts a pause of every thread would exceed
     case "others":
         ThreadJitter().install()
     case "tests":

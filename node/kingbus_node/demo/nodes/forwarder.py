@@ -27,7 +27,8 @@ class Forwarder:
         self._closing = threading.Event()
         self._lock = threading.Lock()
         self._poll_lock = threading.Lock()
-        self._next_poll = 0.0
+        self._polled_at = 0.0  # when the last call of `target` began
+        self._address: tuple[str, int] | None = None  # its result
         self._open: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._listener.getsockname()[1]
@@ -72,13 +73,14 @@ class Forwarder:
     def _connect(self) -> socket.socket | None:
         if self._closing.is_set():
             raise Timeout("the forwarder was closed")
-        with self._poll_lock:  # while there is no target, one client at a time polls on behalf of all
-            if time.monotonic() < self._next_poll:
-                return None
-            address = self._target()
-            if address is None:
-                self._next_poll = time.monotonic() + _RETRY
-                return None
+        asked_at = time.monotonic()
+        with self._poll_lock:  # one client polls on behalf of all that are waiting, or their queue would only grow
+            if self._polled_at < asked_at - (_RETRY if self._address is None else 0.0):
+                self._polled_at = time.monotonic()
+                self._address = self._target()
+            address = self._address
+        if address is None:
+            return None
         try:
             return socket.create_connection(address, timeout=5)
         except OSError:
