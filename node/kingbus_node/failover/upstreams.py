@@ -6,11 +6,12 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
+from kingbus_node.failover.server.channel import ENDLESS_RETRIES
 from kingbus_node.failover.server.status import Options, Upstream
 from kingbus_node.store.metadata import Account, Changes, Channel, Metadata
 from kingbus_node.util.addresses import Address
 
-_DEFAULTS: Final[Options] = {"CONNECT_RETRY": 1, "RETRY_COUNT": 0, "SSL_VERIFY_SERVER_CERT": 0}
+_DEFAULTS: Final[Options] = {"CONNECT_RETRY": 1, "RETRY_COUNT": ENDLESS_RETRIES, "SSL_VERIFY_SERVER_CERT": 0}
 """Retry every second, without a limit. Certificates cannot be verified without a file on that server."""
 _PORTABLE: Final = ("HEARTBEAT_PERIOD", "COMPRESSION_ALGORITHMS", "ZSTD_COMPRESSION_LEVEL")
 """The options that one server can take from another: they name none of its files or network interfaces."""
@@ -50,10 +51,13 @@ def borrowed(upstream: Upstream) -> Upstream:
 
 
 def usable(upstream: Upstream, *, has_list: bool | None) -> Upstream:
-    """Return the settings without the list of sources if the server has none: its receiver would stop at once."""
-    if has_list is False and upstream.options.get("CONNECTION_AUTO_FAILOVER"):
-        return replace(upstream, options={**upstream.options, "CONNECTION_AUTO_FAILOVER": 0, "RETRY_COUNT": 0})
-    return upstream
+    """Return settings with which the receiver keeps running: no list of sources that it lacks, no RETRY_COUNT of 0."""
+    options = dict(upstream.options)
+    if has_list is False and options.get("CONNECTION_AUTO_FAILOVER"):
+        options |= {"CONNECTION_AUTO_FAILOVER": 0, "RETRY_COUNT": ENDLESS_RETRIES}
+    elif options.get("RETRY_COUNT") == 0:
+        options["RETRY_COUNT"] = ENDLESS_RETRIES
+    return replace(upstream, options=options)
 
 
 def _account(upstream: Upstream) -> Account:

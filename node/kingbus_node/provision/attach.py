@@ -14,7 +14,7 @@ from kingbus_node.binlog.mariadb import MariadbState
 from kingbus_node.binlog.position import FilePosition, Position
 from kingbus_node.config.schema import SourceTls
 from kingbus_node.failover.server.base import global_privileges
-from kingbus_node.failover.server.channel import LOGIN_ERRORS, quote
+from kingbus_node.failover.server.channel import ENDLESS_RETRIES, LOGIN_ERRORS, quote
 from kingbus_node.provision.channel import Channel, ChannelStatus
 from kingbus_node.provision.cluster import ClusterView
 from kingbus_node.provision.errors import ProvisionError, Reason
@@ -107,8 +107,8 @@ def attach(session: Session, cluster: ClusterView, account: ReplicationAccount, 
     if account.ca:
         options |= {"SSL_CA": account.ca, "SSL_VERIFY_SERVER_CERT": 1}
     if not session.is_mariadb:
-        # With a list, the count is that of the attempts before the next node. Otherwise 0 means no limit.
-        options["RETRY_COUNT"] = int(len(nodes) > 1)
+        # With a list, the count is that of the attempts before the next node.
+        options["RETRY_COUNT"] = 1 if len(nodes) > 1 else ENDLESS_RETRIES
     if has_list:
         options["CONNECTION_AUTO_FAILOVER"] = int(len(nodes) > 1)
         add = "SELECT asynchronous_connection_failover_add_source('', {}, {}, '', 50)"

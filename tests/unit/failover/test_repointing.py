@@ -13,7 +13,7 @@ from kingbus_node.binlog.gtid import GtidSet
 from kingbus_node.config.schema import Config
 from kingbus_node.failover.nodes import INFO_SERVE, replica_address, serving_nodes
 from kingbus_node.failover.repoint import _addresses, repoint
-from kingbus_node.failover.server.channel import parse_upstream
+from kingbus_node.failover.server.channel import ENDLESS_RETRIES, parse_upstream
 from kingbus_node.failover.server.status import AccessMode, ServerStatus, Upstream
 from kingbus_node.failover.upstreams import upstream_changes
 from kingbus_node.source.errors import StillStopping
@@ -106,13 +106,19 @@ def test_server_gets_its_own_settings_back_and_another_server_none_of_its_files(
     assert servers.upstream_for(DB2, server(has_list=True)) == own
     assert servers.upstream_for(DB1, server(has_list=True)).options == {**LIST, "SSL_VERIFY_SERVER_CERT": 0}
     without_list = servers.upstream_for(DB1, server(has_list=False)).options
-    assert (without_list["CONNECTION_AUTO_FAILOVER"], without_list["RETRY_COUNT"]) == (0, 0)
+    assert (without_list["CONNECTION_AUTO_FAILOVER"], without_list["RETRY_COUNT"]) == (0, ENDLESS_RETRIES)
 
 
 def test_upstream_that_an_older_release_stored_is_used_with_unlimited_retries():
     upstream = topology(upstream=["n1", 3306, "repl", True]).upstream_for(DB1, server())
     assert (upstream.address, upstream.user, upstream.tls) == (Address("n1", 3306), "repl", True)
-    assert (upstream.options["CONNECT_RETRY"], upstream.options["RETRY_COUNT"]) == (1, 0)
+    assert (upstream.options["CONNECT_RETRY"], upstream.options["RETRY_COUNT"]) == (1, ENDLESS_RETRIES)
+
+
+def test_server_does_not_get_a_retry_count_of_zero_back():
+    own = Upstream("n1", 3306, "repl", options={"CONNECT_RETRY": 5, "RETRY_COUNT": 0})
+    upstream = topology(**upstream_changes(Metadata(), {DB2: own}, [DB1, DB2])).upstream_for(DB2, server())
+    assert upstream.options == {"CONNECT_RETRY": 5, "RETRY_COUNT": ENDLESS_RETRIES}
 
 
 def test_repointing_tries_an_address_that_hung_last():

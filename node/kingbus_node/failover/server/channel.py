@@ -12,6 +12,10 @@ CONNECTION_ERRORS: Final = (2002, 2003, 2005, 2013)
 """CR_CONNECTION_ERROR and related errors: the server is unreachable."""
 LOGIN_ERRORS: Final = (1045, 2061, 3159)
 """Access denied, no key for the password, TLS required. Every node would refuse the login in the same way."""
+ENDLESS_RETRIES: Final = 1_000_000_000
+"""A RETRY_COUNT that a MySQL replica never reaches. 0 is endless only while it cannot connect: with 0, the receiver
+stops without an error once two connections in a row have ended before their first event.
+"""
 _SHORT_RETRIES: Final = 30
 """Seconds. A receiver that retries for less than this may give up before Kingbus has repointed it."""
 _FILTERS: Final = (
