@@ -159,9 +159,11 @@ def killed_with_a_node(stage: FailoverEnv, source: Server, rng: random.Random) -
     for server in stage.servers:
         if server is not source:
             replicate(server, Upstream(node.port))
-    for target in (candidate, source):
+    for former, target in ((source, candidate), (candidate, source)):
         stage.wait_protected(400)
         promote_with_retry(stage, target)
+        stage.wait_no_promotion()
+        stage.rejoin(former)  # it stays fenced if the leader has changed during the switchover
     stage.wait_protected(400)
     assert stage.node_of(candidate) is node
     with commits_in_flight(stage, source, rng):
