@@ -125,7 +125,7 @@ def test_every_panel_shows_data(watched: MonitoredCluster) -> None:
 def test_every_alert_expression_finds_its_series(watched: MonitoredCluster) -> None:
     """Skips the alerts for `source.failover` and the archive, which are disabled here."""
     for name, expression in alerts():
-        if name in (*FAILOVER_ALERTS, "KingbusArchiveBehind", "KingbusBackupOld"):
+        if name in (*FAILOVER_ALERTS, "KingbusArchiveBehind", "KingbusBackupOld", "KingbusBackupMissing"):
             continue
         query = values(expression)
         wait_until(lambda query=query: watched.prometheus.query(query), 90, f"{name}: something for {query}")  # type: ignore[misc]
