@@ -35,7 +35,7 @@ def _statements(server: Server) -> Iterator[str]:
     variables, persisted = server.variables, server.persisted()
     yield "SET SESSION sql_mode = ''"
     yield from _semi_sync_statements(server)
-    to_persist = [name for name in _TUNED if name in server.persist]
+    to_persist: list[str] = [name for name in _TUNED if name in server.persist]
     if not server.session.is_mariadb:
         to_persist.append("replica_net_timeout")  # `replicas add` and `rejoin` lower it later
     for name in (*to_persist, *(name for name in _TUNED if name in server.option_lines)):
