@@ -35,7 +35,7 @@ from kingbus_node.util.errors import CommandRejected
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """What the leader knows at one moment. No method reads a clock, a server or another thread's state."""
+    """The leader's knowledge at one moment. No method reads a clock, a server or another thread's state."""
 
     config: Config
     polls: Mapping[Address, LastPoll]  # empty while this node is not polling

@@ -1,4 +1,4 @@
-"""What status reports from one observation: protection, each managed server, and the next step for a failed source."""
+"""Reports, from one observation, protection, each managed server, and the next step for a failed source."""
 
 from __future__ import annotations
 

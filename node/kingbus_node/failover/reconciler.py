@@ -1,7 +1,7 @@
 """Reconciles the managed servers while no promotion is running, by carrying out `failover.decisions`.
 
 The routine polls only tell that a server needs attention. Before it is changed, it is polled again, and the decision is
-made anew from that observation.
+made again from that observation.
 """
 
 from __future__ import annotations

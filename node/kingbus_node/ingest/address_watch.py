@@ -33,7 +33,7 @@ BALANCED_FOR: Final = 3600.0
 
 @dataclass(frozen=True, slots=True)
 class Sighting:
-    """What one new connection to the address found, and the reader's state just before it."""
+    """The server that one new connection to the address found, and the reader's state just before it."""
 
     time: float  # monotonic
     identity: str  # of the server that answered

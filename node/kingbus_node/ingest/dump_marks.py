@@ -12,7 +12,7 @@ LINGER: Final = 20 * 60.0
 
 
 class DumpMarks:
-    """What one leader knows about unmarked dumps. `unmarking_members` returns those that may run an earlier release."""
+    """One leader's record of unmarked dumps. `unmarking_members` returns those that may run an earlier release."""
 
     def __init__(self, unmarking_members: Callable[[], Sequence[str]]) -> None:
         self._unmarking_members = unmarking_members

@@ -73,7 +73,7 @@ class ChangeDetector:
 
 @dataclass(frozen=True, slots=True)
 class _Findings:
-    """What the last poll found out about the dump with the number `connection`."""
+    """The last poll's findings about the dump with the number `connection`."""
 
     connection: int = 0
     failure: str | None = None  # why the server behind the address could not be checked

@@ -1,4 +1,4 @@
-"""Tells a candidate from a server that was named by mistake, and belongs to somebody else.
+"""Tells a candidate from a server that was named by mistake, and belongs to another topology.
 
 Only MySQL's UUIDs prove a relation. MariaDB servers everywhere have GTIDs such as 0-1-100, so their tables count too.
 """

@@ -17,7 +17,7 @@ from kingbus_node.provision.settings import literal
 from kingbus_node.util.addresses import Address
 
 _TUNED: Final = ("innodb_flush_log_at_trx_commit", "sync_binlog", "slave_net_timeout")
-"""What `prepare` changes only for failover. The binlog, GTIDs and the server_id stay, because replicas rely on them."""
+"""Settings that `prepare` changes only for failover. The binlog, GTIDs and server_id stay: replicas rely on them."""
 _IS_WRITABLE: Final = "CONCAT(@@GLOBAL.read_only) IN ('0', 'OFF')"  # a number, or a word since MariaDB 12.0
 
 

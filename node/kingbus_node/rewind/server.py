@@ -35,7 +35,7 @@ _PAUSED_SETTINGS: Final = (
     *("super_read_only", "read_only", "event_scheduler"),
     *("rpl_semi_sync_source_enabled", "rpl_semi_sync_master_enabled"),
 )
-"""What `Server.paused` may change, in an order in which it can be set back."""
+"""The settings that `Server.paused` may change, in an order in which they can be restored."""
 
 
 class Leader(Protocol):
@@ -171,7 +171,7 @@ class Server:
             self.inspect()
 
     def isolate(self, *, fence: bool = False) -> None:
-        """Stop all that writes to the server, for good. Refuses as `paused` does."""
+        """Stop all writes to the server permanently. Refuses as `paused` does."""
         with self.paused(fence=fence):
             pass
         self.delete_channel()

@@ -66,7 +66,7 @@ class SourceStatus:
     connections: int = 0  # how many dumps have reached a file. While connected, it identifies the current one
     quiet_seconds: float = 0.0  # since the dump began or brought a transaction
     doubt: str | None = None  # why a dump that is connected may not bring the source's transactions
-    source_has_semi_sync: bool = False  # it has semi-sync on, whoever acknowledges
+    source_has_semi_sync: bool = False  # it has semi-sync on, even if Kingbus does not acknowledge
     acknowledgers_missing: int = 0  # how many more semi-sync replicas the source needs, if Kingbus is none of them
 
 

@@ -31,7 +31,7 @@ class _View:
 
 
 class Withheld:
-    """What one filter has withheld of the statements that were given to `note`, in the log's order."""
+    """The objects that one filter has withheld, from the statements given to `note`, in the log's order."""
 
     def __init__(self, allowed: AllowedTables) -> None:
         self._allowed = allowed
